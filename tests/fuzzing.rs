@@ -19,10 +19,10 @@ use std::path::{Path, PathBuf};
 use driftless_sync::sim::random::Random;
 
 /// A fuzz target's name and function.
-pub type Target = (&'static str, fn(&[u8]));
+pub type FuzzTarget = (&'static str, fn(&[u8]));
 
 /// All targets. Each has a folder of seeds in `fuzz/corpus` and a file in `fuzz/fuzz_targets`.
-pub const TARGETS: &[Target] = &[
+pub const TARGETS: &[FuzzTarget] = &[
     ("record", decoders::record),
     ("event", decoders::event),
     ("checkpoint", decoders::checkpoint),

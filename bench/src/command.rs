@@ -10,7 +10,7 @@ use crate::measurements::{
     commits, compare, embedded, flash, hello, join, memory, merge, reopen, replay, resolve, swarm, visible,
     wire,
 };
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::environment::Environment;
 use crate::report::{Section, document, print_environment};
 use crate::rig::child;
@@ -19,15 +19,15 @@ use crate::virtual_fleet::VirtualFleet;
 /// Benchmarks for Driftless; docs/BENCHMARKS.md explains the results
 #[derive(Debug, Parser)]
 #[command(name = "driftless-bench", version)]
-pub(crate) struct Command {
+pub(crate) struct BenchCli {
     #[command(subcommand)]
-    what: What,
+    what: BenchCommand,
     #[command(flatten)]
-    options: Options,
+    options: BenchOptions,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum What {
+pub(crate) enum BenchCommand {
     /// Run one workload on Driftless, NATS with leaf nodes and etcd: latency, CPU, traffic, memory, lost writes
     Peers,
     /// Latency of one PATCH and one GET at a hub with 2,000 sites, broken down by write step
@@ -93,29 +93,29 @@ pub(crate) enum What {
     #[command(hide = true)]
     Child {
         #[command(subcommand)]
-        role: child::Role,
+        role: child::ChildRole,
     },
 }
 
-impl Command {
+impl BenchCli {
     /// Runs the selected measurement, and prints and writes its results.
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let what = match self.what {
-            What::Child { role } => return child::run(role),
-            What::Report { results, to } => return document::write(&results, &to),
+            BenchCommand::Child { role } => return child::run(role),
+            BenchCommand::Report { results, to } => return document::write(&results, &to),
             what => what,
         };
         let options = &self.options;
         if let Some(dir) = &options.out {
             std::fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
         }
-        if let What::All = what {
+        if let BenchCommand::All = what {
             return all(options);
         }
-        if let What::Fleet(fleet) = what {
+        if let BenchCommand::Fleet(fleet) = what {
             return run(&fleet.command(), |options| fleet.measure(options.quick), options);
         }
-        if let What::Soak(soak) = what {
+        if let BenchCommand::Soak(soak) = what {
             return run(&soak.command(), |options| soak.measure(options), options);
         }
         let mut measured = MEASUREMENTS.into_iter().filter(|(name, _)| what.includes(name));
@@ -124,7 +124,7 @@ impl Command {
 }
 
 /// Command lines that `all` runs, and the report shows, in addition to [`MEASUREMENTS`].
-pub(crate) const BESIDES: [&str; 9] = [
+pub(crate) const EXTRA_RUNS: [&str; 9] = [
     "rollouts --store redb",
     "memory --store redb",
     "flash --store redb",
@@ -137,13 +137,13 @@ pub(crate) const BESIDES: [&str; 9] = [
 ];
 
 /// Command lines that `all --quick` runs in addition to [`MEASUREMENTS`].
-pub(crate) const BESIDES_QUICK: [&str; 3] = ["flash --store redb", "soak", "fleet"];
+pub(crate) const EXTRA_RUNS_QUICK: [&str; 3] = ["flash --store redb", "soak", "fleet"];
 
 /// Runs every measurement in its own process, so that one run's memory does not distort the next and a failed run does
 /// not lose the others' results.
-pub(crate) fn all(options: &Options) -> anyhow::Result<()> {
+pub(crate) fn all(options: &BenchOptions) -> anyhow::Result<()> {
     ensure!(options.store.is_none(), "`all` measures both storage engines where it matters; omit --store");
-    let besides = options.size(&BESIDES_QUICK[..], &BESIDES[..]);
+    let besides = options.size(&EXTRA_RUNS_QUICK[..], &EXTRA_RUNS[..]);
     let mut failed = vec![];
     for what in MEASUREMENTS.iter().map(|(name, _)| name).chain(besides) {
         let mut command = std::process::Command::new(std::env::current_exe()?);
@@ -157,8 +157,8 @@ pub(crate) fn all(options: &Options) -> anyhow::Result<()> {
 
 pub(crate) fn run(
     name: &str,
-    measure: impl FnOnce(&Options) -> anyhow::Result<Section>,
-    options: &Options,
+    measure: impl FnOnce(&BenchOptions) -> anyhow::Result<Section>,
+    options: &BenchOptions,
 ) -> anyhow::Result<()> {
     let environment = Environment::here(&options.root());
     print_environment(&environment);
@@ -171,10 +171,10 @@ pub(crate) fn run(
     section.failed().map_or(Ok(()), |what| bail!("{name}: {what}"))
 }
 
-pub(crate) type Measure = fn(&Options) -> anyhow::Result<Section>;
+pub(crate) type MeasurementFn = fn(&BenchOptions) -> anyhow::Result<Section>;
 
 /// Every measurement, by the name of its command.
-pub(crate) const MEASUREMENTS: [(&str, Measure); 23] = [
+pub(crate) const MEASUREMENTS: [(&str, MeasurementFn); 23] = [
     ("peers", compare::peers::measure),
     ("write", commits::write::measure),
     ("commits", commits::measure),
@@ -200,7 +200,7 @@ pub(crate) const MEASUREMENTS: [(&str, Measure); 23] = [
     ("memory", memory::measure),
 ];
 
-impl What {
+impl BenchCommand {
     fn includes(&self, name: &str) -> bool {
         let only = match self {
             Self::Peers => "peers",
@@ -238,13 +238,13 @@ impl What {
 mod tests {
     use super::*;
 
-    fn parsed(arguments: &str) -> Command {
+    fn parsed(arguments: &str) -> BenchCli {
         let program = ["driftless-bench"].into_iter();
-        Command::try_parse_from(program.chain(arguments.split(' '))).expect("arguments of this program")
+        BenchCli::try_parse_from(program.chain(arguments.split(' '))).expect("arguments of this program")
     }
 
     #[test]
-    fn a_command_runs_the_measurement_of_its_name_and_no_other() {
+    fn subcommand_selects_only_its_own_measurement() {
         for (name, _) in MEASUREMENTS {
             let what = parsed(name).what;
             let run: Vec<&str> =
@@ -255,11 +255,16 @@ mod tests {
     }
 
     #[test]
-    fn all_runs_commands_of_this_program() {
-        for command in BESIDES.into_iter().chain(BESIDES_QUICK) {
+    fn extra_runs_are_valid_command_lines() {
+        for command in EXTRA_RUNS.into_iter().chain(EXTRA_RUNS_QUICK) {
             assert!(matches!(
                 parsed(command).what,
-                What::Rollouts | What::Memory | What::Flash | What::Reopen | What::Soak(_) | What::Fleet(_)
+                BenchCommand::Rollouts
+                    | BenchCommand::Memory
+                    | BenchCommand::Flash
+                    | BenchCommand::Reopen
+                    | BenchCommand::Soak(_)
+                    | BenchCommand::Fleet(_)
             ));
         }
         assert_eq!(parsed("soak --store redb").options.section("soak"), "soak-redb");
@@ -267,15 +272,16 @@ mod tests {
     }
 
     #[test]
-    fn a_fleet_says_what_differs_from_its_scenario() {
-        let What::Fleet(fleet) = parsed("fleet --scenario outage --history 0,20 --sites 7").what else {
+    fn fleet_command_line_includes_scenario_overrides() {
+        let BenchCommand::Fleet(fleet) = parsed("fleet --scenario outage --history 0,20 --sites 7").what
+        else {
             panic!()
         };
         assert_eq!(fleet.command(), "fleet --scenario outage --sites 7 --history 0,20");
     }
 
     #[test]
-    fn a_section_says_which_command_makes_it_again() {
+    fn section_records_command_that_reproduces_it() {
         let options = parsed("all --quick --edges 7 --out results --edge-dir /dev/shm").options;
         assert_eq!(options.command("wire"), "driftless-bench wire --quick --edge-dir /dev/shm --edges 7");
         assert_eq!(parsed("wire").options.command("wire"), "driftless-bench wire");

@@ -20,5 +20,5 @@ use clap::Parser as _;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> anyhow::Result<()> {
-    command::Command::parse().run()
+    command::BenchCli::parse().run()
 }

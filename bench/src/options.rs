@@ -8,7 +8,7 @@ use driftless_core::store::{DiskOptions, StoreEngine};
 
 /// Command-line options shared by all measurements.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Options {
+pub(crate) struct BenchOptions {
     /// Use small sizes for a smoke test of a minute or two; the results are not meaningful
     #[arg(long, global = true)]
     pub(crate) quick: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Options {
     pub(crate) repeat: Option<usize>,
 }
 
-impl Options {
+impl BenchOptions {
     /// Returns `quick` if `--quick` was given, otherwise `full`.
     pub(crate) fn size<T>(&self, quick: T, full: T) -> T {
         if self.quick { quick } else { full }

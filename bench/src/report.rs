@@ -25,7 +25,7 @@ pub(crate) struct Section {
     name: String,
     about: String,
     figures: Vec<Figure>,
-    tables: Vec<Table>,
+    tables: Vec<ResultTable>,
     plots: Vec<Plot>,
     failures: Vec<String>,
 }
@@ -41,13 +41,13 @@ struct Figure {
 
 /// A table of measured values, with named rows and columns.
 #[derive(Debug, Clone)]
-pub(crate) struct Table {
+pub(crate) struct ResultTable {
     title: String,
     columns: Vec<String>,
     rows: Vec<(String, Vec<Option<f64>>)>,
 }
 
-impl Table {
+impl ResultTable {
     /// Creates an empty table. `columns` names the value columns, which follow the column of row names.
     pub(crate) fn new(title: impl Into<String>, columns: Vec<String>) -> Self {
         Self { title: title.into(), columns, rows: vec![] }
@@ -80,7 +80,7 @@ impl Table {
 
 /// Formats a value for a table, or a dash for a missing one.
 pub(crate) fn cell(value: Option<f64>) -> String {
-    value.map_or_else(|| "-".to_owned(), shown)
+    value.map_or_else(|| "-".to_owned(), format_number)
 }
 
 impl Section {
@@ -119,7 +119,7 @@ impl Section {
 
     /// Adds a row with the distribution of `samples` (count, minimum, median, mean, p90, p99, maximum), unless there
     /// are none. Rows with the same unit share a table.
-    pub(crate) fn spread(&mut self, what: &str, samples: &Samples, unit: &'static str) {
+    pub(crate) fn distribution(&mut self, what: &str, samples: &Samples, unit: &'static str) {
         if samples.len() == 0 {
             return;
         }
@@ -127,7 +127,7 @@ impl Section {
         let found = self.tables.iter().position(|table| table.title == title);
         let at = found.unwrap_or_else(|| {
             let columns = ["observations", "smallest", "median", "mean", "p90", "p99", "largest"];
-            self.tables.push(Table::new(title, columns.map(str::to_owned).into()));
+            self.tables.push(ResultTable::new(title, columns.map(str::to_owned).into()));
             self.tables.len() - 1
         });
         let statistics = [
@@ -143,7 +143,7 @@ impl Section {
     }
 
     /// Adds a table.
-    pub(crate) fn table(&mut self, table: Table) {
+    pub(crate) fn table(&mut self, table: ResultTable) {
         self.tables.push(table);
     }
 
@@ -167,10 +167,11 @@ impl Section {
         println!("\n{}: {}", self.name, self.about);
         let width = self.figures.iter().map(|figure| figure.what.chars().count()).max().unwrap_or(0);
         for Figure { what, value, unit, interval } in &self.figures {
-            let interval = interval.map_or_else(String::new, |interval| format!("  ({})", between(interval)));
-            println!("  {what:<width$}  {:>14}  {unit}{interval}", shown(*value));
+            let interval =
+                interval.map_or_else(String::new, |interval| format!("  ({})", format_interval(interval)));
+            println!("  {what:<width$}  {:>14}  {unit}{interval}", format_number(*value));
         }
-        self.tables.iter().for_each(Table::print);
+        self.tables.iter().for_each(ResultTable::print);
     }
 
     /// Writes `NAME.json`, with the command and the environment, and `NAME-PLOT.svg` into a directory.
@@ -194,7 +195,7 @@ impl Section {
             }
             figure
         });
-        let tables = self.tables.iter().map(Table::json);
+        let tables = self.tables.iter().map(ResultTable::json);
         let plots = self.plots.iter().map(|plot| {
             let mut shown = plot.json();
             shown["file"] = self.file(plot).into();
@@ -218,12 +219,12 @@ pub(crate) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 /// Formats a confidence interval as `LOW to HIGH, N %`.
-pub(crate) fn between(Interval { low, high, confidence }: Interval) -> String {
-    format!("{} to {}, {:.0} %", shown(low), shown(high), 100.0 * confidence)
+pub(crate) fn format_interval(Interval { low, high, confidence }: Interval) -> String {
+    format!("{} to {}, {:.0} %", format_number(low), format_number(high), 100.0 * confidence)
 }
 
 /// Formats a number with about three significant digits and thousands separators.
-pub(crate) fn shown(value: f64) -> String {
+pub(crate) fn format_number(value: f64) -> String {
     let digits = match value.abs() {
         value if value >= 100.0 || value.fract() == 0.0 => 0,
         value if value >= 10.0 => 1,
@@ -234,8 +235,8 @@ pub(crate) fn shown(value: f64) -> String {
     let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
     let (sign, whole) = whole.strip_prefix('-').map_or(("", whole), |whole| ("-", whole));
     let mut grouped = String::new();
-    for (place, digit) in whole.chars().enumerate() {
-        if place > 0 && (whole.len() - place) % 3 == 0 {
+    for (index, digit) in whole.chars().enumerate() {
+        if index > 0 && (whole.len() - index) % 3 == 0 {
             grouped.push(',');
         }
         grouped.push(digit);
@@ -249,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_show_digits_that_matter() {
+    fn numbers_are_formatted_with_significant_digits() {
         let table = [
             (0.0, "0"),
             (7.0, "7"),
@@ -261,17 +262,17 @@ mod tests {
             (-1_234.0, "-1,234"),
         ];
         for (value, expected) in table {
-            assert_eq!(shown(value), expected, "{value}");
+            assert_eq!(format_number(value), expected, "{value}");
         }
     }
 
     #[test]
     fn observations_of_one_unit_share_a_table() {
         let mut section = Section::new("latencies", "");
-        section.spread("first", &[4.0, 1.0, 1.0].into_iter().collect(), "ms");
-        section.spread("size", &[7.0].into_iter().collect(), "B");
-        section.spread("second", &[5.0].into_iter().collect(), "ms");
-        section.spread("never observed", &Samples::default(), "ms");
+        section.distribution("first", &[4.0, 1.0, 1.0].into_iter().collect(), "ms");
+        section.distribution("size", &[7.0].into_iter().collect(), "B");
+        section.distribution("second", &[5.0].into_iter().collect(), "ms");
+        section.distribution("never observed", &Samples::default(), "ms");
         let json = section.json();
         assert_eq!(json["tables"].as_array().map(Vec::len), Some(2));
         assert_eq!(json["tables"][0]["title"], "spread, in ms");
@@ -280,12 +281,12 @@ mod tests {
     }
 
     #[test]
-    fn a_median_of_rounds_says_how_sure_it_is() {
+    fn median_of_rounds_has_confidence_interval() {
         let mut section = Section::new("rates", "");
         section.rounds("rate", &[4.0, 1.0, 3.0, 2.0, 5.0].into_iter().collect(), "1/s");
         let json = section.json();
         assert_eq!(json["figures"][0]["value"], 3.0);
         assert_eq!(json["figures"][0]["interval"], json!({"low": 1.0, "high": 5.0, "confidence": 0.9375}));
-        assert_eq!(between(section.figures[0].interval.expect("of rounds")), "1 to 5, 94 %");
+        assert_eq!(format_interval(section.figures[0].interval.expect("of rounds")), "1 to 5, 94 %");
     }
 }

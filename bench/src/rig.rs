@@ -1,7 +1,7 @@
 //! Benchmark harness shared by the measurements: child processes, simulated links and workloads.
 
-pub(crate) mod ask;
 pub(crate) mod child;
+pub(crate) mod common;
 pub(crate) mod disk;
 pub(crate) mod fleet;
 pub(crate) mod operator;

@@ -14,12 +14,12 @@ use std::time::Instant;
 
 use anyhow::anyhow;
 use clap::Args;
-use driftless_sync::sim::{Glance, Report, Scenario, run_watched};
+use driftless_sync::sim::{Scenario, SimulationProgress, SimulationReport, run_watched};
 
 use crate::report::Section;
 use crate::report::samples::Samples;
 use crate::rig::process::{resident, thread_cpu_seconds};
-use file::File;
+use file::ScenarioFile;
 
 /// Interval between progress messages, in seconds.
 const PROGRESS_SECONDS: f64 = 2.0;
@@ -69,7 +69,7 @@ impl VirtualFleet {
             if self.history.is_empty() { vec![file.history_per_site] } else { self.history.clone() };
         let several = histories.len() > 1;
         for history in histories {
-            let file = File { history_per_site: history, ..file.clone() };
+            let file = ScenarioFile { history_per_site: history, ..file.clone() };
             let prefix =
                 if several { format!("{history} events of history per site: ") } else { String::new() };
             run_one(&file, &prefix, &mut section)?;
@@ -95,11 +95,11 @@ impl VirtualFleet {
         "fleet".to_owned() + &options.collect::<String>()
     }
 
-    fn file(&self, quick: bool) -> anyhow::Result<File> {
+    fn file(&self, quick: bool) -> anyhow::Result<ScenarioFile> {
         let name = self.scenario.as_deref().unwrap_or(if quick { "quick" } else { "outage" });
         let mut file = match file::BUILT_IN.iter().find(|(built_in, _)| *built_in == name) {
-            Some((name, text)) => File::parse(name, text)?,
-            None => File::read(&PathBuf::from(name))?,
+            Some((name, text)) => ScenarioFile::parse(name, text)?,
+            None => ScenarioFile::read(&PathBuf::from(name))?,
         };
         let over = |given: Option<usize>, value: &mut usize| *value = given.unwrap_or(*value);
         over(self.sites, &mut file.sites);
@@ -115,14 +115,14 @@ impl VirtualFleet {
 fn list() -> Section {
     let mut section = Section::new("fleet", "the built-in scenarios, and the sites of each");
     for (name, text) in file::BUILT_IN {
-        if let Ok(file) = File::parse(name, text) {
+        if let Ok(file) = ScenarioFile::parse(name, text) {
             section.figure(format!("{name}: {}", file.about), file.sites as f64, "sites");
         }
     }
     section
 }
 
-fn run_one(file: &File, prefix: &str, section: &mut Section) -> anyhow::Result<()> {
+fn run_one(file: &ScenarioFile, prefix: &str, section: &mut Section) -> anyhow::Result<()> {
     let scenario = file.scenario()?;
     let started = Instant::now();
     let mut shown = 0.0;
@@ -141,17 +141,17 @@ fn run_one(file: &File, prefix: &str, section: &mut Section) -> anyhow::Result<(
         anyhow!("{name}, seed {seed}, at {} ms: {}: {}", broken.at_ms, broken.property, broken.detail)
     })?;
     let cpu_seconds = thread_cpu_seconds() - cpu_before;
-    let mut figures = Figures { section, prefix };
+    let mut figures = RunFigures { section, prefix };
     figures.run(&scenario, &report);
-    figures.took("wall time", started.elapsed().as_secs_f64(), "s");
-    figures.took("CPU time", cpu_seconds, "s");
+    figures.add("wall time", started.elapsed().as_secs_f64(), "s");
+    figures.add("CPU time", cpu_seconds, "s");
     let peak = resident(std::process::id())?.peak;
-    figures.took("peak memory of this process so far", peak as f64 / 1e6, "MB");
+    figures.add("peak memory of this process so far", peak as f64 / 1e6, "MB");
     eprintln!("{}: seed {}, trace {}", scenario.name, report.seed, report.trace);
     Ok(())
 }
 
-fn progress(scenario: &Scenario, glance: &Glance, seconds: f64) {
+fn progress(scenario: &Scenario, glance: &SimulationProgress, seconds: f64) {
     eprintln!(
         "{}: {} of {} s virtual, {} happenings, {} writes, {} connections, {seconds:.0} s",
         scenario.name,
@@ -164,28 +164,28 @@ fn progress(scenario: &Scenario, glance: &Glance, seconds: f64) {
 }
 
 /// Adds the figures of one run to a section, prefixing their labels to tell several runs apart.
-struct Figures<'a> {
+struct RunFigures<'a> {
     section: &'a mut Section,
     prefix: &'a str,
 }
 
-impl Figures<'_> {
-    fn took(&mut self, what: &str, value: f64, unit: &'static str) {
+impl RunFigures<'_> {
+    fn add(&mut self, what: &str, value: f64, unit: &'static str) {
         self.section.figure(format!("{}{what}", self.prefix), value, unit);
     }
 
     fn count(&mut self, what: &str, value: u64, unit: &'static str) {
-        self.took(what, value as f64, unit);
+        self.add(what, value as f64, unit);
     }
 
     fn spread(&mut self, what: &str, took_ms: &[u64]) {
         let samples: Samples = took_ms.iter().map(|ms| *ms as f64).collect();
         if samples.len() > 0 {
-            self.section.spread(&format!("{}{what}", self.prefix), &samples, "ms");
+            self.section.distribution(&format!("{}{what}", self.prefix), &samples, "ms");
         }
     }
 
-    fn run(&mut self, scenario: &Scenario, report: &Report) {
+    fn run(&mut self, scenario: &Scenario, report: &SimulationReport) {
         self.count("nodes", report.nodes as u64, "");
         self.count("hubs", scenario.hubs as u64, "");
         self.count("virtual time", report.virtual_ms / 1_000, "s");
@@ -201,7 +201,7 @@ impl Figures<'_> {
         self.spread("a profile's change durable at a node", &report.policy_ms);
         self.spread("a machine's change durable at another hub", &report.machine_ms);
         self.count("followed changes that did not arrive", report.not_arrived as u64, "");
-        self.took("each event received by a hub", report.hubs.times_received(), "times");
+        self.add("each event received by a hub", report.hubs.times_received(), "times");
         self.count("between hubs and edges", report.totals.to_edges.bytes, "B");
         self.count("between hubs", report.totals.between_hubs.bytes, "B");
         self.count("a reconnect with nothing new, larger direction", report.greeting_bytes_max, "B");
@@ -223,7 +223,7 @@ impl Figures<'_> {
         ];
         for (what, total, unit) in rows {
             let each = total as f64 / returned.edges.max(1) as f64;
-            self.took(&format!("per returning edge, {what}"), each, unit);
+            self.add(&format!("per returning edge, {what}"), each, unit);
         }
     }
 }

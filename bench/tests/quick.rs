@@ -10,7 +10,7 @@ use serde_json::Value;
 const BENCH: &str = env!("CARGO_BIN_EXE_driftless-bench");
 
 #[test]
-fn each_system_that_is_there_does_all_the_work_and_a_missing_one_is_named() {
+fn peers_measures_installed_systems_and_names_missing_ones() {
     let Some(section) = measured("peers") else { return };
     let rows = section["tables"][0]["rows"].as_array().unwrap();
     let values =
@@ -39,14 +39,14 @@ fn each_system_that_is_there_does_all_the_work_and_a_missing_one_is_named() {
 }
 
 #[test]
-fn a_write_goes_through_every_step() {
+fn write_measurement_times_every_step() {
     let Some(section) = measured("write") else { return };
     let rows = section["tables"][0]["rows"].as_array().unwrap();
     assert!(rows.len() > 10 && rows.iter().all(|row| row["values"][1].as_f64() > Some(0.0)), "{rows:?}");
 }
 
 #[test]
-fn a_crowd_is_in_sync_again_after_a_kill_of_its_hub() {
+fn crowd_resyncs_after_hub_is_killed() {
     let Some(section) = measured("crowd") else { return };
     assert!(section["figures"].to_string().contains("until all are in sync"), "{section}");
 }

@@ -7,10 +7,10 @@
 use std::error::Error;
 use std::path::PathBuf;
 
-use driftless_core::ids::{Boot, FleetId};
+use driftless_core::ids::{FleetId, WriterEpoch};
 use driftless_core::name::{Document, Kind};
 use driftless_core::owner::Handle;
-use driftless_core::replica::{ChangeRequest, Config, Replica, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, Replica, ReplicaConfig};
 use driftless_core::store::{DiskOptions, DiskStore};
 use ed25519_dalek::SigningKey;
 use serde_json::json;
@@ -21,11 +21,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     // This program is a fleet of one node, whose key is the fleet authority. A real program must generate a random key
     // and persist it.
     let key = SigningKey::from_bytes(&[7; 32]);
-    let mut boot = Boot::default();
+    let mut boot = WriterEpoch::default();
     getrandom::fill(&mut boot.0)?;
-    let config = Config { fleet: FleetId(key.verifying_key().to_bytes()), key, boot };
-    let at = dir.clone();
-    let open = move || Replica::open(DiskStore::open(&at, DiskOptions::default())?, config);
+    let config = ReplicaConfig { fleet: FleetId(key.verifying_key().to_bytes()), key, boot };
+    let store_dir = dir.clone();
+    let open = move || Replica::open(DiskStore::open(&store_dir, DiskOptions::default())?, config);
     let (store, owner) = Handle::spawn("store", open)?;
 
     let base = Document::new(Kind::Profile, "default", "store-base")?;
@@ -40,7 +40,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let patch = ChangeRequest::MergePatch(more);
     for (change, reason) in [(put, "every store has two tills"), (patch, "three on Saturdays")] {
         let now_ms = u64::try_from(std::time::UNIX_EPOCH.elapsed()?.as_millis())?;
-        let write = Write::new(base.clone(), change, "ann", now_ms).because(reason);
+        let write = DocumentWrite::new(base.clone(), change, "ann", now_ms).because(reason);
         // The write is durable when this call returns. Concurrent writes share one fsync.
         store.write(|replica| replica.write(write))??;
     }

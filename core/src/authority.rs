@@ -32,15 +32,18 @@ use serde_json::Value;
 use self::revocation::Revocations;
 use crate::authority::site_tombstone::{Decommission, marked_era};
 use crate::document::Effect;
-use crate::event::{ChainId, EXTENSION_CHECKPOINT, Event, Header, Operation};
+use crate::event::{ChainId, EXTENSION_CHECKPOINT, Event, Header, RegisterOperation};
 use crate::ids::{Author, FleetId};
 use crate::name::{Document, Kind, Scope};
 
 pub use self::proof::{PROOF_RECORDS_MAX, proves_revocation};
-pub(crate) use self::revocation::Place;
-pub use self::revocation::{List, Part, Revoked, Standing};
+pub(crate) use self::revocation::StatementPosition;
+pub use self::revocation::{RevocationCutoffs, RevocationList, RevocationPart, Revoked};
 pub use self::revocation_heads::Heads;
-pub(crate) use self::revocation_heads::{Branch, Named, named_in};
+pub(crate) use self::revocation_heads::{PinnedBranch, PinnedHead, pinned_heads};
+
+#[doc(hidden)]
+pub use crate::compat::authority::*;
 
 /// The role for which a key was enrolled.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -93,7 +96,7 @@ impl Enrolment {
 
 /// What a [`KeyStatement`] asserts about a key: enrolment or revocation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Claim {
+pub enum KeyClaim {
     /// The key is enrolled for a role.
     Enrolled(Enrolment),
     /// The key is revoked. Carries the whole revocation, or one part of a multi-part revocation.
@@ -102,11 +105,11 @@ pub enum Claim {
 
 /// An enrolment or revocation of one key by one event, which may or may not be in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Statement {
+pub struct KeyStatement {
     /// The key that is enrolled or revoked.
     pub key: Author,
     /// Whether the key is enrolled or revoked, with the details.
-    pub claim: Claim,
+    pub claim: KeyClaim,
     /// Chain (author and writer epoch) of the event that made the statement.
     pub chain: ChainId,
     /// Sequence number of that event in its chain.
@@ -114,19 +117,19 @@ pub struct Statement {
 }
 
 /// The events that made an enrolment: each chain, with the first sequence number at which it did.
-type Sources = Vec<(ChainId, u64)>;
+type EnrolmentSources = Vec<(ChainId, u64)>;
 
 /// The enrolled keys of a fleet, their revocations, and the chains that fork.
 #[derive(Debug, Clone)]
 pub struct Authority {
     fleet: FleetId,
     /// Enrolments by key, as sorted vectors: nearly all have one element, for which a B-tree would take 2 KB.
-    enrolments: BTreeMap<Author, Vec<(Enrolment, Sources)>>,
+    enrolments: BTreeMap<Author, Vec<(Enrolment, EnrolmentSources)>>,
     revocations: BTreeMap<Author, Revocations>,
     /// The lowest forked sequence number of each forked chain.
     forks: BTreeMap<Scope, BTreeMap<ChainId, u64>>,
     /// Events after a fork that stay valid because a revocation pins the last of them by id.
-    branches: BTreeMap<Scope, BTreeMap<ChainId, Branch>>,
+    branches: BTreeMap<Scope, BTreeMap<ChainId, PinnedBranch>>,
     version: u64,
 }
 
@@ -147,18 +150,20 @@ impl Authority {
 
     /// Returns the roles for which an authorised issuer ever enrolled this key, ignoring revocations.
     pub fn enrolments(&self, author: &Author) -> impl Iterator<Item = &Enrolment> {
-        let said = self.enrolments.get(author).into_iter().flatten();
-        said.filter(|(enrolment, sources)| {
-            sources.iter().any(|(chain, _)| self.could_enrol(&chain.author, enrolment))
-        })
-        .map(|(enrolment, _)| enrolment)
+        let recorded = self.enrolments.get(author).into_iter().flatten();
+        recorded
+            .filter(|(enrolment, sources)| {
+                sources.iter().any(|(chain, _)| self.could_enrol(&chain.author, enrolment))
+            })
+            .map(|(enrolment, _)| enrolment)
     }
 
     /// Returns the key's enrolments that are in force, that is, not invalidated by a fork or by the issuer's
     /// revocation.
     pub fn counted(&self, author: &Author) -> impl Iterator<Item = &Enrolment> {
-        let said = self.enrolments.get(author).into_iter().flatten();
-        said.filter(|(enrolment, sources)| self.counts(author, enrolment, sources))
+        let recorded = self.enrolments.get(author).into_iter().flatten();
+        recorded
+            .filter(|(enrolment, sources)| self.is_enrolment_in_force(author, enrolment, sources))
             .map(|(enrolment, _)| enrolment)
     }
 
@@ -172,7 +177,7 @@ impl Authority {
         let named = self
             .enrolments
             .iter()
-            .filter(|(_, said)| said.iter().any(|(what, _)| matches!(what, Enrolment::Hub { .. })));
+            .filter(|(_, recorded)| recorded.iter().any(|(what, _)| matches!(what, Enrolment::Hub { .. })));
         named.flat_map(|(author, _)| {
             self.enrolments(author).filter_map(move |what| match what {
                 Enrolment::Hub { name } => Some((author, name.as_str())),
@@ -188,26 +193,28 @@ impl Authority {
 
     /// Returns whether an effective revocation names the key.
     pub fn is_revoked(&self, author: &Author) -> bool {
-        self.revocations_of(author).is_some_and(|said| said.any(|place| self.may_revoke(place)))
+        self.revocations_of(author).is_some_and(|recorded| recorded.any(|place| self.may_revoke(place)))
     }
 
     /// Returns the positions of the events that revoke a key, for all complete revocations in force.
-    pub(crate) fn revoking(&self, author: &Author) -> BTreeSet<Place> {
-        self.revocations_of(author)
-            .map_or_else(BTreeSet::new, |said| said.counted(|place| self.may_revoke(place)))
+    pub(crate) fn revoking_events(&self, author: &Author) -> BTreeSet<StatementPosition> {
+        self.revocations_of(author).map_or_else(BTreeSet::new, |recorded| {
+            recorded.positions_in_force(|place| self.may_revoke(place))
+        })
     }
 
     /// Returns sets of events that each prove a key's revocation, smallest set first. A valid key has none.
-    pub(crate) fn proofs_of_revocation(&self, author: &Author) -> Vec<Vec<Place>> {
-        self.revocations_of(author).map_or_else(Vec::new, |said| said.proofs(|place| self.may_revoke(place)))
+    pub(crate) fn proofs_of_revocation(&self, author: &Author) -> Vec<Vec<StatementPosition>> {
+        self.revocations_of(author)
+            .map_or_else(Vec::new, |recorded| recorded.proofs(|place| self.may_revoke(place)))
     }
 
     /// Returns whether a key lost its enrolment because its issuer's revocation invalidated every enrolling event.
     pub fn is_disowned(&self, author: &Author) -> bool {
-        let said = self.enrolments.get(author).into_iter().flatten();
-        let mut enrolled = said.flat_map(|(enrolment, sources)| {
+        let recorded = self.enrolments.get(author).into_iter().flatten();
+        let mut enrolled = recorded.flat_map(|(enrolment, sources)| {
             let sources = sources.iter().filter(|(chain, _)| self.could_enrol(&chain.author, enrolment));
-            sources.map(|(chain, seq)| self.stands(chain, &enrolment.scope(), *seq))
+            sources.map(|(chain, seq)| self.survives_revocations(chain, &enrolment.scope(), *seq))
         });
         enrolled.next().is_some_and(|stands| !stands) && !enrolled.any(|stands| stands)
     }
@@ -221,8 +228,8 @@ impl Authority {
 
     /// Returns whether a key was revoked by a tombstone of the site with this scope.
     pub fn is_ended(&self, author: &Author, scope: &Scope) -> bool {
-        let mut said = self.revocations.get(author).into_iter().flat_map(Revocations::places);
-        said.any(|(chain, _)| marked_era(scope, &chain.boot) > 0)
+        let mut recorded = self.revocations.get(author).into_iter().flat_map(Revocations::positions);
+        recorded.any(|(chain, _)| marked_era(scope, &chain.boot) > 0)
     }
 
     /// Returns whether an enrolment in force lets the author write a document. Ignores a revocation of the author
@@ -251,7 +258,7 @@ impl Authority {
         let branch = || self.branch(&header.document.scope(), &header.chain);
         match self.effect(header) {
             Effect::Forked if branch().is_some_and(|branch| branch.ids.contains(&event.id())) => {
-                self.effect_before_fork(header)
+                self.effect_ignoring_forks(header)
             }
             effect => effect,
         }
@@ -267,12 +274,12 @@ impl Authority {
         if !self.forks.is_empty() && is_beyond_fork() {
             Effect::Forked
         } else {
-            self.effect_before_fork(header)
+            self.effect_ignoring_forks(header)
         }
     }
 
     /// Returns the effect of an event without regard to forks.
-    fn effect_before_fork(&self, header: &Header) -> Effect {
+    fn effect_ignoring_forks(&self, header: &Header) -> Effect {
         let chain = &header.chain;
         let document = &header.document;
         // Operator-written documents keep their full history, so a checkpoint of one is invalid.
@@ -281,7 +288,7 @@ impl Authority {
         if is_false_checkpoint || !self.could_write(&chain.author, document) {
             return Effect::Void;
         }
-        let stands = self.stands(chain, &document.scope(), header.author_seq);
+        let stands = self.survives_revocations(chain, &document.scope(), header.author_seq);
         let counts = self.allows(&chain.author, document) && stands;
         if counts { Effect::Effective } else { Effect::Withdrawn }
     }
@@ -329,54 +336,57 @@ impl Authority {
     }
 
     /// Records a statement. Returns false if it is already known.
-    pub fn add(&mut self, statement: &Statement) -> bool {
+    pub fn add(&mut self, statement: &KeyStatement) -> bool {
         self.version += 1;
-        let Statement { key, claim, chain, seq } = statement;
+        let KeyStatement { key, claim, chain, seq } = statement;
         match claim {
-            Claim::Enrolled(enrolment) => {
+            KeyClaim::Enrolled(enrolment) => {
                 let is_new = !self.knows(statement);
                 if is_new {
                     *entry(entry(self.enrolments.entry(*key).or_default(), enrolment), chain) = *seq;
                 }
                 is_new
             }
-            Claim::Revoked(said) => self.revocations.entry(*key).or_default().add((*chain, *seq), said),
+            KeyClaim::Revoked(recorded) => {
+                self.revocations.entry(*key).or_default().add((*chain, *seq), recorded)
+            }
         }
     }
 
     /// Returns whether a statement is recorded.
-    pub fn knows(&self, statement: &Statement) -> bool {
-        let Statement { key, claim, chain, seq } = statement;
+    pub fn knows(&self, statement: &KeyStatement) -> bool {
+        let KeyStatement { key, claim, chain, seq } = statement;
         match claim {
-            Claim::Enrolled(enrolment) => {
-                let said = self.enrolments.get(key).into_iter().flatten();
-                let mut sources = said.filter(|(what, _)| what == enrolment).flat_map(|(_, sources)| sources);
+            KeyClaim::Enrolled(enrolment) => {
+                let recorded = self.enrolments.get(key).into_iter().flatten();
+                let mut sources =
+                    recorded.filter(|(what, _)| what == enrolment).flat_map(|(_, sources)| sources);
                 sources.any(|(source, first)| source == chain && first <= seq)
             }
-            Claim::Revoked(said) => {
-                self.revocations.get(key).is_some_and(|known| known.knows((*chain, *seq), said))
+            KeyClaim::Revoked(recorded) => {
+                self.revocations.get(key).is_some_and(|known| known.knows((*chain, *seq), recorded))
             }
         }
     }
 
     /// Removes a statement whose event the replica no longer stores.
-    pub fn remove(&mut self, statement: &Statement) {
+    pub fn remove(&mut self, statement: &KeyStatement) {
         self.version += 1;
-        let Statement { key, claim, chain, seq } = statement;
+        let KeyStatement { key, claim, chain, seq } = statement;
         match claim {
-            Claim::Enrolled(enrolment) => {
-                let Some(said) = self.enrolments.get_mut(key) else { return };
-                said.retain_mut(|(what, sources)| {
+            KeyClaim::Enrolled(enrolment) => {
+                let Some(recorded) = self.enrolments.get_mut(key) else { return };
+                recorded.retain_mut(|(what, sources)| {
                     sources.retain(|(source, _)| what != enrolment || source != chain);
                     !sources.is_empty()
                 });
-                if said.is_empty() {
+                if recorded.is_empty() {
                     self.enrolments.remove(key);
                 }
             }
-            Claim::Revoked(said) => {
+            KeyClaim::Revoked(recorded) => {
                 let Some(known) = self.revocations.get_mut(key) else { return };
-                known.remove((*chain, *seq), said);
+                known.remove((*chain, *seq), recorded);
                 if known.is_empty() {
                     self.revocations.remove(key);
                 }
@@ -392,17 +402,19 @@ impl Authority {
         let mut open = vec![*key];
         while let Some(issuer) = open.pop() {
             // Only statements issued by the fleet authority or a hub are recorded.
-            let has_say = self.is_fleet(&issuer) || self.is_known_hub(&issuer);
-            if !resting.insert(issuer) || !has_say {
+            let is_issuer = self.is_fleet(&issuer) || self.is_known_hub(&issuer);
+            if !resting.insert(issuer) || !is_issuer {
                 continue;
             }
-            let issued = self.enrolments.iter().filter(|(_, said)| {
-                said.iter().flat_map(|(_, sources)| sources).any(|(chain, _)| chain.author == issuer)
+            let issued = self.enrolments.iter().filter(|(_, recorded)| {
+                recorded.iter().flat_map(|(_, sources)| sources).any(|(chain, _)| chain.author == issuer)
             });
             open.extend(issued.map(|(author, _)| *author));
             // Keys that the fleet's authority revoked depend on its statements too.
-            let revoked =
-                self.revocations.iter().filter(|(_, said)| said.places().any(|(c, _)| c.author == issuer));
+            let revoked = self
+                .revocations
+                .iter()
+                .filter(|(_, recorded)| recorded.positions().any(|(c, _)| c.author == issuer));
             open.extend(revoked.map(|(author, _)| *author));
         }
         resting
@@ -420,12 +432,12 @@ impl Authority {
 
     /// Returns whether the fleet's authority ever enrolled a key as a hub's. No other key can do so.
     fn is_known_hub(&self, author: &Author) -> bool {
-        let said = self.enrolments.get(author).into_iter().flatten();
-        said.into_iter().any(|(what, _)| matches!(what, Enrolment::Hub { .. }))
+        let recorded = self.enrolments.get(author).into_iter().flatten();
+        recorded.into_iter().any(|(what, _)| matches!(what, Enrolment::Hub { .. }))
     }
 
     /// Returns whether at least one of the events that made this enrolment is still valid.
-    fn counts(&self, key: &Author, enrolment: &Enrolment, sources: &Sources) -> bool {
+    fn is_enrolment_in_force(&self, key: &Author, enrolment: &Enrolment, sources: &EnrolmentSources) -> bool {
         let scope = enrolment.scope();
         sources.iter().any(|(chain, seq)| {
             let is_site = matches!(enrolment, Enrolment::Site { .. });
@@ -434,7 +446,7 @@ impl Authority {
                 && if self.is_beyond_fork(&scope, chain, *seq) {
                     self.enrols_on_branch(key, enrolment, (&scope, chain))
                 } else {
-                    self.stands(chain, &scope, *seq)
+                    self.survives_revocations(chain, &scope, *seq)
                 }
         })
     }
@@ -443,9 +455,10 @@ impl Authority {
     ///
     /// This depends only on statements of the fleet authority, so the mutual recursion terminates.
     fn is_hub(&self, author: &Author) -> bool {
-        let said = self.enrolments.get(author).into_iter().flatten();
-        said.filter(|(what, _)| matches!(what, Enrolment::Hub { .. }))
-            .any(|(what, sources)| self.counts(author, what, sources))
+        let recorded = self.enrolments.get(author).into_iter().flatten();
+        recorded
+            .filter(|(what, _)| matches!(what, Enrolment::Hub { .. }))
+            .any(|(what, sources)| self.is_enrolment_in_force(author, what, sources))
     }
 
     fn is_beyond_fork(&self, scope: &Scope, chain: &ChainId, seq: u64) -> bool {
@@ -453,9 +466,11 @@ impl Authority {
     }
 
     /// Returns whether an event stays valid under every revocation of its author.
-    fn stands(&self, chain: &ChainId, scope: &Scope, seq: u64) -> bool {
-        let said = self.revocations_of(&chain.author);
-        said.is_none_or(|said| said.let_stand((scope, &chain.boot, seq), |place| self.may_revoke(place)))
+    fn survives_revocations(&self, chain: &ChainId, scope: &Scope, seq: u64) -> bool {
+        let recorded = self.revocations_of(&chain.author);
+        recorded.is_none_or(|recorded| {
+            recorded.keep_valid((scope, &chain.boot, seq), |place| self.may_revoke(place))
+        })
     }
 
     /// Returns the revocations of a key. The fleet's own key cannot be revoked, because only that key could
@@ -474,7 +489,7 @@ impl Authority {
     /// Extracts the enrolments and revocations that an event makes, whether or not they are in force.
     ///
     /// Returns none if the event's author is not allowed to issue them.
-    pub fn statements(&self, event: &Event) -> Vec<Statement> {
+    pub fn statements(&self, event: &Event) -> Vec<KeyStatement> {
         match self.decommission(event) {
             Some(record) => record.statements(event),
             None => self.statement(event).into_iter().collect(),
@@ -489,7 +504,7 @@ impl Authority {
         self.is_fleet(&event.header().chain.author).then(|| Decommission::in_event(event)).flatten()
     }
 
-    fn statement(&self, event: &Event) -> Option<Statement> {
+    fn statement(&self, event: &Event) -> Option<KeyStatement> {
         let header = event.header();
         let document = &header.document;
         let chain = header.chain;
@@ -498,7 +513,7 @@ impl Authority {
         let (key, claim) = match document.kind() {
             Kind::Hub if is_fleet => {
                 let enrolment = Enrolment::Hub { name: document.name().to_owned() };
-                (enrolled_key(event)?, Claim::Enrolled(enrolment))
+                (enrolled_key(event)?, KeyClaim::Enrolled(enrolment))
             }
             // Statements from unauthorised issuers are ignored, because they would only waste memory.
             Kind::Member if is_fleet || self.is_known_hub(&chain.author) => {
@@ -506,14 +521,14 @@ impl Authority {
                 let namespace = document.namespace().to_owned();
                 let site = site.to_owned();
                 let node = node.to_owned();
-                (enrolled_key(event)?, Claim::Enrolled(Enrolment::Site { namespace, site, node }))
+                (enrolled_key(event)?, KeyClaim::Enrolled(Enrolment::Site { namespace, site, node }))
             }
             Kind::Revocation if is_fleet => {
-                (enrolled_key(event)?, Claim::Revoked(List::in_event(event).into()))
+                (enrolled_key(event)?, KeyClaim::Revoked(RevocationList::in_event(event).into()))
             }
             _ => return None,
         };
-        Some(Statement { key, claim, chain, seq })
+        Some(KeyStatement { key, claim, chain, seq })
     }
 }
 
@@ -521,15 +536,15 @@ impl Authority {
 impl Authority {
     /// Adds an enrolment, as if the fleet's authority had written it in its first event.
     pub(crate) fn enrol(&mut self, key: Author, enrolment: Enrolment) {
-        let chain = ChainId { author: self.fleet.into(), boot: crate::ids::Boot([0; 16]) };
-        self.add(&Statement { key, claim: Claim::Enrolled(enrolment), chain, seq: 1 });
+        let chain = ChainId { author: self.fleet.into(), boot: crate::ids::WriterEpoch([0; 16]) };
+        self.add(&KeyStatement { key, claim: KeyClaim::Enrolled(enrolment), chain, seq: 1 });
     }
 }
 
 /// Returns the value that an event writes to a register.
 fn put_value(event: &Event, wanted: &str) -> Option<Value> {
     event.operations().iter().find_map(|operation| match operation {
-        Operation::Put { path, value } if path == wanted => serde_json::from_str(value).ok(),
+        RegisterOperation::Put { path, value } if path == wanted => serde_json::from_str(value).ok(),
         _ => None,
     })
 }
@@ -540,12 +555,12 @@ fn enrolled_key(event: &Event) -> Option<Author> {
 
 /// Returns the value of a key in a sorted list. A new key gets the default value.
 fn entry<'l, K: Ord + Clone, V: Default>(list: &'l mut Vec<(K, V)>, key: &K) -> &'l mut V {
-    let place = list.binary_search_by(|(known, _)| known.cmp(key)).unwrap_or_else(|place| {
+    let index = list.binary_search_by(|(known, _)| known.cmp(key)).unwrap_or_else(|place| {
         list.reserve_exact(1);
         list.insert(place, (key.clone(), V::default()));
         place
     });
-    &mut list[place].1
+    &mut list[index].1
 }
 
 #[cfg(test)]

@@ -41,15 +41,18 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::document::checkpoint::Checkpoint;
-use crate::document::role::{Role, writes_spec};
+use crate::document::role::{EventRole, writes_spec};
 use crate::event::transaction::TransactionMark;
-use crate::event::{ChainId, Event, Operation};
+use crate::event::{ChainId, Event, RegisterOperation};
 use crate::ids::{Author, EventId};
 
-pub use conflict::{Conflict, ConflictKind, NODE_ANNOTATIONS, is_of_nodes};
+pub use conflict::{ConflictKind, NODE_ANNOTATIONS, RegisterConflict, is_node_annotation};
 pub(crate) use conflict::{is_empty_map, same_value};
-pub(crate) use coverage::Chains;
+pub(crate) use coverage::ChainSeqs;
 pub use replay::RebuildError;
+
+#[doc(hidden)]
+pub use crate::compat::document::*;
 
 /// Maximum size of a live document in bytes, counting the paths and values of its registers.
 pub const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
@@ -89,7 +92,7 @@ impl Effect {
 
 /// Whether a document's history is complete, or why events may be missing from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Past {
+pub enum HistoryCompleteness {
     /// Every event that is not compacted into a checkpoint is present. A missing one is an error.
     Whole,
     /// An author fenced old writer epochs. Their events are gone, even if no checkpoint compacted them.
@@ -156,7 +159,7 @@ impl Origin {
 
 /// How applying one event changed a document.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct DocumentApplyOutcome {
     /// Registers, incarnation or deletion may have changed.
     pub changed: bool,
     /// The document did not exist before and exists now.
@@ -167,14 +170,14 @@ pub struct Applied {
 
 /// The size of a document's retained history: the events that no checkpoint has compacted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct HistorySize {
     /// Number of events, including the newest checkpoint.
     pub events: u64,
     /// Total size of these events, as measured by [`Event::bytes`].
     pub bytes: u64,
 }
 
-impl Kept {
+impl HistorySize {
     fn add(&mut self, event: &Event) {
         self.events += 1;
         self.bytes = self.bytes.saturating_add(event.bytes() as u64);
@@ -198,11 +201,11 @@ pub struct DocumentState {
     /// Greatest Lamport time of all events.
     lamport: u64,
     /// Greatest `author_seq` of each chain in this document, sorted by chain.
-    seen: Chains,
+    seen: ChainSeqs,
     /// For each chain, the sequence number up to which checkpoints have compacted its events.
-    covered: Chains,
+    compacted: ChainSeqs,
     /// Size of the events that no checkpoint has compacted.
-    kept: Kept,
+    retained: HistorySize,
     needs_version: Option<u32>,
     incarnation: u32,
     /// Least and greatest stamp among the applied events of this incarnation.
@@ -216,19 +219,19 @@ pub struct DocumentState {
     removals: BTreeMap<Arc<str>, Vec<Stamp>>,
     /// Provenance of the events that values, removals, `first` and `last` refer to. Boxed because most documents have
     /// few, and a B-tree node of unboxed ones would take 2 KB.
-    origins: BTreeMap<EventId, Box<Referred>>,
+    origins: BTreeMap<EventId, Box<RefCountedOrigin>>,
 }
 
 /// An origin, and the number of values and removals that refer to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Referred {
+struct RefCountedOrigin {
     origin: Origin,
     values: u32,
     /// The event's transaction, if that has a rank.
     mark: Option<TransactionMark>,
 }
 
-impl Referred {
+impl RefCountedOrigin {
     fn of(event: &Event) -> Box<Self> {
         let mark = event.header().transaction().filter(|mark| mark.rank > 0);
         Box::new(Self { origin: Origin::of(event), values: 0, mark })
@@ -242,8 +245,8 @@ impl DocumentState {
     }
 
     /// Returns whether any of the document's events have been compacted into a checkpoint.
-    pub(crate) fn is_covering(&self) -> bool {
-        !self.covered.entries().is_empty()
+    pub(crate) fn has_compacted_events(&self) -> bool {
+        !self.compacted.entries().is_empty()
     }
 
     /// Returns the dependencies of the next local event, in ascending order.
@@ -310,7 +313,7 @@ impl DocumentState {
     /// filled.
     ///
     /// Also true while a head may be an edit of an earlier incarnation, which leaves no trace in the registers.
-    pub(crate) fn is_contested(&self) -> bool {
+    pub(crate) fn may_have_conflicts(&self) -> bool {
         (self.incarnation > 1 && self.heads.len() > 1)
             || !self.removals.is_empty()
             || !self.conflicts().is_empty()
@@ -350,8 +353,8 @@ impl DocumentState {
     }
 
     /// Returns the number and size of the events that no checkpoint has compacted.
-    pub fn kept(&self) -> Kept {
-        self.kept
+    pub fn kept(&self) -> HistorySize {
+        self.retained
     }
 
     /// Returns the bytes of all paths and values, concurrent values included. Costs a walk over the
@@ -365,11 +368,11 @@ impl DocumentState {
 
     /// Returns whether a checkpoint has compacted this event. The replica must never accept such an event again.
     pub fn covers(&self, chain: &ChainId, author_seq: u64) -> bool {
-        self.covered.reaches(chain, author_seq)
+        self.compacted.reaches(chain, author_seq)
     }
 
     /// Returns whether the state includes this event or a later one of its chain.
-    pub(crate) fn has_executed(&self, chain: &ChainId, author_seq: u64) -> bool {
+    pub(crate) fn has_applied(&self, chain: &ChainId, author_seq: u64) -> bool {
         self.seen.reaches(chain, author_seq)
     }
 
@@ -378,35 +381,39 @@ impl DocumentState {
     /// The cost is proportional to the size of the event, not of the state. The caller must pass each event once.
     /// Already compacted events are ignored. A checkpoint is accepted only if it equals the current state. On error the
     /// state is unchanged.
-    pub fn apply(&mut self, event: &Event, effect: Effect) -> Result<Applied, NeedsHistory> {
+    pub fn apply(&mut self, event: &Event, effect: Effect) -> Result<DocumentApplyOutcome, NeedsHistory> {
         let header = event.header();
         if self.covers(&header.chain, header.author_seq) {
-            return Ok(Applied::default());
+            return Ok(DocumentApplyOutcome::default());
         }
         let stamp = Stamp::of(event);
         let precedes_first = self.first.is_some_and(|first| stamp < first);
-        let role = Role::of(event, effect);
-        let is_general = matches!(role, Role::Covering(_)) || effect == Effect::Forked;
+        let role = EventRole::of(event, effect);
+        let is_general = matches!(role, EventRole::WithdrawnCheckpoint(_)) || effect == Effect::Forked;
         if header.dependencies != self.heads || precedes_first || is_general {
             return Err(NeedsHistory);
         }
         // A checkpoint that differs from the state overrides the events that it compacts, which needs a rebuild.
-        if let Role::Checkpoint(checkpoint) = &role {
+        if let EventRole::Checkpoint(checkpoint) = &role {
             let agrees = Checkpoint::of(self).is_ok_and(|own| own == **checkpoint);
             if !agrees || header.lamport <= self.lamport {
                 return Err(NeedsHistory);
             }
-            self.covered = self.seen.clone();
-            self.kept = Kept::default();
+            self.compacted = self.seen.clone();
+            self.retained = HistorySize::default();
             // A checkpoint supersedes the losing removals and does not record them.
             let lost = std::mem::take(&mut self.removals);
             lost.into_values().flatten().for_each(|stamp| self.release(stamp));
         }
         let was_live = self.is_live();
-        self.enter(event, &role);
-        let changed = self.execute(event, &role, stamp);
+        self.advance_head(event, &role);
+        let changed = self.apply_operations(event, &role, stamp);
         let live = self.is_live();
-        Ok(Applied { changed, created: live && !was_live, deleted: was_live && self.is_deleted() })
+        Ok(DocumentApplyOutcome {
+            changed,
+            created: live && !was_live,
+            deleted: was_live && self.is_deleted(),
+        })
     }
 
     /// Rebuilds the state from all events of one document, given in any order.
@@ -415,24 +422,24 @@ impl DocumentState {
     /// event. With a checkpoint, each point where branches diverge or merge adds up to 0.5 ms, so callers should
     /// rebuild once per batch of events.
     pub fn rebuild<'a>(events: impl IntoIterator<Item = (&'a Event, Effect)>) -> Result<Self, RebuildError> {
-        replay::rebuild(events, Past::Whole)
+        replay::rebuild(events, HistoryCompleteness::Whole)
     }
 
     /// Rebuilds the state from a history that may lack some dependencies: see [`HistoryCompleteness`].
     pub fn rebuild_from<'a>(
-        past: Past,
+        past: HistoryCompleteness,
         events: impl IntoIterator<Item = (&'a Event, Effect)>,
     ) -> Result<Self, RebuildError> {
         match past {
-            Past::Whole | Past::Closed => replay::rebuild(events, past),
-            Past::Trimmed => entry::Replay::of(events).map(|replay| replay.state()),
+            HistoryCompleteness::Whole | HistoryCompleteness::Closed => replay::rebuild(events, past),
+            HistoryCompleteness::Trimmed => entry::TrimmedReplay::of(events).map(|replay| replay.state()),
         }
     }
 
     /// Returns the start time of the author's oldest writer epoch before `time_ms` that has uncompacted events here.
-    pub(crate) fn uncovered_before(&self, author: &Author, time_ms: u64) -> Option<u64> {
+    pub(crate) fn oldest_uncompacted_epoch(&self, author: &Author, time_ms: u64) -> Option<u64> {
         let uncovered = self.seen.entries().iter().filter(|(chain, seq)| {
-            chain.author == *author && chain.started_before(time_ms) && !self.covered.reaches(chain, *seq)
+            chain.author == *author && chain.started_before(time_ms) && !self.compacted.reaches(chain, *seq)
         });
         uncovered.filter_map(|(chain, _)| chain.boot.started_ms()).min()
     }
@@ -454,18 +461,18 @@ impl DocumentState {
     }
 
     /// Makes an event the only head, and updates the causal metadata for it.
-    fn enter(&mut self, event: &Event, role: &Role) {
+    fn advance_head(&mut self, event: &Event, role: &EventRole) {
         self.heads = vec![event.id()];
-        self.count(event, role);
+        self.record_event(event, role);
     }
 
     /// Updates the Lamport clock, the per-chain sequence numbers and the history size for an event.
-    fn count(&mut self, event: &Event, role: &Role) {
+    fn record_event(&mut self, event: &Event, role: &EventRole) {
         let header = event.header();
         self.lamport = self.lamport.max(header.lamport);
         self.seen.raise(header.chain, header.author_seq);
-        self.kept.add(event);
-        if let Role::Unknown { version } = role {
+        self.retained.add(event);
+        if let EventRole::Unknown { version } = role {
             self.needs_version = self.needs_version.max(Some(*version));
         }
     }
@@ -484,9 +491,9 @@ impl DocumentState {
 
     /// Applies the operations of an event that causally follows all others. Returns whether the registers may have
     /// changed.
-    fn execute(&mut self, event: &Event, role: &Role, stamp: Stamp) -> bool {
+    fn apply_operations(&mut self, event: &Event, role: &EventRole, stamp: Stamp) -> bool {
         let incarnation = event.header().incarnation;
-        if !role.is_executed() || incarnation < self.incarnation {
+        if !role.is_applied() || incarnation < self.incarnation {
             return false;
         }
         let starts = incarnation > self.incarnation;
@@ -501,16 +508,18 @@ impl DocumentState {
         } else if writes_spec(event) {
             self.spec_changes += 1;
         }
-        self.origins.insert(stamp.id, Referred::of(event));
+        self.origins.insert(stamp.id, RefCountedOrigin::of(event));
         let mut values = 0;
         for operation in role.operations(event) {
             match operation {
-                Operation::Put { path, value } => {
+                RegisterOperation::Put { path, value } => {
                     self.put(path, Stamped { value: value.clone(), stamp });
                     values += 1;
                 }
-                Operation::Delete { path } => self.delete(path),
-                Operation::Unknown { .. } => unreachable!("an event with unknown operations is not executed"),
+                RegisterOperation::Delete { path } => self.delete(path),
+                RegisterOperation::Unknown { .. } => {
+                    unreachable!("an event with unknown operations is not executed")
+                }
             }
         }
         if let Some(referred) = self.origins.get_mut(&stamp.id) {
@@ -549,10 +558,10 @@ impl DocumentState {
         if let Some(referred) = self.origins.get_mut(&stamp.id) {
             referred.values -= 1;
         }
-        self.drop_unreferred(stamp);
+        self.drop_unreferenced_origin(stamp);
     }
 
-    fn drop_unreferred(&mut self, stamp: Stamp) {
+    fn drop_unreferenced_origin(&mut self, stamp: Stamp) {
         let unreferred = self.origins.get(&stamp.id).is_some_and(|referred| referred.values == 0);
         if unreferred && Some(stamp) != self.first && Some(stamp) != self.last {
             self.origins.remove(&stamp.id);
@@ -563,7 +572,7 @@ impl DocumentState {
     fn advance_last(&mut self, stamp: Stamp) {
         let before = self.last;
         self.last = before.max(Some(stamp));
-        before.into_iter().for_each(|before| self.drop_unreferred(before));
-        self.drop_unreferred(stamp);
+        before.into_iter().for_each(|before| self.drop_unreferenced_origin(before));
+        self.drop_unreferenced_origin(stamp);
     }
 }

@@ -20,10 +20,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::event::codec::{DecodeError, Reader, Writer, blob_bytes, varint_bytes};
-use crate::ids::{Author, Boot, EventId, FleetId};
+use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError, blob_bytes, varint_bytes};
+use crate::ids::{Author, EventId, FleetId, WriterEpoch};
 use crate::json::pointer;
 use crate::name::Document;
+
+#[doc(hidden)]
+pub use crate::compat::event::*;
 
 /// The schema version that this software writes.
 pub const SCHEMA_VERSION: u32 = 1;
@@ -71,7 +74,7 @@ pub const EXTENSION_CREATION: u32 = 7;
 pub const EXTENSION_OVERWRITES: u32 = 8;
 
 /// A random id shared by all writes of one command, so that an operator can revert the command as a whole.
-pub type Batch = [u8; 8];
+pub type BatchId = [u8; 8];
 
 /// Identifies a chain within a scope: the hash-linked events that one author wrote in one writer epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -79,19 +82,19 @@ pub struct ChainId {
     /// The key that signed the events.
     pub author: Author,
     /// The writer epoch: one run of the author's process.
-    pub boot: Boot,
+    pub boot: WriterEpoch,
 }
 
 impl ChainId {
     /// Returns the pseudo-chain under which an author's epoch fence is listed: see
     /// [`crate::event::record::boot_retirement`].
     pub fn closing(author: Author) -> Self {
-        Self { author, boot: Boot::CLOSING }
+        Self { author, boot: WriterEpoch::CLOSING }
     }
 
     /// Returns whether this is the pseudo-chain of an epoch fence, rather than a chain of events.
     pub fn is_closing(&self) -> bool {
-        self.boot == Boot::CLOSING
+        self.boot == WriterEpoch::CLOSING
     }
 
     /// Returns whether the chain's writer epoch can be fenced and started before `time_ms`.
@@ -120,7 +123,7 @@ pub struct Header {
     /// epoch, if any.
     pub previous: Option<EventId>,
     /// For the first event of a writer epoch: the previous epoch, and the `author_seq` of `previous` in it.
-    pub succeeds: Option<(Boot, u64)>,
+    pub succeeds: Option<(WriterEpoch, u64)>,
     /// Heads of the document as the author saw them, in ascending order.
     pub dependencies: Vec<EventId>,
     /// Lamport time: one more than the greatest among the dependencies.
@@ -137,19 +140,19 @@ pub struct Header {
 
 impl Header {
     /// Returns the id of the batch (one command) that this event's write belongs to, if the header carries one.
-    pub fn batch(&self) -> Option<Batch> {
+    pub fn batch(&self) -> Option<BatchId> {
         self.extensions.get(&EXTENSION_BATCH)?.as_slice().try_into().ok()
     }
 
     /// Returns this header without chain links, as the first event of a writer epoch that has no predecessor.
-    pub(crate) fn alone(self) -> Self {
+    pub(crate) fn without_chain_links(self) -> Self {
         Self { author_seq: 1, previous: None, succeeds: None, ..self }
     }
 }
 
 /// One change to one register of a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Operation {
+pub enum RegisterOperation {
     /// Sets the register to one JSON value that is not a non-empty map.
     Put {
         /// RFC 6901 pointer into the resource.
@@ -175,7 +178,7 @@ pub enum Operation {
     },
 }
 
-impl Operation {
+impl RegisterOperation {
     /// Returns the path of the register.
     pub fn path(&self) -> &str {
         match self {
@@ -198,14 +201,14 @@ impl Operation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     header: Header,
-    operations: Vec<Operation>,
+    operations: Vec<RegisterOperation>,
     id: EventId,
     bytes: usize,
 }
 
 impl Event {
     /// Creates an event and computes its id. Sorts the operations by path.
-    pub fn new(header: Header, mut operations: Vec<Operation>) -> Self {
+    pub fn new(header: Header, mut operations: Vec<RegisterOperation>) -> Self {
         operations.sort_by(|a, b| a.path().cmp(b.path()));
         let encoded = encode_operations(&operations);
         let (id, bytes) = event_id(&header, &encoded);
@@ -223,7 +226,7 @@ impl Event {
     /// The result is for display only. It has the first event's id, which does not match its content, so no replica
     /// applies, stores or sends it.
     pub(crate) fn joined(events: &[Arc<Self>]) -> Self {
-        let mut operations: Vec<Operation> =
+        let mut operations: Vec<RegisterOperation> =
             events.iter().flat_map(|event| event.operations.iter().cloned()).collect();
         operations.sort_by(|a, b| a.path().cmp(b.path()));
         let bytes = events.iter().map(|event| event.bytes).sum();
@@ -241,7 +244,7 @@ impl Event {
     }
 
     /// Returns the event's operations by ascending path.
-    pub fn operations(&self) -> &[Operation] {
+    pub fn operations(&self) -> &[RegisterOperation] {
         &self.operations
     }
 
@@ -274,7 +277,8 @@ impl Event {
 
     /// Returns whether only a newer release can apply the event. Nodes still store and relay such events.
     pub fn needs_newer_version(&self) -> bool {
-        let is_unknown = |operation: &Operation| matches!(operation, Operation::Unknown { .. });
+        let is_unknown =
+            |operation: &RegisterOperation| matches!(operation, RegisterOperation::Unknown { .. });
         self.header.schema > SCHEMA_VERSION || (self.operations.iter().any(is_unknown) && !self.is_append())
     }
 }
@@ -282,7 +286,7 @@ impl Event {
 /// Returns an event's id and its encoded size. The id is BLAKE3 over the header and the BLAKE3 of the
 /// operations.
 fn event_id(header: &Header, operations: &[u8]) -> (EventId, usize) {
-    let mut writer = Writer { bytes: Vec::with_capacity(384) };
+    let mut writer = BinaryWriter { bytes: Vec::with_capacity(384) };
     encode_header(&mut writer, header);
     let bytes = writer.bytes.len() + operations.len();
     writer.fixed(blake3::hash(operations).as_bytes());
@@ -291,7 +295,7 @@ fn event_id(header: &Header, operations: &[u8]) -> (EventId, usize) {
     (EventId(*hasher.finalize().as_bytes()), bytes)
 }
 
-fn encode_header(writer: &mut Writer, header: &Header) {
+fn encode_header(writer: &mut BinaryWriter, header: &Header) {
     writer.varint(u64::from(header.schema));
     writer.fixed(&header.fleet.0);
     writer.byte(header.document.kind() as u8);
@@ -328,7 +332,7 @@ fn encode_header(writer: &mut Writer, header: &Header) {
 }
 
 /// Encodes tagged extensions, in ascending order of their tags.
-pub(crate) fn encode_extensions(writer: &mut Writer, extensions: &BTreeMap<u32, Vec<u8>>) {
+pub(crate) fn encode_extensions(writer: &mut BinaryWriter, extensions: &BTreeMap<u32, Vec<u8>>) {
     writer.varint(extensions.len() as u64);
     for (tag, bytes) in extensions {
         writer.varint(u64::from(*tag));
@@ -337,7 +341,9 @@ pub(crate) fn encode_extensions(writer: &mut Writer, extensions: &BTreeMap<u32, 
 }
 
 /// Decodes tagged extensions. The tags must ascend.
-pub(crate) fn decode_extensions(reader: &mut Reader<'_>) -> Result<BTreeMap<u32, Vec<u8>>, DecodeError> {
+pub(crate) fn decode_extensions(
+    reader: &mut BinaryReader<'_>,
+) -> Result<BTreeMap<u32, Vec<u8>>, DecodeError> {
     let mut extensions = BTreeMap::new();
     let mut total = 0;
     for _ in 0..reader.count(64, "extension count")? {
@@ -357,14 +363,14 @@ pub(crate) fn decode_extensions(reader: &mut Reader<'_>) -> Result<BTreeMap<u32,
 const CODE_PUT: u8 = 1;
 const CODE_DELETE: u8 = 2;
 
-fn encode_operations(operations: &[Operation]) -> Vec<u8> {
-    let mut writer = Writer { bytes: Vec::with_capacity(operations_bytes(operations)) };
+fn encode_operations(operations: &[RegisterOperation]) -> Vec<u8> {
+    let mut writer = BinaryWriter { bytes: Vec::with_capacity(operations_bytes(operations)) };
     writer.varint(operations.len() as u64);
     for operation in operations {
         let (code, argument): (u8, &[u8]) = match operation {
-            Operation::Put { value, .. } => (CODE_PUT, value.as_bytes()),
-            Operation::Delete { .. } => (CODE_DELETE, &[]),
-            Operation::Unknown { code, argument, .. } => (*code, argument),
+            RegisterOperation::Put { value, .. } => (CODE_PUT, value.as_bytes()),
+            RegisterOperation::Delete { .. } => (CODE_DELETE, &[]),
+            RegisterOperation::Unknown { code, argument, .. } => (*code, argument),
         };
         writer.byte(code);
         writer.text(operation.path());
@@ -374,17 +380,17 @@ fn encode_operations(operations: &[Operation]) -> Vec<u8> {
 }
 
 /// Returns the encoded size of these operations in bytes.
-pub(crate) fn operations_bytes(operations: &[Operation]) -> usize {
-    varint_bytes(operations.len() as u64) + operations.iter().map(Operation::bytes).sum::<usize>()
+pub(crate) fn operations_bytes(operations: &[RegisterOperation]) -> usize {
+    varint_bytes(operations.len() as u64) + operations.iter().map(RegisterOperation::bytes).sum::<usize>()
 }
 
-fn decode_operations(bytes: &[u8]) -> Result<Vec<Operation>, DecodeError> {
-    let mut reader = Reader::new(bytes);
+fn decode_operations(bytes: &[u8]) -> Result<Vec<RegisterOperation>, DecodeError> {
+    let mut reader = BinaryReader::new(bytes);
     if bytes.len() > EVENT_BYTES_MAX {
         return Err(reader.fault("operations: over 64 KiB"));
     }
     let count = reader.count(OPERATIONS_MAX, "operation count")?;
-    let mut operations: Vec<Operation> = Vec::with_capacity(count);
+    let mut operations: Vec<RegisterOperation> = Vec::with_capacity(count);
     for _ in 0..count {
         let code = reader.byte("operation code")?;
         let path = reader.text(PATH_BYTES_MAX, "operation path")?.to_owned();
@@ -399,11 +405,11 @@ fn decode_operations(bytes: &[u8]) -> Result<Vec<Operation>, DecodeError> {
                 if !is_register_value(text) {
                     return Err(reader.fault("value"));
                 }
-                Operation::Put { path, value: text.into() }
+                RegisterOperation::Put { path, value: text.into() }
             }
-            CODE_DELETE if argument.is_empty() => Operation::Delete { path },
+            CODE_DELETE if argument.is_empty() => RegisterOperation::Delete { path },
             CODE_DELETE => return Err(reader.fault("delete with an argument")),
-            code => Operation::Unknown { code, path, argument: argument.into() },
+            code => RegisterOperation::Unknown { code, path, argument: argument.into() },
         });
     }
     reader.end("operations: trailing bytes")?;
@@ -472,7 +478,7 @@ pub(crate) mod tests {
             fleet: FleetId([1; 32]),
             document: Document::new(Kind::Profile, "acme", "store-base").unwrap(),
             incarnation: 1,
-            chain: ChainId { author: Author([2; 32]), boot: Boot([3; 16]) },
+            chain: ChainId { author: Author([2; 32]), boot: WriterEpoch([3; 16]) },
             author_seq: 1,
             previous: None,
             succeeds: None,
@@ -485,12 +491,12 @@ pub(crate) mod tests {
         }
     }
 
-    pub(crate) fn put(path: &str, value: &str) -> Operation {
-        Operation::Put { path: path.into(), value: value.into() }
+    pub(crate) fn put(path: &str, value: &str) -> RegisterOperation {
+        RegisterOperation::Put { path: path.into(), value: value.into() }
     }
 
     #[test]
-    fn the_id_is_the_same_for_ever() {
+    fn event_id_matches_golden_value() {
         let event = Event::new(sample_header(), vec![put("/spec/values/pos/replicas", "2")]);
         let golden = "721291f8a3728af9dbacc0d7454168f1f276c4ed8250807a8f4d13e031b91f70";
         assert_eq!(event.id().to_string(), golden);
@@ -511,7 +517,7 @@ pub(crate) mod tests {
             |h| h.chain.boot.0[0] = 9,
             |h| h.author_seq = 2,
             |h| h.previous = Some(EventId([9; 32])),
-            |h| h.succeeds = Some((Boot([9; 16]), 1)),
+            |h| h.succeeds = Some((WriterEpoch([9; 16]), 1)),
             |h| h.dependencies.push(EventId([9; 32])),
             |h| h.lamport = 2,
             |h| h.time_ms += 1,
@@ -549,7 +555,7 @@ pub(crate) mod tests {
 
     #[test]
     fn unknown_operations_are_kept() {
-        let unknown = Operation::Unknown { code: 77, path: "/x".into(), argument: vec![1, 2].into() };
+        let unknown = RegisterOperation::Unknown { code: 77, path: "/x".into(), argument: vec![1, 2].into() };
         let event = Event::new(sample_header(), vec![unknown]);
         let decoded = Event::decode(sample_header(), &event.encoded_operations()).unwrap();
         assert_eq!(decoded.id(), event.id());

@@ -9,6 +9,9 @@ use std::str::FromStr;
 use ed25519_dalek::{Signature, VerifyingKey};
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::ids::*;
+
 /// A string is not the hex form of an identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected} hex characters, found {found:?}")]
@@ -72,7 +75,7 @@ id_type! {
     ///
     /// Cloned and restored disks therefore act as ordinary concurrent writers. The epoch of a site's node also contains
     /// its start time: see [`WriterEpoch::of_site`].
-    Boot, 16
+    WriterEpoch, 16
 }
 id_type! {
     /// Identifies an event: BLAKE3 over its header and the BLAKE3 of its operations.
@@ -91,14 +94,14 @@ impl Author {
     }
 }
 
-impl Boot {
+impl WriterEpoch {
     /// The reserved value under which version vectors and checkpoints list an author's epoch fence. It is not a real
     /// epoch.
     pub const CLOSING: Self = Self([0; 16]);
     /// The 16-bit prefix of a site's writer epoch, which marks it as fenceable.
     ///
     /// Hub epochs never start with a 1 bit. A few random epochs of old releases may have this prefix by chance.
-    const OF_SITE: u64 = 0xb007 << 48;
+    const SITE_PREFIX: u64 = 0xb007 << 48;
     /// Latest start time that a writer epoch can encode, in milliseconds since 1970.
     pub(crate) const STARTED_MS_MAX: u64 = (1 << 48) - 1;
 
@@ -121,7 +124,7 @@ impl Boot {
     /// It contains its start time in milliseconds since 1970, so that its author can fence it later: see
     /// [`crate::event::record::boot_retirement`].
     pub fn of_site(started_ms: u64, random: [u8; 8]) -> Self {
-        let started = Self::OF_SITE | started_ms.min(Self::STARTED_MS_MAX);
+        let started = Self::SITE_PREFIX | started_ms.min(Self::STARTED_MS_MAX);
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&started.to_be_bytes());
         bytes[8..].copy_from_slice(&random);
@@ -132,11 +135,11 @@ impl Boot {
     pub fn started_ms(&self) -> Option<u64> {
         let [first @ .., _, _, _, _, _, _, _, _] = self.0;
         let started = u64::from_be_bytes(first);
-        (started & !Self::STARTED_MS_MAX == Self::OF_SITE).then_some(started & Self::STARTED_MS_MAX)
+        (started & !Self::STARTED_MS_MAX == Self::SITE_PREFIX).then_some(started & Self::STARTED_MS_MAX)
     }
 
     /// Returns this writer epoch with its start time raised to at least `started_ms`. Hub epochs are unchanged.
-    pub(crate) fn no_earlier(self, started_ms: u64) -> Self {
+    pub(crate) fn starting_no_earlier_than(self, started_ms: u64) -> Self {
         let [_, _, _, _, _, _, _, _, random @ ..] = self.0;
         match self.started_ms() {
             Some(own) if own < started_ms => Self::of_site(started_ms, random),
@@ -186,18 +189,24 @@ mod tests {
         let id = EventId([0xab; 32]);
         assert_eq!(id.to_string().parse::<EventId>().unwrap(), id);
         assert_eq!(id.short(), "abababababab");
-        assert!("xy".parse::<Boot>().is_err());
-        assert!("zz".repeat(16).parse::<Boot>().is_err());
+        assert!("xy".parse::<WriterEpoch>().is_err());
+        assert!("zz".repeat(16).parse::<WriterEpoch>().is_err());
     }
 
     #[test]
-    fn boots_of_sites_tell_when_they_started_and_others_do_not() {
-        let boot = Boot::of_site(1_700_000_000_000, [7; 8]);
+    fn only_site_epochs_encode_a_start_time() {
+        let boot = WriterEpoch::of_site(1_700_000_000_000, [7; 8]);
         assert_eq!(boot.started_ms(), Some(1_700_000_000_000));
-        assert_eq!(boot.no_earlier(5), boot);
-        assert_eq!(boot.no_earlier(1_800_000_000_000), Boot::of_site(1_800_000_000_000, [7; 8]));
-        assert!(boot < Boot::of_site(1_700_000_000_001, [0; 8]));
-        assert_eq!(Boot::of_hub([0xff; 16]).started_ms(), None);
-        assert_eq!(Boot::of_hub([0xff; 16]).no_earlier(5), Boot::of_hub([0xff; 16]));
+        assert_eq!(boot.starting_no_earlier_than(5), boot);
+        assert_eq!(
+            boot.starting_no_earlier_than(1_800_000_000_000),
+            WriterEpoch::of_site(1_800_000_000_000, [7; 8])
+        );
+        assert!(boot < WriterEpoch::of_site(1_700_000_000_001, [0; 8]));
+        assert_eq!(WriterEpoch::of_hub([0xff; 16]).started_ms(), None);
+        assert_eq!(
+            WriterEpoch::of_hub([0xff; 16]).starting_no_earlier_than(5),
+            WriterEpoch::of_hub([0xff; 16])
+        );
     }
 }

@@ -24,6 +24,7 @@
 
 pub mod authority;
 pub mod capability;
+mod compat;
 pub mod document;
 pub mod event;
 pub mod export;
@@ -38,22 +39,5 @@ pub mod schema;
 pub mod store;
 pub mod testing;
 
-// Module paths of release 0.1.0, kept for source compatibility.
 #[doc(hidden)]
-pub use authority::site_tombstone as decommission;
-#[doc(hidden)]
-pub use document::{checkpoint, view};
-#[doc(hidden)]
-pub use event::record::{boot_retirement as closing, fork};
-#[doc(hidden)]
-pub use event::{codec as wire, pack, version_vector as vector};
-#[doc(hidden)]
-pub use json::{canonical, pointer};
-
-/// Event group types under their paths of release 0.1.0.
-#[doc(hidden)]
-pub mod group {
-    pub use crate::event::record::gap::{GAP_PLACES_MAX, Gap};
-    pub use crate::event::record::group::{CheckedSignatures, GROUP_EVENTS_MAX, Group, Item};
-    pub use crate::event::record::{BadSignature, GROUP_BYTES_MAX, Record, SEQ_MAX};
-}
+pub use compat::root::*;

@@ -26,43 +26,49 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Deref, DerefMut};
 
 use crate::event::ChainId;
-use crate::event::codec::{DecodeError, Reader, Writer};
-use crate::event::record::group::{GROUP_EVENTS_MAX, lacks_first};
-use crate::event::version_vector::Vector;
+use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use crate::event::record::group::{GROUP_EVENTS_MAX, lacks_first_event};
+use crate::event::version_vector::VersionVector;
 use crate::name::Scope;
-use crate::store::{Batch, Order, Store, StoreError, keys, scan_around};
+use crate::store::{ScanOrder, Store, StoreError, WriteBatch, keys, scan_around};
 
-pub use entry::Entry;
-pub use find_by_digest::Earlier;
-pub(crate) use quarantine::{lost_runs, park_again, park_runs, park_tail, parked, parked_at, tail_records};
-pub(crate) use rewrite::{Placed, delete_range, is_beyond, last_position};
+pub use entry::LogEntry;
+pub use find_by_digest::EarlierLogState;
+pub(crate) use quarantine::{
+    lost_segments, quarantine_segments, quarantine_shared_records, quarantined_positions, read_quarantined,
+    rewrite_quarantined, shared_log_records,
+};
+pub(crate) use rewrite::{ReplacementRecords, delete_range, has_segments_beyond, last_position};
+
+#[doc(hidden)]
+pub use crate::compat::log::*;
 
 /// Maximum size of a segment in bytes, unless a single log record is larger.
 ///
 /// A segment is one store record, which with its key fits in a 4 KiB page of redb. Sled would allow 4,800 bytes.
-pub const RUN_BYTES_MAX: usize = 4_000;
+pub const SEGMENT_BYTES_MAX: usize = 4_000;
 /// Size of the shared log in bytes above which each commit flushes part of it to segments.
-pub const TAIL_BYTES_KEPT: usize = 512 * 1024;
+pub const SHARED_LOG_FLUSH_BYTES: usize = 512 * 1024;
 /// Number of events in the shared log above which each commit flushes part of it to segments.
-pub const TAIL_EVENTS_KEPT: u64 = 1_024;
+pub const SHARED_LOG_FLUSH_EVENTS: u64 = 1_024;
 /// Flush thresholds per scope or changed document, used if their sum is higher, since rewriting a store record costs as
 /// much for one event as for several.
-const TAIL_KEPT_PER_RECORD: Size = Size { events: 8, bytes: 4 << 10 };
+const FLUSH_THRESHOLD_PER_RECORD: LogSize = LogSize { events: 8, bytes: 4 << 10 };
 /// Upper bound of the flush thresholds, because opening a replica reads the whole shared log.
-const TAIL_KEPT_MAX: Size = Size { events: 16_384, bytes: 8 << 20 };
+const FLUSH_THRESHOLD_MAX: LogSize = LogSize { events: 16_384, bytes: 8 << 20 };
 /// Maximum number of a scope's bytes that one store batch flushes to segments, unless a single entry is larger.
 ///
 /// Any two adjacent segments together exceed the size limit of one, so this yields at most about 260 segments, which
 /// fit in a batch.
-const SETTLE_BYTES_MAX: usize = 512 * 1024;
+const FLUSH_BYTES_MAX: usize = 512 * 1024;
 /// Maximum number of segments that one store batch rewrites.
-const REWRITE_RUNS: usize = 100;
+const REWRITE_SEGMENTS_MAX: usize = 100;
 
 /// One page of a scope's log, as returned by a read.
 #[derive(Debug, Clone, Default)]
 pub struct LogRead {
     /// The entries, in log order.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<LogEntry>,
     /// The position to continue from: pass it as `after`.
     pub next: u64,
     /// Whether the read reached the end of the scope's log.
@@ -71,14 +77,14 @@ pub struct LogRead {
 
 /// An amount of log data, measured in both events and bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Size {
+pub(crate) struct LogSize {
     pub(crate) events: u64,
     pub(crate) bytes: usize,
 }
 
-impl Size {
+impl LogSize {
     /// Returns an entry's size. A gap counts at most as many events as a full group.
-    fn of(entry: &Entry) -> Self {
+    fn of(entry: &LogEntry) -> Self {
         let events = (entry.last - entry.first + 1).min(GROUP_EVENTS_MAX as u64);
         Self { events, bytes: entry.bytes.len() }
     }
@@ -89,7 +95,7 @@ impl Size {
     }
 }
 
-impl std::ops::AddAssign for Size {
+impl std::ops::AddAssign for LogSize {
     fn add_assign(&mut self, other: Self) {
         self.events += other.events;
         self.bytes += other.bytes;
@@ -101,15 +107,15 @@ impl std::ops::AddAssign for Size {
 /// Only the constructor is generic over the store. All other code works on `EventLog<dyn Store>`, to which a reference
 /// derefs, and is compiled once.
 #[derive(Debug)]
-pub struct Log<S: ?Sized = dyn Store> {
+pub struct EventLog<S: ?Sized = dyn Store> {
     /// In-memory copy of the shared log: committed entries not yet flushed to segments, by scope and position.
-    tail: BTreeMap<Scope, BTreeMap<u64, Entry>>,
+    shared: BTreeMap<Scope, BTreeMap<u64, LogEntry>>,
     /// The scope of each unflushed entry, by position.
-    tail_order: BTreeMap<u64, Scope>,
-    tail_size: Size,
+    shared_order: BTreeMap<u64, Scope>,
+    shared_size: LogSize,
     /// Last position in the shared log's last record, flushed or not. 0 if the shared log was empty when opened.
-    tail_last: u64,
-    staged: Vec<(Scope, Entry)>,
+    shared_last: u64,
+    staged: Vec<(Scope, LogEntry)>,
     /// Last durable position.
     durable: u64,
     /// Last assigned position.
@@ -120,21 +126,21 @@ pub struct Log<S: ?Sized = dyn Store> {
     store: S,
 }
 
-impl<S: Store> Deref for Log<S> {
-    type Target = Log;
+impl<S: Store> Deref for EventLog<S> {
+    type Target = EventLog;
 
-    fn deref(&self) -> &Log {
+    fn deref(&self) -> &EventLog {
         self
     }
 }
 
-impl<S: Store> DerefMut for Log<S> {
-    fn deref_mut(&mut self) -> &mut Log {
+impl<S: Store> DerefMut for EventLog<S> {
+    fn deref_mut(&mut self) -> &mut EventLog {
         self
     }
 }
 
-impl<S: Store> Log<S> {
+impl<S: Store> EventLog<S> {
     /// Opens the log, reading only the shared log. [`EventLog::tail`] then returns the unflushed entries.
     ///
     /// `settled` holds the position up to which each scope is flushed to segments. `position` is the highest position
@@ -143,21 +149,21 @@ impl<S: Store> Log<S> {
     /// A damaged shared log record fails with [`StoreError::Damaged`], because later entries may depend on its events.
     /// The caller must quarantine those entries first.
     pub fn open(mut store: S, settled: &BTreeMap<Scope, u64>, position: u64) -> Result<Self, StoreError> {
-        rewrite::finish_insertions(&mut store, settled)?;
+        rewrite::finish_rewrites(&mut store, settled)?;
         let mut records = Vec::<Vec<u8>>::new();
         let mut tail_last = 0;
-        let (start, end) = keys::whole_tail();
-        store.scan(&start, &end, Order::Ascending, &mut |key, value| {
+        let (start, end) = keys::shared_log();
+        store.scan(&start, &end, ScanOrder::Ascending, &mut |key, value| {
             tail_last = keys::position(key);
             records.push(value.to_vec());
             ControlFlow::Continue(())
         })?;
         let durable = settled.values().copied().max().unwrap_or(0).max(position);
         let mut log = Self {
-            tail: BTreeMap::new(),
-            tail_order: BTreeMap::new(),
-            tail_size: Size::default(),
-            tail_last,
+            shared: BTreeMap::new(),
+            shared_order: BTreeMap::new(),
+            shared_size: LogSize::default(),
+            shared_last: tail_last,
             staged: vec![],
             durable,
             assigned: durable,
@@ -165,10 +171,10 @@ impl<S: Store> Log<S> {
             store,
         };
         for record in records {
-            for (scope, entry) in decode_tail(&record).map_err(damaged)?.1 {
+            for (scope, entry) in decode_shared_record(&record).map_err(damaged)?.1 {
                 log.durable = log.durable.max(entry.last);
                 if settled.get(&scope).is_none_or(|settled| entry.last > *settled) {
-                    log.keep(scope, entry);
+                    log.add_to_shared(scope, entry);
                 }
             }
         }
@@ -177,7 +183,7 @@ impl<S: Store> Log<S> {
     }
 }
 
-impl<S: Store + ?Sized> Log<S> {
+impl<S: Store + ?Sized> EventLog<S> {
     /// Returns the underlying store.
     pub fn store(&self) -> &S {
         &self.store
@@ -189,7 +195,7 @@ impl<S: Store + ?Sized> Log<S> {
     }
 }
 
-impl Log {
+impl EventLog {
     /// Returns the last durable position.
     pub fn position(&self) -> u64 {
         self.durable
@@ -207,34 +213,34 @@ impl Log {
     }
 
     /// Stages an entry for the next commit.
-    pub fn stage(&mut self, scope: Scope, entry: Entry) {
+    pub fn stage(&mut self, scope: Scope, entry: LogEntry) {
         self.staged.push((scope, entry));
     }
 
     /// Returns the staged entries.
-    pub fn staged(&self) -> &[(Scope, Entry)] {
+    pub fn staged(&self) -> &[(Scope, LogEntry)] {
         &self.staged
     }
 
     /// Iterates over the shared log: the committed entries that are not yet flushed to segments.
-    pub fn tail(&self) -> impl Iterator<Item = (&Scope, &Entry)> {
-        self.tail.iter().flat_map(|(scope, entries)| entries.values().map(move |entry| (scope, entry)))
+    pub fn tail(&self) -> impl Iterator<Item = (&Scope, &LogEntry)> {
+        self.shared.iter().flat_map(|(scope, entries)| entries.values().map(move |entry| (scope, entry)))
     }
 
     /// Appends all staged entries to the shared log and makes them durable with one fsync.
     pub fn commit(&mut self) -> Result<(), StoreError> {
-        self.commit_then(Batch::default())
+        self.commit_then(WriteBatch::default())
     }
 
     /// Commits the staged entries, and applies `last_batch` after them under the same fsync.
-    pub(crate) fn commit_then(&mut self, last_batch: Batch) -> Result<(), StoreError> {
+    pub(crate) fn commit_then(&mut self, last_batch: WriteBatch) -> Result<(), StoreError> {
         let _step = tracing::trace_span!("log").entered();
-        let mut batch = Batch::default();
-        let mut record = Writer::default();
-        let mut last = self.tail_last;
+        let mut batch = WriteBatch::default();
+        let mut record = BinaryWriter::default();
+        let mut last = self.shared_last;
         for (scope, entry) in &self.staged {
-            if !record.bytes.is_empty() && record.bytes.len() + entry.bytes.len() > RUN_BYTES_MAX {
-                batch.put(keys::tail(last), std::mem::take(&mut record).bytes);
+            if !record.bytes.is_empty() && record.bytes.len() + entry.bytes.len() > SEGMENT_BYTES_MAX {
+                batch.put(keys::shared_log_record(last), std::mem::take(&mut record).bytes);
             }
             if record.bytes.is_empty() {
                 record.varint(last);
@@ -247,50 +253,50 @@ impl Log {
             }
         }
         if !record.bytes.is_empty() {
-            batch.put(keys::tail(last), record.bytes);
+            batch.put(keys::shared_log_record(last), record.bytes);
         }
         self.store.apply(batch)?;
         if !last_batch.is_empty() {
             self.store.apply(last_batch)?;
         }
         tracing::trace_span!("flush").in_scope(|| self.store.flush())?;
-        self.tail_last = last;
+        self.shared_last = last;
         for (scope, entry) in std::mem::take(&mut self.staged) {
-            self.keep(scope, entry);
+            self.add_to_shared(scope, entry);
         }
         self.durable = self.assigned;
         Ok(())
     }
 
-    fn keep(&mut self, scope: Scope, entry: Entry) {
-        self.tail_size += Size::of(&entry);
-        self.tail_order.insert(entry.last, scope.clone());
-        self.tail.entry(scope).or_default().insert(entry.last, entry);
+    fn add_to_shared(&mut self, scope: Scope, entry: LogEntry) {
+        self.shared_size += LogSize::of(&entry);
+        self.shared_order.insert(entry.last, scope.clone());
+        self.shared.entry(scope).or_default().insert(entry.last, entry);
     }
 
     /// Returns whether the shared log exceeds its thresholds and should be flushed to segments.
     ///
     /// `documents` is the number of dirty documents that a flush would write. It raises the thresholds, unless there
     /// are so many that their memory matters more.
-    pub(crate) fn is_tail_long(&self, documents: usize) -> bool {
-        let more = TAIL_KEPT_PER_RECORD;
-        let most = TAIL_KEPT_MAX;
+    pub(crate) fn needs_flush(&self, documents: usize) -> bool {
+        let more = FLUSH_THRESHOLD_PER_RECORD;
+        let most = FLUSH_THRESHOLD_MAX;
         let is_few = more.events * documents as u64 <= most.events;
-        let records = self.tail.len().max(if is_few { documents } else { 0 });
-        let events = TAIL_EVENTS_KEPT.max(more.events * records as u64).min(most.events);
-        let bytes = TAIL_BYTES_KEPT.max(more.bytes * records).min(most.bytes);
-        self.tail_size.reaches(Size { events, bytes })
+        let records = self.shared.len().max(if is_few { documents } else { 0 });
+        let events = SHARED_LOG_FLUSH_EVENTS.max(more.events * records as u64).min(most.events);
+        let bytes = SHARED_LOG_FLUSH_BYTES.max(more.bytes * records).min(most.bytes);
+        self.shared_size.reaches(LogSize { events, bytes })
     }
 
     /// Returns the size of the unflushed entries in the shared log.
-    pub(crate) fn tail_size(&self) -> Size {
-        self.tail_size
+    pub(crate) fn shared_log_size(&self) -> LogSize {
+        self.shared_size
     }
 
     /// Returns the size of the staged entries.
-    pub(crate) fn staged_size(&self) -> Size {
-        let mut size = Size::default();
-        self.staged.iter().for_each(|(_, entry)| size += Size::of(entry));
+    pub(crate) fn staged_size(&self) -> LogSize {
+        let mut size = LogSize::default();
+        self.staged.iter().for_each(|(_, entry)| size += LogSize::of(entry));
         size
     }
 
@@ -298,10 +304,10 @@ impl Log {
     ///
     /// Returns the last position to flush for each scope. That usually includes all of a scope's unflushed entries, but
     /// a scope that alone exceeds `size` contributes only its oldest ones.
-    pub(crate) fn oldest(&self, size: Size) -> BTreeMap<Scope, u64> {
+    pub(crate) fn oldest(&self, size: LogSize) -> BTreeMap<Scope, u64> {
         let mut parts = BTreeMap::new();
-        let mut seen = Size::default();
-        for scope in self.tail_order.values() {
+        let mut seen = LogSize::default();
+        for scope in self.shared_order.values() {
             if seen.reaches(size) {
                 break;
             }
@@ -309,12 +315,12 @@ impl Log {
                 continue;
             }
             let mut until = 0;
-            let mut part = Size::default();
-            for (position, entry) in self.tail.get(scope).into_iter().flatten() {
+            let mut part = LogSize::default();
+            for (position, entry) in self.shared.get(scope).into_iter().flatten() {
                 if until > 0 && part.reaches(size) {
                     break;
                 }
-                part += Size::of(entry);
+                part += LogSize::of(entry);
                 until = *position;
             }
             seen += part;
@@ -324,8 +330,8 @@ impl Log {
     }
 
     /// Returns whether a scope has entries that are not yet flushed to segments.
-    pub(crate) fn has_tail(&self, scope: &Scope) -> bool {
-        self.tail.contains_key(scope)
+    pub(crate) fn has_unflushed(&self, scope: &Scope) -> bool {
+        self.shared.contains_key(scope)
     }
 
     /// Adds to `batch` the writes that flush a scope's oldest shared log entries, up to `until`, to its segments.
@@ -336,61 +342,66 @@ impl Log {
         &self,
         scope: &Scope,
         until: u64,
-        batch: &mut Batch,
+        batch: &mut WriteBatch,
     ) -> Result<Option<(u64, u64)>, StoreError> {
-        let mut entries = self.tail.get(scope).into_iter().flat_map(|tail| tail.range(..=until)).peekable();
+        let mut entries = self.shared.get(scope).into_iter().flat_map(|tail| tail.range(..=until)).peekable();
         if entries.peek().is_none() {
             return Ok(None);
         }
-        let mut run: Vec<u8> = vec![];
+        let mut segment: Vec<u8> = vec![];
         let _last_only =
-            self.scan_runs(scope, keys::runs_in(scope), Order::Descending, &mut |key, found| {
+            self.scan_segments(scope, keys::segments_in(scope), ScanOrder::Descending, &mut |key, found| {
                 if let Some((value, _)) = found
-                    && value.len() < RUN_BYTES_MAX
+                    && value.len() < SEGMENT_BYTES_MAX
                 {
-                    run = value.to_vec();
+                    segment = value.to_vec();
                     batch.delete(key);
                 }
                 ControlFlow::Break(())
             })?;
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
+        let fits = |entry: &&LogEntry| {
             let is_first = bytes == 0;
             bytes += entry.bytes.len();
-            is_first || bytes <= SETTLE_BYTES_MAX
+            is_first || bytes <= FLUSH_BYTES_MAX
         };
-        let part: Vec<&Entry> = entries.map(|(_, entry)| entry).take_while(fits).collect();
-        write_runs(scope, run, part.iter().copied(), batch).map_err(damaged)?;
+        let part: Vec<&LogEntry> = entries.map(|(_, entry)| entry).take_while(fits).collect();
+        write_segments(scope, segment, part.iter().copied(), batch).map_err(damaged)?;
         Ok(part.last().map(|entry| (entry.last, bytes_of(part.iter().copied()))))
     }
 
     /// Drops a scope's entries up to `position` from the in-memory shared log. They must be durable in segments.
     pub fn settled(&mut self, scope: &Scope, position: u64) {
-        let Some(entries) = self.tail.get_mut(scope) else { return };
+        let Some(entries) = self.shared.get_mut(scope) else { return };
         let later = entries.split_off(&(position + 1));
         for entry in entries.values() {
-            let Size { events, bytes } = Size::of(entry);
-            self.tail_size.events -= events;
-            self.tail_size.bytes -= bytes;
-            self.tail_order.remove(&entry.last);
+            let LogSize { events, bytes } = LogSize::of(entry);
+            self.shared_size.events -= events;
+            self.shared_size.bytes -= bytes;
+            self.shared_order.remove(&entry.last);
         }
         *entries = later;
         if entries.is_empty() {
-            self.tail.remove(scope);
+            self.shared.remove(scope);
         }
     }
 
     /// Deletes the shared log records whose entries have all been flushed to segments.
     pub fn trim_tail(&mut self) -> Result<(), StoreError> {
-        let oldest = self.tail_order.first_key_value();
-        let end = keys::tail(oldest.map_or(self.durable + 1, |(position, _)| *position));
+        let oldest = self.shared_order.first_key_value();
+        let end = keys::shared_log_record(oldest.map_or(self.durable + 1, |(position, _)| *position));
         let mut keys = vec![];
-        let _last = scan_around(&self.store, (keys::tail(0), end), Order::Ascending, &mut |key, _| {
-            keys.push(key.to_vec());
-            ControlFlow::Continue(())
-        })?;
+        let _last = scan_around(
+            &self.store,
+            (keys::shared_log_record(0), end),
+            ScanOrder::Ascending,
+            &mut |key, _| {
+                keys.push(key.to_vec());
+                ControlFlow::Continue(())
+            },
+        )?;
         for keys in keys.chunks(crate::store::BATCH_KEYS_MAX) {
-            let mut batch = Batch::default();
+            let mut batch = WriteBatch::default();
             keys.iter().for_each(|key| batch.delete(key.clone()));
             self.store.apply(batch)?;
         }
@@ -402,16 +413,16 @@ impl Log {
         &self,
         scope: &Scope,
         after: u64,
-        visit: &mut dyn FnMut(Entry) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(LogEntry) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let (_, end) = keys::runs_in(scope);
-        let range = (keys::run(scope, after.saturating_add(1)), end);
-        let flow = self.scan_runs(scope, range, Order::Ascending, &mut |_, found| {
+        let (_, end) = keys::segments_in(scope);
+        let range = (keys::segment(scope, after.saturating_add(1)), end);
+        let flow = self.scan_segments(scope, range, ScanOrder::Ascending, &mut |_, found| {
             let entries = found.map(|(_, entries)| entries).unwrap_or_default();
             entries.into_iter().filter(|entry| entry.last > after).try_for_each(&mut *visit)
         })?;
         if flow.is_continue() {
-            let tail = self.tail.get(scope).into_iter();
+            let tail = self.shared.get(scope).into_iter();
             let _ = tail
                 .flat_map(|tail| tail.range(after.saturating_add(1)..))
                 .try_for_each(|(_, entry)| visit(entry.clone()));
@@ -423,16 +434,17 @@ impl Log {
     pub(crate) fn visit_back(
         &self,
         scope: &Scope,
-        visit: &mut dyn FnMut(Entry) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(LogEntry) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let tail = self.tail.get(scope).into_iter().flat_map(|tail| tail.values().rev());
+        let tail = self.shared.get(scope).into_iter().flat_map(|tail| tail.values().rev());
         if tail.cloned().try_for_each(&mut *visit).is_break() {
             return Ok(());
         }
-        let _stopped = self.scan_runs(scope, keys::runs_in(scope), Order::Descending, &mut |_, found| {
-            let entries = found.map(|(_, entries)| entries).unwrap_or_default();
-            entries.into_iter().rev().try_for_each(&mut *visit)
-        })?;
+        let _stopped =
+            self.scan_segments(scope, keys::segments_in(scope), ScanOrder::Descending, &mut |_, found| {
+                let entries = found.map(|(_, entries)| entries).unwrap_or_default();
+                entries.into_iter().rev().try_for_each(&mut *visit)
+            })?;
         Ok(())
     }
 
@@ -456,7 +468,12 @@ impl Log {
     /// Returns the position after which to read a scope's log in order to send everything in `ours` that `peer` lacks.
     ///
     /// It scans backwards, so the cost grows with what the peer lacks. For a forked chain it reads the whole log.
-    pub fn start_for(&self, scope: &Scope, ours: &Vector, peer: &Vector) -> Result<u64, StoreError> {
+    pub fn start_for(
+        &self,
+        scope: &Scope,
+        ours: &VersionVector,
+        peer: &VersionVector,
+    ) -> Result<u64, StoreError> {
         // The log may still contain events of fenced writer epochs, ahead of events that depend on them. No version
         // vector lists those events.
         if ours.iter().any(|(chain, head)| chain.is_closing() && !peer.covers(&chain, head.seq)) {
@@ -470,14 +487,14 @@ impl Log {
         let mut start = self.durable;
         if !lacking.is_empty() {
             self.visit_back(scope, &mut |entry| {
-                if let Some(held) = lacking.get(&entry.chain).copied() {
-                    if entry.last_seq > held {
+                if let Some(peer_seq) = lacking.get(&entry.chain).copied() {
+                    if entry.last_seq > peer_seq {
                         start = start.min(entry.first - 1);
                     }
                     // After a fork, a chain's sequence numbers are not ordered in the log.
-                    let parts = ours.head(&entry.chain).is_some_and(|head| head.fork_place().is_some());
+                    let is_forked = ours.head(&entry.chain).is_some_and(|head| head.fork_place().is_some());
                     // An earlier entry may hold the events that this copy of the group lacks.
-                    if entry.first_seq <= held + 1 && !parts && !lacks_first(&entry.bytes) {
+                    if entry.first_seq <= peer_seq + 1 && !is_forked && !lacks_first_event(&entry.bytes) {
                         lacking.remove(&entry.chain);
                     }
                 }
@@ -494,19 +511,19 @@ impl Log {
     pub fn rewrite(
         &mut self,
         scope: &Scope,
-        mut change: impl FnMut(Vec<Entry>) -> Vec<Entry>,
+        mut change: impl FnMut(Vec<LogEntry>) -> Vec<LogEntry>,
     ) -> Result<u64, StoreError> {
-        let ((mut start, end), mut left) = (keys::runs_in(scope), 0);
+        let ((mut start, end), mut left) = (keys::segments_in(scope), 0);
         loop {
-            let mut batch = Batch::default();
+            let mut batch = WriteBatch::default();
             let mut kept = vec![];
             let mut next = vec![];
             let _full =
-                self.scan_runs(scope, (start, end.clone()), Order::Ascending, &mut |key, found| {
+                self.scan_segments(scope, (start, end.clone()), ScanOrder::Ascending, &mut |key, found| {
                     batch.delete(key);
                     next = [key, &[0]].concat();
                     kept.extend(found.map(|(_, entries)| entries).unwrap_or_default());
-                    if batch.len() < REWRITE_RUNS {
+                    if batch.len() < REWRITE_SEGMENTS_MAX {
                         ControlFlow::Continue(())
                     } else {
                         ControlFlow::Break(())
@@ -518,56 +535,56 @@ impl Log {
             start = next;
             let kept = change(kept);
             left += bytes_of(kept.iter());
-            write_runs(scope, vec![], kept.iter(), &mut batch).map_err(damaged)?;
+            write_segments(scope, vec![], kept.iter(), &mut batch).map_err(damaged)?;
             self.store.apply(batch)?;
         }
     }
 }
 
-fn bytes_of<'a>(entries: impl Iterator<Item = &'a Entry>) -> u64 {
+fn bytes_of<'a>(entries: impl Iterator<Item = &'a LogEntry>) -> u64 {
     entries.map(|entry| entry.bytes.len() as u64).sum()
 }
 
 /// Appends `entries` to an encoded segment, starting a new one whenever the size limit is reached, and adds them to
 /// `batch`.
-fn write_runs<'a>(
+fn write_segments<'a>(
     scope: &Scope,
-    run: Vec<u8>,
-    entries: impl Iterator<Item = &'a Entry>,
-    batch: &mut Batch,
+    segment: Vec<u8>,
+    entries: impl Iterator<Item = &'a LogEntry>,
+    batch: &mut WriteBatch,
 ) -> Result<(), DecodeError> {
-    let mut last = decode_run(&run)?.last().map_or(0, |entry| entry.last);
-    let mut writer = Writer { bytes: run };
+    let mut last = decode_segment(&segment)?.last().map_or(0, |entry| entry.last);
+    let mut writer = BinaryWriter { bytes: segment };
     for entry in entries {
-        if !writer.bytes.is_empty() && writer.bytes.len() + entry.bytes.len() > RUN_BYTES_MAX {
-            batch.put(keys::run(scope, last), std::mem::take(&mut writer).bytes);
+        if !writer.bytes.is_empty() && writer.bytes.len() + entry.bytes.len() > SEGMENT_BYTES_MAX {
+            batch.put(keys::segment(scope, last), std::mem::take(&mut writer).bytes);
         }
         entry.encode(&mut writer);
         last = entry.last;
     }
     if !writer.bytes.is_empty() {
-        batch.put(keys::run(scope, last), writer.bytes);
+        batch.put(keys::segment(scope, last), writer.bytes);
     }
     Ok(())
 }
 
-fn decode_run(value: &[u8]) -> Result<Vec<Entry>, DecodeError> {
-    let mut reader = Reader::new(value);
+fn decode_segment(value: &[u8]) -> Result<Vec<LogEntry>, DecodeError> {
+    let mut reader = BinaryReader::new(value);
     let mut entries = vec![];
     while reader.remaining() > 0 {
-        entries.push(Entry::decode(&mut reader)?);
+        entries.push(LogEntry::decode(&mut reader)?);
     }
     Ok(entries)
 }
 
 /// Decodes a shared log record into the last position of the previous record, and its entries.
-fn decode_tail(value: &[u8]) -> Result<(u64, Vec<(Scope, Entry)>), DecodeError> {
-    let mut reader = Reader::new(value);
+fn decode_shared_record(value: &[u8]) -> Result<(u64, Vec<(Scope, LogEntry)>), DecodeError> {
+    let mut reader = BinaryReader::new(value);
     let mut entries = vec![];
     let before = reader.varint("tail record before")?;
     while reader.remaining() > 0 {
         let scope = reader.text(256, "tail scope")?.parse().map_err(|_| reader.fault("tail scope"))?;
-        entries.push((scope, Entry::decode(&mut reader)?));
+        entries.push((scope, LogEntry::decode(&mut reader)?));
     }
     Ok((before, entries))
 }

@@ -17,9 +17,12 @@ use std::thread;
 
 use async_channel::{Receiver, Sender, TrySendError, WeakSender, bounded};
 
-use self::signal::{Signal, Signalled};
+use self::signal::{CompletionReceiver, CompletionSender};
 use crate::replica::Replica;
 use crate::store::{Store, StoreError};
+
+#[doc(hidden)]
+pub use crate::compat::owner::*;
 
 /// Capacity of the request queue. Further callers wait.
 const REQUESTS_MAX: usize = 1_024;
@@ -43,7 +46,7 @@ impl<S: Store> Commit for Replica<S> {
     }
 
     fn close(&mut self) -> Result<(), StoreError> {
-        self.settle()?;
+        self.flush_to_segments()?;
         self.flush_store()
     }
 }
@@ -53,50 +56,50 @@ impl<S: Store> Commit for Replica<S> {
 /// A write that was in progress may or may not be durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the replica is closed: its store failed or the node is stopping; see the log, then start it again")]
-pub struct Stopped;
+pub struct WriterStopped;
 
 /// A closure to run on the writer thread, and the signal that tells the caller when its result is valid.
-struct Task<T> {
+struct WriterTask<T> {
     run: Box<dyn FnOnce(&mut T) + Send>,
     /// Dropped unsent if the result is not valid, such as after a failed commit.
-    done: Signal,
+    done: CompletionSender,
 }
 
-enum Request<T> {
-    Read(Task<T>),
-    Write(Task<T>),
+enum WriterRequest<T> {
+    Read(WriterTask<T>),
+    Write(WriterTask<T>),
     /// Requests a reference to the shared state, in order to create a [`DirectReader`].
-    Share(Share<T>),
+    Share(ShareCallback<T>),
 }
 
-type Share<T> = Box<dyn FnOnce(&Arc<Place<T>>) + Send>;
+type ShareCallback<T> = Box<dyn FnOnce(&Arc<StateSlot<T>>) + Send>;
 
 /// The state behind its lock. The writer thread locks it for each batch, and empties it when it stops.
-type Place<T> = Mutex<Option<T>>;
+type StateSlot<T> = Mutex<Option<T>>;
 
 /// The caller's end of a request.
 ///
 /// The result is passed in a separate slot, so that the signal is not generic and is compiled only once.
-struct Reply<R> {
+struct PendingReply<R> {
     slot: Arc<Mutex<Option<R>>>,
-    done: Signalled,
+    done: CompletionReceiver,
 }
 
-impl<R: Send + 'static> Reply<R> {
+impl<R: Send + 'static> PendingReply<R> {
     /// Creates the task that runs `run`, and the reply in which its result arrives.
-    fn to<T>(run: impl FnOnce(&mut T) -> R + Send + 'static) -> (Task<T>, Self) {
-        let (signal, done) = Signal::pair();
+    fn to<T>(run: impl FnOnce(&mut T) -> R + Send + 'static) -> (WriterTask<T>, Self) {
+        let (signal, done) = CompletionSender::pair();
         let slot = Arc::new(Mutex::new(None));
         let reply = Self { slot: slot.clone(), done };
         let run = Box::new(move |state: &mut T| {
             let result = run(state);
             *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
         });
-        (Task { run, done: signal }, reply)
+        (WriterTask { run, done: signal }, reply)
     }
 
-    fn take(&self) -> Result<R, Stopped> {
-        self.slot.lock().unwrap_or_else(PoisonError::into_inner).take().ok_or(Stopped)
+    fn take(&self) -> Result<R, WriterStopped> {
+        self.slot.lock().unwrap_or_else(PoisonError::into_inner).take().ok_or(WriterStopped)
     }
 }
 
@@ -104,40 +107,40 @@ impl<R: Send + 'static> Reply<R> {
 ///
 /// It does not keep the writer thread alive.
 #[derive(Debug)]
-pub struct Reader<T>(Weak<Place<T>>);
+pub struct DirectReader<T>(Weak<StateSlot<T>>);
 
-impl<T> Reader<T> {
+impl<T> DirectReader<T> {
     /// Runs `read` on the last committed state. Returns `None` instead of blocking if the state is in use or closed.
     ///
     /// `read` blocks the writer thread, so it must be short. It may overtake queued requests.
     pub fn try_read<R>(&self, read: impl FnOnce(&T) -> R) -> Option<R> {
-        let place = self.0.upgrade()?;
-        let state = place.try_lock().ok()?;
+        let slot = self.0.upgrade()?;
+        let state = slot.try_lock().ok()?;
         state.as_ref().map(read)
     }
 
     /// Runs `read` on the last committed state, first waiting for any commit in progress.
-    pub fn read<R>(&self, read: impl FnOnce(&T) -> R) -> Result<R, Stopped> {
-        let place = self.0.upgrade().ok_or(Stopped)?;
-        let state = place.lock().map_err(|_| Stopped)?;
-        state.as_ref().map(read).ok_or(Stopped)
+    pub fn read<R>(&self, read: impl FnOnce(&T) -> R) -> Result<R, WriterStopped> {
+        let slot = self.0.upgrade().ok_or(WriterStopped)?;
+        let state = slot.lock().map_err(|_| WriterStopped)?;
+        state.as_ref().map(read).ok_or(WriterStopped)
     }
 }
 
-impl<T: Commit> Reader<T> {
+impl<T: Commit> DirectReader<T> {
     /// Runs `write` and commits it on the caller's thread, or returns `write` unused if the state is in use.
     ///
     /// The caller then queues it, so that concurrent writes still share a commit. A failed commit stops the writer
     /// thread.
-    pub fn try_write<R, F: FnOnce(&mut T) -> R>(&self, write: F) -> Result<Result<R, Stopped>, F> {
-        let Some(place) = self.0.upgrade() else { return Ok(Err(Stopped)) };
-        let Ok(mut guard) = place.try_lock() else { return Err(write) };
+    pub fn try_write<R, F: FnOnce(&mut T) -> R>(&self, write: F) -> Result<Result<R, WriterStopped>, F> {
+        let Some(slot) = self.0.upgrade() else { return Ok(Err(WriterStopped)) };
+        let Ok(mut guard) = slot.try_lock() else { return Err(write) };
         // The state is taken out of the lock meanwhile, so that no reader sees one that a panic left half written.
-        let Some(mut state) = guard.take() else { return Ok(Err(Stopped)) };
+        let Some(mut state) = guard.take() else { return Ok(Err(WriterStopped)) };
         let result = write(&mut state);
         if let Err(error) = state.commit() {
             tracing::error!(%error, "the commit failed, and the store is closed");
-            return Ok(Err(Stopped));
+            return Ok(Err(WriterStopped));
         }
         *guard = Some(state);
         Ok(Ok(result))
@@ -147,7 +150,7 @@ impl<T: Commit> Reader<T> {
 /// A cheaply cloneable handle to the writer thread, which stops once the last handle is dropped.
 #[derive(Debug)]
 pub struct Handle<T> {
-    requests: Sender<Request<T>>,
+    requests: Sender<WriterRequest<T>>,
 }
 
 impl<T> Clone for Handle<T> {
@@ -159,7 +162,7 @@ impl<T> Clone for Handle<T> {
 /// A handle that does not keep the writer thread alive.
 #[derive(Debug)]
 pub struct WeakHandle<T> {
-    requests: WeakSender<Request<T>>,
+    requests: WeakSender<WriterRequest<T>>,
 }
 
 impl<T> Clone for WeakHandle<T> {
@@ -170,18 +173,18 @@ impl<T> Clone for WeakHandle<T> {
 
 impl<T> WeakHandle<T> {
     /// Returns a strong handle, unless the writer thread has stopped.
-    pub fn upgrade(&self) -> Result<Handle<T>, Stopped> {
-        self.requests.upgrade().map(|requests| Handle { requests }).ok_or(Stopped)
+    pub fn upgrade(&self) -> Result<Handle<T>, WriterStopped> {
+        self.requests.upgrade().map(|requests| Handle { requests }).ok_or(WriterStopped)
     }
 }
 
 /// The join handle of the writer thread, for waiting until it stops.
 #[derive(Debug)]
-pub struct Owner {
+pub struct WriterThread {
     thread: thread::JoinHandle<Result<(), StoreError>>,
 }
 
-impl Owner {
+impl WriterThread {
     /// Waits until the writer thread has stopped, because every handle was dropped or the store failed.
     pub fn join(self) -> Result<(), StoreError> {
         // A panic on the writer thread is a bug, so it is propagated to the caller.
@@ -194,14 +197,14 @@ impl<T: Commit + 'static> Handle<T> {
     pub fn spawn<E: Send + 'static>(
         name: &str,
         make: impl FnOnce() -> Result<T, E> + Send + 'static,
-    ) -> Result<(Self, Owner), E> {
+    ) -> Result<(Self, WriterThread), E> {
         let (requests, queue) = bounded(REQUESTS_MAX);
         let (made, outcome) = sync_channel(1);
         let run = move || match make() {
             Ok(state) => {
                 // The caller waits for this message. If it is gone, so is the handle, and the thread stops.
                 let _ = made.send(Ok(()));
-                own(state, &Queue(queue))
+                run_writer(state, &WriterQueue(queue))
             }
             Err(error) => {
                 let _ = made.send(Err(error));
@@ -213,7 +216,7 @@ impl<T: Commit + 'static> Handle<T> {
             .spawn(run)
             .expect("the system has a thread for the owner of the store");
         match outcome.recv() {
-            Ok(Ok(())) => Ok((Self { requests }, Owner { thread })),
+            Ok(Ok(())) => Ok((Self { requests }, WriterThread { thread })),
             Ok(Err(error)) => Err(error),
             Err(RecvError) => match thread.join() {
                 Err(panic) => std::panic::resume_unwind(panic),
@@ -228,9 +231,12 @@ impl<T: Commit + 'static> Handle<T> {
     }
 
     /// Runs `read` on the last committed state. Blocks.
-    pub fn read<R: Send + 'static>(&self, read: impl FnOnce(&T) -> R + Send + 'static) -> Result<R, Stopped> {
-        let (task, reply) = Reply::to(|state: &mut T| read(state));
-        self.wait(Request::Read(task), &reply.done)?;
+    pub fn read<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&T) -> R + Send + 'static,
+    ) -> Result<R, WriterStopped> {
+        let (task, reply) = PendingReply::to(|state: &mut T| read(state));
+        self.wait(WriterRequest::Read(task), &reply.done)?;
         reply.take()
     }
 
@@ -238,29 +244,29 @@ impl<T: Commit + 'static> Handle<T> {
     pub fn write<R: Send + 'static>(
         &self,
         write: impl FnOnce(&mut T) -> R + Send + 'static,
-    ) -> Result<R, Stopped> {
-        let (task, reply) = Reply::to(write);
-        self.wait(Request::Write(task), &reply.done)?;
+    ) -> Result<R, WriterStopped> {
+        let (task, reply) = PendingReply::to(write);
+        self.wait(WriterRequest::Write(task), &reply.done)?;
         reply.take()
     }
 
-    fn wait(&self, request: Request<T>, done: &Signalled) -> Result<(), Stopped> {
-        self.requests.send_blocking(request).map_err(|_| Stopped)?;
+    fn wait(&self, request: WriterRequest<T>, done: &CompletionReceiver) -> Result<(), WriterStopped> {
+        self.requests.send_blocking(request).map_err(|_| WriterStopped)?;
         done.wait_blocking()
     }
 
     /// Returns a reader for short reads on other threads.
-    pub async fn reader(&self) -> Result<Reader<T>, Stopped>
+    pub async fn reader(&self) -> Result<DirectReader<T>, WriterStopped>
     where
         T: Send,
     {
         let (sender, reader) = bounded(1);
-        let share = move |place: &Arc<Place<T>>| {
+        let share = move |slot: &Arc<StateSlot<T>>| {
             // The caller may have stopped waiting.
-            let _ = sender.try_send(Reader(Arc::downgrade(place)));
+            let _ = sender.try_send(DirectReader(Arc::downgrade(slot)));
         };
-        self.requests.send(Request::Share(Box::new(share))).await.map_err(|_| Stopped)?;
-        reader.recv().await.map_err(|_| Stopped)
+        self.requests.send(WriterRequest::Share(Box::new(share))).await.map_err(|_| WriterStopped)?;
+        reader.recv().await.map_err(|_| WriterStopped)
     }
 
     /// Runs `read` on the last committed state, returning a future that works on any runtime.
@@ -270,9 +276,9 @@ impl<T: Commit + 'static> Handle<T> {
     pub fn read_async<R: Send + 'static>(
         &self,
         read: impl FnOnce(&T) -> R + Send + 'static,
-    ) -> impl Future<Output = Result<R, Stopped>> + Send + 'static {
-        let (task, reply) = Reply::to(|state: &mut T| read(state));
-        self.ask(Request::Read(task), reply)
+    ) -> impl Future<Output = Result<R, WriterStopped>> + Send + 'static {
+        let (task, reply) = PendingReply::to(|state: &mut T| read(state));
+        self.submit(WriterRequest::Read(task), reply)
     }
 
     /// Runs `write` on the state and returns a future that resolves once the change is durable.
@@ -281,16 +287,16 @@ impl<T: Commit + 'static> Handle<T> {
     pub fn write_async<R: Send + 'static>(
         &self,
         write: impl FnOnce(&mut T) -> R + Send + 'static,
-    ) -> impl Future<Output = Result<R, Stopped>> + Send + 'static {
-        let (task, reply) = Reply::to(write);
-        self.ask(Request::Write(task), reply)
+    ) -> impl Future<Output = Result<R, WriterStopped>> + Send + 'static {
+        let (task, reply) = PendingReply::to(write);
+        self.submit(WriterRequest::Write(task), reply)
     }
 
-    fn ask<R: Send + 'static>(
+    fn submit<R: Send + 'static>(
         &self,
-        request: Request<T>,
-        reply: Reply<R>,
-    ) -> impl Future<Output = Result<R, Stopped>> + Send + 'static {
+        request: WriterRequest<T>,
+        reply: PendingReply<R>,
+    ) -> impl Future<Output = Result<R, WriterStopped>> + Send + 'static {
         let queued = self.requests.try_send(request);
         // Once its request is queued, the future must not hold a sender, which would keep the writer thread alive.
         let waiting = match queued {
@@ -299,38 +305,38 @@ impl<T: Commit + 'static> Handle<T> {
             Ok(()) | Err(TrySendError::Closed(_)) => None,
         };
         async move {
-            answered(waiting, &reply.done).await?;
+            enqueue_and_wait(waiting, &reply.done).await?;
             reply.take()
         }
     }
 }
 
 /// Queues the request if the queue was full, and waits for its completion signal.
-async fn answered<T>(
-    waiting: Option<(Sender<Request<T>>, Request<T>)>,
-    done: &Signalled,
-) -> Result<(), Stopped> {
+async fn enqueue_and_wait<T>(
+    waiting: Option<(Sender<WriterRequest<T>>, WriterRequest<T>)>,
+    done: &CompletionReceiver,
+) -> Result<(), WriterStopped> {
     if let Some((requests, request)) = waiting {
-        requests.send(request).await.map_err(|_| Stopped)?;
+        requests.send(request).await.map_err(|_| WriterStopped)?;
     }
     done.wait().await
 }
 
 /// The writer thread's end of the queue. Dropping it drops all queued requests, whose callers get [`WriterStopped`].
-struct Queue<T>(Receiver<Request<T>>);
+struct WriterQueue<T>(Receiver<WriterRequest<T>>);
 
-impl<T> Queue<T> {
+impl<T> WriterQueue<T> {
     /// Waits for a request, then takes all waiting ones, up to the limit of a commit.
     ///
     /// Returns `None` once every handle is dropped.
-    fn take(&self) -> Option<Vec<Request<T>>> {
+    fn take(&self) -> Option<Vec<WriterRequest<T>>> {
         let first = self.0.recv_blocking().ok()?;
         let rest = std::iter::from_fn(|| self.0.try_recv().ok());
         Some(std::iter::once(first).chain(rest).take(REQUESTS_PER_COMMIT_MAX).collect())
     }
 }
 
-impl<T> Drop for Queue<T> {
+impl<T> Drop for WriterQueue<T> {
     fn drop(&mut self) {
         self.0.close();
         while self.0.try_recv().is_ok() {}
@@ -338,28 +344,28 @@ impl<T> Drop for Queue<T> {
 }
 
 /// Runs the writer thread's loop: take the pending requests, write, commit, reply, read.
-fn own<T: Commit>(state: T, queue: &Queue<T>) -> Result<(), StoreError> {
-    let place = Arc::new(Mutex::new(Some(state)));
+fn run_writer<T: Commit>(state: T, queue: &WriterQueue<T>) -> Result<(), StoreError> {
+    let slot = Arc::new(Mutex::new(Some(state)));
     // A reader that panicked has changed nothing.
-    let lock = || place.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = || slot.lock().unwrap_or_else(PoisonError::into_inner);
     while let Some(requests) = queue.take() {
         let mut writes = Vec::new();
         let mut reads = Vec::new();
         for request in requests {
             match request {
-                Request::Read(read) => reads.push(read),
-                Request::Write(write) => writes.push(write),
-                Request::Share(share) => share(&place),
+                WriterRequest::Read(read) => reads.push(read),
+                WriterRequest::Write(write) => writes.push(write),
+                WriterRequest::Share(share) => share(&slot),
             }
         }
         // Callers are signalled only after the lock is released, so that they can read at once.
         if !writes.is_empty() {
             let written = write_all(&mut lock(), writes)?;
-            written.into_iter().for_each(Signal::give);
+            written.into_iter().for_each(CompletionSender::complete);
         }
         for read in reads {
             (read.run)(lock().as_mut().ok_or(StoreError::Poisoned)?);
-            read.done.give();
+            read.done.complete();
         }
     }
     let mut state = lock().take().ok_or(StoreError::Poisoned)?;
@@ -368,14 +374,17 @@ fn own<T: Commit>(state: T, queue: &Queue<T>) -> Result<(), StoreError> {
 }
 
 /// Runs writes and commits them. On failure the slot is emptied, and their callers get [`WriterStopped`].
-fn write_all<T: Commit>(place: &mut Option<T>, writes: Vec<Task<T>>) -> Result<Vec<Signal>, StoreError> {
-    let state = place.as_mut().ok_or(StoreError::Poisoned)?;
-    let run = |write: Task<T>| {
+fn write_all<T: Commit>(
+    slot: &mut Option<T>,
+    writes: Vec<WriterTask<T>>,
+) -> Result<Vec<CompletionSender>, StoreError> {
+    let state = slot.as_mut().ok_or(StoreError::Poisoned)?;
+    let run = |write: WriterTask<T>| {
         (write.run)(state);
         write.done
     };
     let written = writes.into_iter().map(run).collect();
-    state.commit().inspect_err(|_| *place = None)?;
+    state.commit().inspect_err(|_| *slot = None)?;
     Ok(written)
 }
 
@@ -390,14 +399,14 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Counter {
+    struct CommitCounter {
         value: u64,
         committed: u64,
         commits: u64,
         fail: bool,
     }
 
-    impl Commit for Counter {
+    impl Commit for CommitCounter {
         fn commit(&mut self) -> Result<(), StoreError> {
             if self.fail {
                 return Err(StoreError::Poisoned);
@@ -410,7 +419,8 @@ mod tests {
 
     #[test]
     fn writers_share_commits_and_readers_see_only_what_is_committed() {
-        let (handle, owner) = Handle::spawn("counter", || Ok::<_, Stopped>(Counter::default())).unwrap();
+        let (handle, owner) =
+            Handle::spawn("counter", || Ok::<_, WriterStopped>(CommitCounter::default())).unwrap();
         thread::scope(|scope| {
             for _ in 0..8 {
                 let handle = handle.clone();
@@ -431,8 +441,9 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_on_another_thread_sees_only_what_is_committed_and_keeps_no_owner_alive() {
-        let (handle, owner) = Handle::spawn("counter", || Ok::<_, Stopped>(Counter::default())).unwrap();
+    fn direct_reader_sees_only_committed_state_and_does_not_keep_writer_alive() {
+        let (handle, owner) =
+            Handle::spawn("counter", || Ok::<_, WriterStopped>(CommitCounter::default())).unwrap();
         let reader = block_on(handle.reader()).unwrap();
         let look = || reader.try_read(|counter| (counter.value, counter.committed));
         thread::scope(|scope| {
@@ -450,21 +461,23 @@ mod tests {
 
     #[test]
     fn a_failed_commit_acknowledges_nothing() {
-        let (handle, owner) = Handle::spawn("counter", || Ok::<_, Stopped>(Counter::default())).unwrap();
+        let (handle, owner) =
+            Handle::spawn("counter", || Ok::<_, WriterStopped>(CommitCounter::default())).unwrap();
         let reader = block_on(handle.reader()).unwrap();
-        let write = |counter: &mut Counter| {
+        let write = |counter: &mut CommitCounter| {
             counter.fail = true;
             counter.value += 1;
         };
-        assert_eq!(handle.write(write), Err(Stopped));
+        assert_eq!(handle.write(write), Err(WriterStopped));
         assert_eq!(reader.try_read(|counter| counter.value), None);
-        assert_eq!(handle.read(|counter| counter.value), Err(Stopped));
+        assert_eq!(handle.read(|counter| counter.value), Err(WriterStopped));
         assert!(owner.join().is_err());
     }
 
     #[test]
-    fn a_task_that_finds_the_queue_full_yields_and_gets_its_turn() {
-        let (handle, owner) = Handle::spawn("counter", || Ok::<_, Stopped>(Counter::default())).unwrap();
+    fn async_request_yields_on_full_queue_and_completes() {
+        let (handle, owner) =
+            Handle::spawn("counter", || Ok::<_, WriterStopped>(CommitCounter::default())).unwrap();
         let (working, works) = sync_channel(1);
         let (go_on, gate) = sync_channel::<()>(1);
         let held_up = handle.write_async(move |_| {
@@ -487,11 +500,12 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_caller_learns_that_the_owner_stopped() {
-        let (handle, owner) = Handle::spawn("counter", || Ok::<_, Stopped>(Counter::default())).unwrap();
+    fn waiting_caller_gets_error_when_writer_stops() {
+        let (handle, owner) =
+            Handle::spawn("counter", || Ok::<_, WriterStopped>(CommitCounter::default())).unwrap();
         let (working, works) = sync_channel(1);
         let (go_on, gate) = sync_channel::<()>(1);
-        let failing = handle.write_async(move |counter: &mut Counter| {
+        let failing = handle.write_async(move |counter: &mut CommitCounter| {
             counter.fail = true;
             working.send(()).unwrap();
             gate.recv().unwrap();
@@ -501,9 +515,9 @@ mod tests {
         let mut late = pin!(handle.write_async(|_| ()));
         assert!(late.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         go_on.send(()).unwrap();
-        assert_eq!(block_on(late), Err(Stopped));
-        assert_eq!(block_on(failing), Err(Stopped));
-        assert!(queued.into_iter().all(|write| block_on(write) == Err(Stopped)));
+        assert_eq!(block_on(late), Err(WriterStopped));
+        assert_eq!(block_on(failing), Err(WriterStopped));
+        assert!(queued.into_iter().all(|write| block_on(write) == Err(WriterStopped)));
         assert!(owner.join().is_err());
     }
 }

@@ -19,12 +19,12 @@
 mod compaction;
 mod complete;
 mod documents;
-mod held;
 pub(crate) mod integrity;
 mod merge;
 mod open;
 mod query;
 mod retention;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -36,53 +36,62 @@ use ed25519_dalek::SigningKey;
 
 use crate::authority::Authority;
 use crate::event::record::group::CheckedSignatures;
-use crate::event::version_vector::Vector;
-use crate::ids::{Author, Boot, Digest, FleetId};
-use crate::log::{Earlier, LogRead};
+use crate::event::version_vector::VersionVector;
+use crate::ids::{Author, Digest, FleetId, WriterEpoch};
+use crate::log::{EarlierLogState, LogRead};
 use crate::name::Scope;
-use crate::store::{NoRoom, Store, StoreError};
-use documents::Documents;
-use held::Held;
-use held::signer::OWN;
-use integrity::Integrity;
-use merge::Admission;
+use crate::store::{LowDiskSpace, Store, StoreError};
+use documents::DocumentLayer;
+use integrity::IntegrityState;
+use merge::MergeState;
+use storage::ReplicaStorage;
+use storage::signer::OWN;
 
-pub use compaction::boot_retirement::ClosingPolicy;
+pub use compaction::boot_retirement::EpochFencePolicy;
 pub use compaction::policy::CheckpointPolicy;
 pub use complete::ReplicaView;
-pub use documents::change_feed::Expired;
-pub use held::catalog::Change;
-pub use held::catalog::label_index::{LabelSelector, Labels};
-pub use held::catalog::scope::{Durable, Scrubbed};
-pub use held::history::{EventsRead, HistoryEntry};
-pub use held::missing::Fault;
-pub use held::states::View;
-pub use integrity::audit::{Examination, Examined, ExaminedCounts, Finding, FindingKind};
-pub use integrity::fsck::{Checked, Defect, LogFlaw, check};
+pub use documents::change_feed::WatchExpired;
+pub use integrity::audit::{
+    FindingKind, ScopeVerification, VerificationCounts, VerificationFinding, VerificationReport,
+};
+pub use integrity::fsck::{Defect, FsckReport, LogFlaw, check};
 pub use integrity::repair::ScrubCounts;
 pub use integrity::scrub::{SCRUB_STEP_BYTES, Scrub};
-pub use merge::decommissions::{Unknown, UnknownChange};
+pub use merge::decommissions::{DiscardedChange, DiscardedChanges};
 pub use merge::forks::ForkFound;
-pub use merge::quarantine::Lost;
-pub use merge::{MergeError, Merged, ProtocolViolation, Refusal, RefusalReason, Want};
-pub use query::as_of::{Past, PastError, as_of, before, counts_from, state_from, without};
+pub use merge::quarantine::LostRange;
+pub use merge::{
+    MergeError, MissingPrerequisite, ProtocolViolation, RefusalReason, RejectedEvent, ReplicaMergeOutcome,
+};
+pub use query::as_of::{PastError, PastState, as_of, before, counts_from, state_from, without};
 pub use query::entries::{EntryRange, StoredEntry};
 pub use query::revisions::each_state;
 pub use query::writes::{attributed, whole_writes};
 pub use retention::trim::Trim;
+pub use storage::catalog::DocumentChange;
+pub use storage::catalog::label_index::{LabelSelector, Labels};
+pub use storage::catalog::scope::{DurableScopeState, ScopeScrubReport};
+pub use storage::history::{EventsRead, HistoryEntry};
+pub use storage::missing::MissingRange;
+pub use storage::states::View;
 pub use write::draft::CHANGE_BYTES_MAX;
 pub use write::entries::{CommitId, EntryCommit, EntryWrite};
-pub use write::{ChangeRequest, PlannedResource, Precondition, Write, WriteError, Written, merge_patch};
+pub use write::{
+    AppliedWrite, ChangeRequest, DocumentWrite, PlannedResource, Precondition, WriteError, merge_patch,
+};
+
+#[doc(hidden)]
+pub use crate::compat::replica::*;
 
 /// The identity of a replica: its fleet, signing key and writer epoch.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct ReplicaConfig {
     /// The fleet, by the public key of its authority.
     pub fleet: FleetId,
     /// The key that signs what this replica writes.
     pub key: SigningKey,
     /// The writer epoch, which must be drawn at random at every start.
-    pub boot: Boot,
+    pub boot: WriterEpoch,
 }
 
 /// Why a replica cannot be opened. The store is unchanged.
@@ -105,7 +114,7 @@ pub enum OpenError {
 
 /// The result of a commit: the new durable position and the scopes that changed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Committed {
+pub struct CommitSummary {
     /// The last durable position.
     pub position: u64,
     /// The scopes to which the commit added records.
@@ -118,15 +127,15 @@ pub struct Committed {
 /// rather than for each store type.
 #[derive(Debug)]
 pub struct Replica<S: ?Sized = dyn Store> {
-    admission: Admission,
-    integrity: Integrity,
+    admission: MergeState,
+    integrity: IntegrityState,
     /// Identifies this log, so that its positions are not mistaken for another log's.
     tag: u64,
     /// Set when an operation failed half-way. The replica then rejects all writes.
     poisoned: bool,
-    no_room: Option<NoRoom>,
+    no_room: Option<LowDiskSpace>,
     /// The last field, so that `S` may be unsized.
-    documents: Documents<S>,
+    documents: DocumentLayer<S>,
 }
 
 impl<S: Store> Deref for Replica<S> {
@@ -146,7 +155,7 @@ impl<S: Store> DerefMut for Replica<S> {
 impl<S: Store> Replica<S> {
     /// Makes all staged changes durable. Defined here so that [`crate::owner::Commit::commit`] does not shadow it.
     #[doc(hidden)]
-    pub fn commit(&mut self) -> Result<Committed, StoreError> {
+    pub fn commit(&mut self) -> Result<CommitSummary, StoreError> {
         (**self).commit()
     }
 }
@@ -154,24 +163,24 @@ impl<S: Store> Replica<S> {
 impl<S: Store + ?Sized> Replica<S> {
     /// Returns the underlying store.
     pub fn store(&self) -> &S {
-        self.documents.held.log.store()
+        self.documents.storage.log.store()
     }
 }
 
 impl Replica {
     /// Returns the fleet that this replica belongs to.
     pub fn fleet(&self) -> FleetId {
-        self.held().fleet
+        self.storage().fleet
     }
 
     /// Returns this node's public key, under which it writes events.
     pub fn author(&self) -> Author {
-        self.held().signer.author(OWN)
+        self.storage().signer.author(OWN)
     }
 
     /// Returns the writer epoch of this run of the node.
-    pub fn boot(&self) -> Boot {
-        self.held().signer.boot(OWN)
+    pub fn boot(&self) -> WriterEpoch {
+        self.storage().signer.epoch(OWN)
     }
 
     /// Returns the random id of this log, which distinguishes its positions from another log's.
@@ -183,13 +192,13 @@ impl Replica {
     ///
     /// A site's node adds its own key a second time, with a hub-style writer epoch. Writes that explicitly name this
     /// key as their author are then retained permanently, while its other writes use an epoch that it can fence.
-    pub fn add_author(&mut self, key: SigningKey, boot: Boot) {
-        self.documents.held.signer.add(key, boot);
+    pub fn add_author(&mut self, key: SigningKey, boot: WriterEpoch) {
+        self.documents.storage.signer.add(key, boot);
     }
 
     /// Iterates over the keys with which the replica can write, the node's own first.
     pub fn authors(&self) -> impl Iterator<Item = Author> + '_ {
-        self.held().signer.authors()
+        self.storage().signer.authors()
     }
 
     /// Signs a message other than an event with the node's key.
@@ -197,7 +206,7 @@ impl Replica {
     /// The message must start with a domain-separation prefix, so that a signature is never valid for another kind of
     /// message.
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
-        self.held().signer.sign(message)
+        self.storage().signer.sign(message)
     }
 
     /// Shares a cache of verified signatures with other replicas of a simulation, so that each is verified only once.
@@ -209,66 +218,71 @@ impl Replica {
 
     /// Returns the known enrolments, revocations and forks, which decide who may write what.
     pub fn authority(&self) -> &Authority {
-        &self.held().authority
+        &self.storage().authority
     }
 
     /// Makes all staged changes durable with one fsync. Does nothing if nothing is staged.
     ///
     /// On error, no staged change may be treated as written, and the replica rejects writes until it is reopened.
-    pub fn commit(&mut self) -> Result<Committed, StoreError> {
+    pub fn commit(&mut self) -> Result<CommitSummary, StoreError> {
         if self.poisoned {
             return Err(StoreError::Poisoned);
         }
-        self.documents.held.close_group();
-        if self.documents.held.log.staged().is_empty()
-            && !self.documents.held.missing.has_mendable()
+        self.documents.storage.close_group();
+        if self.documents.storage.log.staged().is_empty()
+            && !self.documents.storage.missing.has_repairable()
             && !self.documents.feed.has_staged()
-            && !self.documents.held.provisional.has_staged()
+            && !self.documents.storage.provisional.has_staged()
         {
-            return Ok(Committed { position: self.documents.held.log.position(), scopes: BTreeSet::new() });
+            return Ok(CommitSummary {
+                position: self.documents.storage.log.position(),
+                scopes: BTreeSet::new(),
+            });
         }
-        let size = self.documents.held.log.staged_size();
+        let size = self.documents.storage.log.staged_size();
         let outcome = self.write_staged();
-        self.poisoned_by(outcome)?;
-        let committed =
-            Committed { position: self.documents.held.log.position(), scopes: self.documents.publish() };
-        let settled = self.documents.settle_after(size);
-        self.poisoned_by(settled)?;
+        self.poison_on_error(outcome)?;
+        let committed = CommitSummary {
+            position: self.documents.storage.log.position(),
+            scopes: self.documents.publish(),
+        };
+        let settled = self.documents.flush_after_commit(size);
+        self.poison_on_error(settled)?;
         Ok(committed)
     }
 
     /// Commits the log, then runs the work that waited for it: quarantined records, repairs and decommissions.
     fn write_staged(&mut self) -> Result<(), StoreError> {
-        let mendable = self.documents.held.missing.take_mendable();
+        let mendable = self.documents.storage.missing.take_repairable();
         let provisional = self.provisional_boundary();
         if !provisional.is_empty() && self.authority().forks().any(|(scope, ..)| provisional.has_scope(scope))
         {
-            self.documents.held.drop_vanished_provisional();
+            self.documents.storage.drop_vanished_provisional();
         }
-        self.documents.held.commit_log()?;
+        self.documents.storage.commit_log()?;
         if self.no_room.is_none() {
-            self.admission.merge_aside(&mut self.documents)?;
+            self.admission.merge_quarantined(&mut self.documents)?;
         }
-        mendable.iter().try_for_each(|scope| self.integrity.mend(&mut self.documents, scope))?;
+        mendable.iter().try_for_each(|scope| self.integrity.repair(&mut self.documents, scope))?;
         self.admission.conclude_decommissions(&mut self.documents)
     }
 
     /// Sets or clears the low-disk-space condition.
     ///
-    /// While it is set, writes and merges fail with [`StoreError::NoRoom`]. Changes that were already staged are still
+    /// While it is set, writes and merges fail with [`StoreError::LowDiskSpace`]. Changes that were already staged are still
     /// committed.
-    pub fn set_no_room(&mut self, no_room: Option<NoRoom>) {
+    pub fn set_no_room(&mut self, no_room: Option<LowDiskSpace>) {
         self.no_room = no_room;
     }
 
     /// Returns the low-disk-space condition that currently blocks writes and merges, if any.
-    pub fn no_room(&self) -> Option<&NoRoom> {
+    pub fn no_room(&self) -> Option<&LowDiskSpace> {
         self.no_room.as_ref()
     }
 
     /// Returns the storage layer, for reading.
-    fn held(&self) -> &Held {
-        &self.documents.held
+    fn storage(&self) -> &ReplicaStorage {
+        &self.documents.storage
     }
 
     fn check_writable(&self) -> Result<(), StoreError> {
@@ -280,52 +294,52 @@ impl Replica {
     }
 
     /// Passes `outcome` through, and poisons the replica if it is an error, because memory and store may then differ.
-    fn poisoned_by<T, E>(&mut self, outcome: Result<T, E>) -> Result<T, E> {
+    fn poison_on_error<T, E>(&mut self, outcome: Result<T, E>) -> Result<T, E> {
         self.poisoned |= outcome.is_err();
         outcome
     }
 
     /// Returns the last durable log position, which increases by one per event.
     pub fn position(&self) -> u64 {
-        self.held().log.position()
+        self.storage().log.position()
     }
 
     /// Iterates over the scopes in which the replica stores anything, in order.
     pub fn scopes(&self) -> impl Iterator<Item = &Scope> {
-        self.held().catalog.scopes_after(None)
+        self.storage().catalog.scopes_after(None)
     }
 
     /// Iterates over the stored scopes that sort after `after`, or over all of them for `None`.
     pub fn scopes_after(&self, after: Option<&Scope>) -> impl Iterator<Item = &Scope> + use<'_> {
-        self.held().catalog.scopes_after(after)
+        self.storage().catalog.scopes_after(after)
     }
 
     /// Returns the version vector of a scope's durable events.
-    pub fn vector(&self, scope: &Scope) -> Vector {
-        self.held().catalog.vector(scope)
+    pub fn vector(&self, scope: &Scope) -> VersionVector {
+        self.storage().catalog.vector(scope)
     }
 
     /// Returns the digest of a scope's durable version vector, which is zero for an empty scope.
     pub fn digest(&self, scope: &Scope) -> Digest {
-        self.held().catalog.digest(scope)
+        self.storage().catalog.digest(scope)
     }
 
     /// Returns a scope's durable state before the last non-empty commit, or `None` if that commit did not change the
     /// scope.
     ///
     /// This lets callers update derived data incrementally, without keeping a copy of all scopes.
-    pub fn before(&self, scope: &Scope) -> Option<&Durable> {
+    pub fn before(&self, scope: &Scope) -> Option<&DurableScopeState> {
         self.documents.feed.before(scope)
     }
 
     /// Reads a scope's log after a position: see [`crate::log::Log::read`].
     pub fn log(&self, scope: &Scope, after: u64, bytes_max: usize) -> Result<LogRead, StoreError> {
-        self.held().log.read(scope, after, bytes_max)
+        self.storage().log.read(scope, after, bytes_max)
     }
 
     /// Returns the log position after which to read a scope for a peer whose version vector is `peer`.
-    pub fn start_for(&self, scope: &Scope, peer: &Vector) -> Result<u64, StoreError> {
-        self.held().log.start_for(scope, &self.held().catalog.vector(scope), peer)
+    pub fn start_for(&self, scope: &Scope, peer: &VersionVector) -> Result<u64, StoreError> {
+        self.storage().log.start_for(scope, &self.storage().catalog.vector(scope), peer)
     }
 
     /// Returns the latest earlier state of a scope whose version vector satisfies `is_match`: see
@@ -334,8 +348,8 @@ impl Replica {
         &self,
         scope: &Scope,
         back: RangeInclusive<u64>,
-        is_it: &mut dyn FnMut(&Vector) -> bool,
-    ) -> Result<Option<Earlier>, StoreError> {
-        self.held().log.earlier(scope, &self.held().catalog.vector(scope), back, is_it)
+        is_match: &mut dyn FnMut(&VersionVector) -> bool,
+    ) -> Result<Option<EarlierLogState>, StoreError> {
+        self.storage().log.earlier(scope, &self.storage().catalog.vector(scope), back, is_match)
     }
 }

@@ -13,8 +13,8 @@
 mod apps;
 mod cluster;
 mod enforced;
+mod equivalence;
 mod impact;
-mod likeness;
 mod merge;
 pub mod moves;
 pub mod path;
@@ -32,13 +32,19 @@ use serde_json::{Map, Value, json};
 use crate::json::canonical::{canonical_json, canonical_object_without, check};
 use crate::schema::objects;
 
-pub use cluster::Cluster;
-pub use impact::{Impact, Masked, PathChange, Reach, Reaching, Standing, Subject, impact, impact_unmasked};
-pub use likeness::Likeness;
+pub use cluster::ResolvedCluster;
+pub use equivalence::ResolutionKey;
+pub use impact::{
+    Impact, MaskedPath, PathChange, ResolutionStatus, SelectorIndex, SelectorReach, SiteAttributes, impact,
+    impact_unmasked,
+};
 pub use select::{REGION_LABEL, UNKNOWN_REVISION, unprotected};
 pub use variables::{Variable, VariableOrigin};
-pub use why::{Contribution, ExplainError, Explanation, Violation, WhyNot};
+pub use why::{Contribution, ExplainError, Explanation, OverrideViolation, WhyNot};
 pub use why::{explain, violations, why_not};
+
+#[doc(hidden)]
+pub use crate::compat::resolve::*;
 
 /// Number of hex digits in an abbreviated revision.
 pub const REVISION_SHORT_DIGITS: usize = 12;
@@ -118,13 +124,13 @@ pub struct Resolution {
     /// Value and source by variable.
     pub variables: Value,
     /// Conditions to report to operators, in a fixed order.
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<ResolutionCondition>,
     /// Paths to which profiles or overrides of the same layer and priority write different values.
     pub ambiguous: Vec<Ambiguity>,
     /// Writes of overrides that were denied.
-    pub denied: Vec<Denied>,
+    pub denied: Vec<DeniedOverrideWrite>,
     /// The reason for a failure, if any. The site then keeps its active configuration.
-    pub failed: Option<Failure>,
+    pub failed: Option<ResolutionFailure>,
 }
 
 /// A profile that applies to the site.
@@ -140,7 +146,7 @@ pub struct MatchedProfile {
 
 /// A Kubernetes-style status condition of a resolution.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Condition {
+pub struct ResolutionCondition {
     /// `ResolutionFailed`, `NoProfile`, `Ambiguous`, `Denied` or `Deprecated`.
     pub type_: String,
     /// Always `True`. Conditions that do not hold are absent.
@@ -162,7 +168,7 @@ pub struct Ambiguity {
 
 /// An override's write that was denied, by an enforced path or by the site's limits on local overrides.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Denied {
+pub struct DeniedOverrideWrite {
     /// The override, as `override/<name>`.
     pub object: String,
     /// The denied path.
@@ -176,7 +182,7 @@ pub struct Denied {
 
 /// The reason why a site has no desired configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct ResolutionFailure {
     /// Machine-readable reason in CamelCase, such as `TypeChange`.
     pub reason: &'static str,
     /// Human-readable explanation.
@@ -196,8 +202,8 @@ pub fn resolve(inputs: &Inputs<'_>) -> Resolution {
 }
 
 /// Resolves a site as [`resolve`] does, and also returns the desired objects and policy for its Kubernetes cluster.
-pub fn resolve_with_cluster(inputs: &Inputs<'_>) -> (Resolution, Cluster) {
-    resolution(inputs, Steps::new(inputs))
+pub fn resolve_with_cluster(inputs: &Inputs<'_>) -> (Resolution, ResolvedCluster) {
+    resolution(inputs, ResolutionStages::new(inputs))
 }
 
 /// Resolves a site as [`resolve`] does, and explains a value as [`explain`] does.
@@ -207,15 +213,19 @@ pub fn resolve_and_explain(
     inputs: &Inputs<'_>,
     path: &str,
 ) -> (Resolution, Result<Explanation, ExplainError>) {
-    let steps = Steps::new(inputs);
-    let explanation = path::Path::parse(path).map_err(ExplainError::from).and_then(|path| match &steps {
-        Ok(steps) => why::explain_path(steps, &path),
-        Err(failure) => Err(failure.clone().into()),
-    });
+    let steps = ResolutionStages::new(inputs);
+    let explanation =
+        path::ValuePath::parse(path).map_err(ExplainError::from).and_then(|path| match &steps {
+            Ok(steps) => why::explain_path(steps, &path),
+            Err(failure) => Err(failure.clone().into()),
+        });
     (resolution(inputs, steps).0, explanation)
 }
 
-fn resolution(inputs: &Inputs<'_>, steps: Result<Steps<'_>, Failure>) -> (Resolution, Cluster) {
+fn resolution(
+    inputs: &Inputs<'_>,
+    steps: Result<ResolutionStages<'_>, ResolutionFailure>,
+) -> (Resolution, ResolvedCluster) {
     let mut resolution = Resolution {
         site: inputs.site.name.to_owned(),
         config_hash: String::new(),
@@ -230,9 +240,13 @@ fn resolution(inputs: &Inputs<'_>, steps: Result<Steps<'_>, Failure>) -> (Resolu
         failed: None,
     };
     let cluster = steps.and_then(|steps| fill(&mut resolution, inputs, steps)).unwrap_or_else(|failure| {
-        resolution.conditions.push(Condition::new("ResolutionFailed", failure.reason, failure.to_string()));
+        resolution.conditions.push(ResolutionCondition::new(
+            "ResolutionFailed",
+            failure.reason,
+            failure.to_string(),
+        ));
         resolution.failed = Some(failure);
-        Cluster::default()
+        ResolvedCluster::default()
     });
     (resolution, cluster)
 }
@@ -254,7 +268,11 @@ pub fn short(revision: &str) -> &str {
     revision.get(..REVISION_SHORT_DIGITS).unwrap_or(revision)
 }
 
-fn fill(resolution: &mut Resolution, inputs: &Inputs<'_>, mut steps: Steps<'_>) -> Result<Cluster, Failure> {
+fn fill(
+    resolution: &mut Resolution,
+    inputs: &Inputs<'_>,
+    mut steps: ResolutionStages<'_>,
+) -> Result<ResolvedCluster, ResolutionFailure> {
     for layer in &steps.selected.layers {
         if !layer.is_profile() {
             resolution.overrides.push(layer.name.to_owned());
@@ -263,7 +281,7 @@ fn fill(resolution: &mut Resolution, inputs: &Inputs<'_>, mut steps: Steps<'_>) 
         let revision = revision(layer.spec);
         if revision.is_empty() {
             let message = "has no canonical form: an integer is outside +-2^53, or it is too deep";
-            return Err(Failure::new("InvalidProfile", message).of(layer.title()));
+            return Err(ResolutionFailure::new("InvalidProfile", message).of(layer.title()));
         }
         resolution.profiles.push(MatchedProfile {
             name: layer.name.to_owned(),
@@ -273,7 +291,7 @@ fn fill(resolution: &mut Resolution, inputs: &Inputs<'_>, mut steps: Steps<'_>) 
     }
     if resolution.profiles.is_empty() {
         let message = "no published profile selects this site; why-not names the term that failed";
-        resolution.conditions.push(Condition::new("NoProfile", "NothingMatched", message));
+        resolution.conditions.push(ResolutionCondition::new("NoProfile", "NothingMatched", message));
     }
     resolution.ambiguous = steps.ambiguous()?.to_vec();
     resolution.conditions.extend(ambiguous_condition(&resolution.ambiguous));
@@ -285,16 +303,16 @@ fn fill(resolution: &mut Resolution, inputs: &Inputs<'_>, mut steps: Steps<'_>) 
         hashed["objects"] = Value::Object(config.objects.clone());
     }
     let bytes = canonical_json(&hashed);
-    let bytes = bytes.map_err(|error| Failure::new("InvalidValues", error.to_string()))?;
+    let bytes = bytes.map_err(|error| ResolutionFailure::new("InvalidValues", error.to_string()))?;
     resolution.config_hash = blake3::hash(&bytes).to_hex().to_string();
     resolution.values = config.values;
     resolution.apps = config.apps;
     resolution.variables = variables::to_json(steps.variables()?);
-    Ok(Cluster::of(&steps.selected, &resolution.apps, config.objects))
+    Ok(ResolvedCluster::of(&steps.selected, &resolution.apps, config.objects))
 }
 
 /// The rendered values, apps and Kubernetes objects of a site.
-struct Config {
+struct RenderedConfig {
     values: Value,
     apps: Value,
     objects: Map<String, Value>,
@@ -304,14 +322,16 @@ struct Config {
 ///
 /// Skips the hash, the revisions and the diagnostics. Fails whenever [`resolve`] fails, but may report a different
 /// reason if there are several.
-fn config<'a>(inputs: &'a Inputs<'a>) -> Result<(Config, select::Selected<'a>), Failure> {
-    let mut steps = Steps::new(inputs)?;
+fn config<'a>(
+    inputs: &'a Inputs<'a>,
+) -> Result<(RenderedConfig, select::SelectedLayers<'a>), ResolutionFailure> {
+    let mut steps = ResolutionStages::new(inputs)?;
     for layer in steps.selected.layers.iter().filter(|layer| layer.is_profile()) {
-        check(layer.spec).map_err(|error| Failure::new("InvalidProfile", error.to_string()))?;
+        check(layer.spec).map_err(|error| ResolutionFailure::new("InvalidProfile", error.to_string()))?;
     }
     let mut config = steps.config(inputs, &mut Vec::new())?;
     for part in [&config.values, &config.apps].into_iter().chain(config.objects.values()) {
-        check(part).map_err(|error| Failure::new("InvalidValues", error.to_string()))?;
+        check(part).map_err(|error| ResolutionFailure::new("InvalidValues", error.to_string()))?;
     }
     let settings = cluster::settings(inputs, &config.apps);
     if let Value::Object(apps) = &mut config.apps {
@@ -321,17 +341,17 @@ fn config<'a>(inputs: &'a Inputs<'a>) -> Result<(Config, select::Selected<'a>), 
 }
 
 /// The stages of one resolution, each computed lazily and at most once.
-struct Steps<'a> {
-    selected: select::Selected<'a>,
-    ambiguous: OnceCell<Result<Vec<Ambiguity>, Failure>>,
-    merged: OnceCell<Result<merge::Merged<'a>, Failure>>,
-    variables: OnceCell<Result<variables::Variables, Failure>>,
-    values: OnceCell<Result<Value, Failure>>,
+struct ResolutionStages<'a> {
+    selected: select::SelectedLayers<'a>,
+    ambiguous: OnceCell<Result<Vec<Ambiguity>, ResolutionFailure>>,
+    merged: OnceCell<Result<merge::MergedLayers<'a>, ResolutionFailure>>,
+    variables: OnceCell<Result<variables::Variables, ResolutionFailure>>,
+    values: OnceCell<Result<Value, ResolutionFailure>>,
 }
 
-impl<'a> Steps<'a> {
+impl<'a> ResolutionStages<'a> {
     /// Selects the objects that apply to the site.
-    fn new(inputs: &'a Inputs<'a>) -> Result<Self, Failure> {
+    fn new(inputs: &'a Inputs<'a>) -> Result<Self, ResolutionFailure> {
         Ok(Self {
             selected: select::select(inputs)?,
             ambiguous: OnceCell::new(),
@@ -341,31 +361,33 @@ impl<'a> Steps<'a> {
         })
     }
 
-    fn ambiguous(&self) -> Result<&[Ambiguity], Failure> {
+    fn ambiguous(&self) -> Result<&[Ambiguity], ResolutionFailure> {
         let ambiguous = self.ambiguous.get_or_init(|| merge::ambiguities(&self.selected));
         ambiguous.as_deref().map_err(Clone::clone)
     }
 
-    fn merged(&self) -> Result<&merge::Merged<'a>, Failure> {
+    fn merged(&self) -> Result<&merge::MergedLayers<'a>, ResolutionFailure> {
         self.merged.get_or_init(|| merge::merge(&self.selected)).as_ref().map_err(Clone::clone)
     }
 
-    fn variables(&self) -> Result<&variables::Variables, Failure> {
+    fn variables(&self) -> Result<&variables::Variables, ResolutionFailure> {
         let merged = self.merged()?;
         let variables = self.variables.get_or_init(|| variables::evaluate(&self.selected, &merged.vars));
         variables.as_ref().map_err(Clone::clone)
     }
 
     /// Renders the configuration tree.
-    fn values(&self) -> Result<&Value, Failure> {
+    fn values(&self) -> Result<&Value, ResolutionFailure> {
         let tree = &self.merged()?.tree;
-        let mut render = Render { selected: &self.selected, variables: self.variables()?, is_object: false };
+        let mut render =
+            VariableRenderer { selected: &self.selected, variables: self.variables()?, is_object: false };
         self.values.get_or_init(|| tree.render(&mut render)).as_ref().map_err(Clone::clone)
     }
 
     /// Renders the objects by key.
-    fn objects(&self) -> Result<Map<String, Value>, Failure> {
-        let mut render = Render { selected: &self.selected, variables: self.variables()?, is_object: true };
+    fn objects(&self) -> Result<Map<String, Value>, ResolutionFailure> {
+        let mut render =
+            VariableRenderer { selected: &self.selected, variables: self.variables()?, is_object: true };
         match self.merged()?.tree.render_objects(&mut render)? {
             Value::Object(objects) => Ok(objects),
             _ => Ok(Map::new()),
@@ -373,23 +395,27 @@ impl<'a> Steps<'a> {
     }
 
     /// Moves the rendered values out of the cache, and resolves the apps and objects.
-    fn config(&mut self, inputs: &Inputs<'_>, conditions: &mut Vec<Condition>) -> Result<Config, Failure> {
+    fn config(
+        &mut self,
+        inputs: &Inputs<'_>,
+        conditions: &mut Vec<ResolutionCondition>,
+    ) -> Result<RenderedConfig, ResolutionFailure> {
         self.values()?;
         let values = self.values.take().transpose()?.unwrap_or_default();
         let apps = apps::resolve_apps(inputs, &self.selected, conditions)?;
-        Ok(Config { values, apps, objects: self.objects()? })
+        Ok(RenderedConfig { values, apps, objects: self.objects()? })
     }
 }
 
 /// Substitutes variables in the values of profiles. Values of overrides stay as they are.
-struct Render<'s, 'a> {
-    selected: &'s select::Selected<'a>,
+struct VariableRenderer<'s, 'a> {
+    selected: &'s select::SelectedLayers<'a>,
     variables: &'s variables::Variables,
     is_object: bool,
 }
 
-impl tree::Render for Render<'_, '_> {
-    fn scalar(&mut self, value: &Value, layer: usize, path: &[&str]) -> Result<Value, Failure> {
+impl tree::RenderLeaf for VariableRenderer<'_, '_> {
+    fn scalar(&mut self, value: &Value, layer: usize, path: &[&str]) -> Result<Value, ResolutionFailure> {
         let layer = &self.selected.layers[layer];
         let Value::String(text) = value else { return Ok(value.clone()) };
         let is_verbatim =
@@ -398,7 +424,9 @@ impl tree::Render for Render<'_, '_> {
             return Ok(value.clone());
         }
         variables::substitute(text, self.variables).map_err(|reason| {
-            Failure::new("Variable", reason).at(path::print_keys(path.iter().copied())).of(layer.title())
+            ResolutionFailure::new("Variable", reason)
+                .at(path::print_keys(path.iter().copied()))
+                .of(layer.title())
         })
     }
 
@@ -407,20 +435,20 @@ impl tree::Render for Render<'_, '_> {
     }
 }
 
-fn ambiguous_condition(ambiguous: &[Ambiguity]) -> Option<Condition> {
+fn ambiguous_condition(ambiguous: &[Ambiguity]) -> Option<ResolutionCondition> {
     let line = |a: &Ambiguity| format!("{} ({})", a.path, a.objects.join(", "));
     let lines: Vec<String> = ambiguous.iter().map(line).collect();
     let message = format!("equal priority, different values: {}", lines.join("; "));
-    (!ambiguous.is_empty()).then(|| Condition::new("Ambiguous", "EqualPriority", message))
+    (!ambiguous.is_empty()).then(|| ResolutionCondition::new("Ambiguous", "EqualPriority", message))
 }
 
-fn denied_condition(denied: &[Denied]) -> Option<Condition> {
-    let line = |d: &Denied| match &d.profile {
+fn denied_condition(denied: &[DeniedOverrideWrite]) -> Option<ResolutionCondition> {
+    let line = |d: &DeniedOverrideWrite| match &d.profile {
         Some(profile) => format!("{}: {} is enforced by profile/{profile}", d.object, d.path),
         None => format!("{}: the site allows no local override of {}", d.object, d.path),
     };
     let lines: Vec<String> = denied.iter().map(line).collect();
-    (!denied.is_empty()).then(|| Condition::new("Denied", "WriteDenied", lines.join("; ")))
+    (!denied.is_empty()).then(|| ResolutionCondition::new("Denied", "WriteDenied", lines.join("; ")))
 }
 
 impl Resolution {
@@ -459,7 +487,7 @@ impl Layer {
     }
 }
 
-impl Condition {
+impl ResolutionCondition {
     fn new(type_: &str, reason: &str, message: impl Into<String>) -> Self {
         Self {
             type_: type_.to_owned(),
@@ -470,7 +498,7 @@ impl Condition {
     }
 }
 
-impl Failure {
+impl ResolutionFailure {
     fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into(), path: None, object: None }
     }
@@ -494,7 +522,7 @@ impl Failure {
     }
 }
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for ResolutionFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let parts = [self.object.as_deref(), self.path.as_deref(), Some(self.message.as_str())];
         f.write_str(
@@ -503,7 +531,7 @@ impl std::fmt::Display for Failure {
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for ResolutionFailure {}
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,6 @@
 
 pub mod duration;
 mod errors;
-mod kept;
 pub mod kinds;
 pub mod names;
 pub mod objects;
@@ -13,6 +12,7 @@ pub mod selector;
 pub mod series;
 pub mod shape;
 pub mod specs;
+mod unchanged;
 mod unknown;
 pub mod values;
 pub(crate) mod variables;
@@ -22,12 +22,15 @@ use std::fmt;
 use serde_json::Value;
 
 use self::errors::Errors;
-use self::shape::Shape;
+use self::shape::FieldShape;
 use self::values::{DEPTH_MAX, DOCUMENT_BYTES_MAX};
 
-pub use kinds::{Kind, kinds};
+pub use kinds::{KindSchema, kinds};
 pub use selector::{Selector, Unmatched};
 pub use specs::{AppSpec, OverrideSpec, ProfileSpec, ReleaseSpec, SiteSpec};
+
+#[doc(hidden)]
+pub use crate::compat::schema::*;
 
 /// The `apiVersion` of every kind.
 pub const API_VERSION: &str = "driftless.dev/v1";
@@ -89,9 +92,9 @@ pub fn validate_named(kind: &str, name: &str, resource: &Value) -> Result<(), Ve
     }
     let Some(kind) = entry else { return Ok(()) };
     let mut errors = Errors::default();
-    shape::check(resource, &Shape::Fields(kind.fields), "", &mut errors);
+    shape::check(resource, &FieldShape::Fields(kind.fields), "", &mut errors);
     check_identity(kind, name, resource, &mut errors);
-    specs::check_meaning(kind.kind, name, resource, &mut errors);
+    specs::check_cross_field_rules(kind.kind, name, resource, &mut errors);
     errors.into_result()
 }
 
@@ -113,7 +116,11 @@ pub fn validate_change(
             {
                 return Err(errors);
             }
-            validate_named(kind, name, &kept::without_kept(resource, before, &Shape::Fields(entry.fields)))
+            validate_named(
+                kind,
+                name,
+                &unchanged::without_unchanged(resource, before, &FieldShape::Fields(entry.fields)),
+            )
         }
         (checked, ..) => checked,
     }
@@ -122,7 +129,7 @@ pub fn validate_change(
 /// Checks the metadata of a resource alone.
 pub fn validate_metadata(metadata: &Value) -> Result<(), Vec<FieldError>> {
     let mut errors = Errors::default();
-    shape::check(metadata, &Shape::Fields(kinds::METADATA), "metadata", &mut errors);
+    shape::check(metadata, &FieldShape::Fields(kinds::METADATA), "metadata", &mut errors);
     errors.into_result()
 }
 
@@ -133,13 +140,13 @@ pub fn take_unknown(kind: &str, before: Option<&Value>, resource: &mut Value) ->
     let mut taken = vec![];
     if let Some(entry) = kinds::by_name(kind) {
         let before = before.unwrap_or(&Value::Null);
-        unknown::take(resource, before, &Shape::Fields(entry.fields), "", &mut taken);
+        unknown::take(resource, before, &FieldShape::Fields(entry.fields), "", &mut taken);
     }
     taken
 }
 
 /// Checks `apiVersion`, `kind` and the rule for the name.
-fn check_identity(kind: &Kind, name: &str, resource: &Value, errors: &mut Errors) {
+fn check_identity(kind: &KindSchema, name: &str, resource: &Value, errors: &mut Errors) {
     let text = |pointer| resource.pointer(pointer).and_then(Value::as_str);
     if let Some(found) = text("/apiVersion").filter(|found| *found != API_VERSION) {
         errors.push("apiVersion", format!("{found:?} is not {API_VERSION}"));

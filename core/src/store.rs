@@ -29,12 +29,15 @@ use std::ops::ControlFlow;
 
 pub use disk::{BACKGROUND_MS, DiskOptions, DiskStore, STORE_FORMAT, StoreEngine, UnknownEngine};
 pub use durability::PowerLossRisk;
-pub use error::{NoRoom, StoreError};
+pub use error::{LowDiskSpace, StoreError};
 pub use fault_injection::{FailureRates, FaultCounts, FaultyStore, StoreFault};
-pub use free_space::DiskRoom;
+pub use free_space::FreeDiskSpace;
 pub use memory::{MemoryReads, MemoryStore};
 pub use overlay::OverlayStore;
-pub use recording::{Faults, Operation, OperationLog, RecordingStore};
+pub use recording::{OperationLog, RecordingStore, ScriptedFailures, StoreOperation};
+
+#[doc(hidden)]
+pub use crate::compat::store::*;
 
 /// Maximum length of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1024;
@@ -73,10 +76,16 @@ pub trait Store: Send + 'static {
     ///
     /// A range whose start is not below its end is empty. The scan sees every applied batch. It stops at the
     /// first damaged record with [`StoreError::Damaged`]. Entries visited before that were correct.
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError>;
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError>;
 
     /// Applies a batch, all or nothing. Readers see it at once, but it is not durable yet.
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError>;
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError>;
 
     /// Returns once every applied batch would survive a loss of power.
     ///
@@ -92,22 +101,22 @@ pub trait Store: Send + 'static {
     }
 
     /// Returns the live bytes of the store and its size on disk. Both are 0 for stores in memory.
-    fn space(&self) -> Space;
+    fn space(&self) -> StoreUsage;
 
     /// Performs one step of compaction, which copies the live records to reclaim disk space.
     ///
     /// A step takes a few milliseconds. Compaction starts if `is_wanted`, or if garbage exceeds the implementation's
     /// limit. The store stays usable between steps. A failure ends the attempt and leaves the store unchanged and,
     /// unless the error says otherwise, usable. The default implementation does nothing.
-    fn rewrite(&mut self, is_wanted: bool) -> Result<Rewriting, StoreError> {
+    fn rewrite(&mut self, is_wanted: bool) -> Result<CompactionStatus, StoreError> {
         let _ = is_wanted;
-        Ok(Rewriting::Idle)
+        Ok(CompactionStatus::Idle)
     }
 }
 
 /// Live bytes of a store, and its size on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Space {
+pub struct StoreUsage {
     /// Bytes of all keys and values.
     pub live_bytes: u64,
     /// Bytes on disk. During compaction, the new copy does not count.
@@ -116,7 +125,7 @@ pub struct Space {
 
 /// Progress of a store's compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rewriting {
+pub enum CompactionStatus {
     /// The store has nothing to compact.
     Idle,
     /// Compaction is in progress and needs further steps.
@@ -130,11 +139,17 @@ impl<S: Store + ?Sized> Store for Box<S> {
         (**self).get(key)
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
         (**self).scan(start, end, order, visit)
     }
 
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
         (**self).apply(batch)
     }
 
@@ -146,11 +161,11 @@ impl<S: Store + ?Sized> Store for Box<S> {
         (**self).power_loss_risk()
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> StoreUsage {
         (**self).space()
     }
 
-    fn rewrite(&mut self, is_wanted: bool) -> Result<Rewriting, StoreError> {
+    fn rewrite(&mut self, is_wanted: bool) -> Result<CompactionStatus, StoreError> {
         (**self).rewrite(is_wanted)
     }
 }
@@ -163,7 +178,7 @@ pub type VisitAround<'a> = dyn FnMut(&[u8], Option<&[u8]>) -> ControlFlow<()> + 
 
 /// The direction of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum ScanOrder {
     /// From the lowest key up.
     Ascending,
     /// From the highest key down.
@@ -175,12 +190,12 @@ pub enum Order {
 /// A later change of a key replaces an earlier one. Limits are checked by [`Store::apply`], not while the batch is
 /// built.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Batch {
+pub struct WriteBatch {
     changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     bytes: usize,
 }
 
-impl Batch {
+impl WriteBatch {
     /// Sets the value of a key.
     pub fn put(&mut self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
         self.change(key.into(), Some(value.into()));
@@ -243,7 +258,7 @@ impl Batch {
 pub fn scan_around<S: Store + ?Sized>(
     store: &S,
     (mut start, mut end): (Vec<u8>, Vec<u8>),
-    order: Order,
+    order: ScanOrder,
     visit: &mut VisitAround<'_>,
 ) -> Result<ControlFlow<()>, StoreError> {
     loop {
@@ -259,8 +274,8 @@ pub fn scan_around<S: Store + ?Sized>(
                     return Ok(ControlFlow::Break(()));
                 }
                 match order {
-                    Order::Ascending => start = [key.as_slice(), &[0]].concat(),
-                    Order::Descending => end = key,
+                    ScanOrder::Ascending => start = [key.as_slice(), &[0]].concat(),
+                    ScanOrder::Descending => end = key,
                 }
             }
             Err(error) => return Err(error),

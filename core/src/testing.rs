@@ -13,9 +13,11 @@ mod tier;
 use ed25519_dalek::SigningKey;
 use serde_json::{Value, json};
 
-use crate::ids::{Author, Boot, FleetId};
+use crate::ids::{Author, FleetId, WriterEpoch};
 use crate::name::{Document, Kind, Scope};
-use crate::replica::{ChangeRequest, Config, Merged, Replica, Write, Written};
+use crate::replica::{
+    AppliedWrite, ChangeRequest, DocumentWrite, Replica, ReplicaConfig, ReplicaMergeOutcome,
+};
 use crate::store::{MemoryStore, Store};
 
 pub use self::data::shared_data;
@@ -44,22 +46,22 @@ pub fn fleet() -> FleetId {
 }
 
 /// Derives a deterministic writer epoch from a number.
-pub fn boot(number: u64) -> Boot {
+pub fn boot(number: u64) -> WriterEpoch {
     let mut boot = [0; 16];
     boot[8..].copy_from_slice(&number.to_be_bytes());
-    Boot(boot)
+    WriterEpoch(boot)
 }
 
 /// Opens a replica that writes with a numbered key.
 pub fn open<S: Store>(store: S, key_number: u16, boot_number: u64) -> Replica<S> {
-    let config = Config { fleet: fleet(), key: key(key_number), boot: boot(boot_number) };
+    let config = ReplicaConfig { fleet: fleet(), key: key(key_number), boot: boot(boot_number) };
     Replica::open(store, config).expect("cannot open the test replica")
 }
 
 /// Opens the replica of a site's node, with a writer epoch that started at `started_ms` and can be fenced.
 pub fn open_site<S: Store>(store: S, key_number: u16, started_ms: u64) -> Replica<S> {
-    let boot = Boot::of_site(started_ms, started_ms.to_be_bytes());
-    let config = Config { fleet: fleet(), key: key(key_number), boot };
+    let boot = WriterEpoch::of_site(started_ms, started_ms.to_be_bytes());
+    let config = ReplicaConfig { fleet: fleet(), key: key(key_number), boot };
     Replica::open(store, config).expect("cannot open the test replica")
 }
 
@@ -83,7 +85,13 @@ pub fn enrolled(hubs: &[(&str, u16)], sites: &[(&str, &str, u16)]) -> Replica<Me
 }
 
 /// Stages the write of a resource. Fills in its kind and names.
-pub fn put(replica: &mut Replica, kind: Kind, namespace: &str, name: &str, mut resource: Value) -> Written {
+pub fn put(
+    replica: &mut Replica,
+    kind: Kind,
+    namespace: &str,
+    name: &str,
+    mut resource: Value,
+) -> AppliedWrite {
     let document = Document::new(kind, namespace, name).expect("invalid document name in a test");
     resource["apiVersion"] = json!("driftless.dev/v1");
     resource["kind"] = json!(kind.name());
@@ -91,7 +99,7 @@ pub fn put(replica: &mut Replica, kind: Kind, namespace: &str, name: &str, mut r
     if !namespace.is_empty() {
         resource["metadata"]["namespace"] = json!(namespace);
     }
-    let write = Write::new(document, ChangeRequest::Put(resource), "tester", 1_700_000_000_000);
+    let write = DocumentWrite::new(document, ChangeRequest::Put(resource), "tester", 1_700_000_000_000);
     replica.write(write).expect("the test may write this")
 }
 
@@ -112,8 +120,8 @@ const ROUNDS_MAX: usize = 8;
 /// Syncs one way without a network: merges into `to` all committed events of `from` that it lacks, and commits.
 ///
 /// Repeats while `to` requests missing dependencies, as an engine does. The result lists the requests that remain open.
-pub fn carry(from: &Replica, to: &mut Replica) -> Merged {
-    let mut total = Merged::default();
+pub fn carry(from: &Replica, to: &mut Replica) -> ReplicaMergeOutcome {
+    let mut total = ReplicaMergeOutcome::default();
     for _ in 0..ROUNDS_MAX {
         let round = carry_once(from, to);
         total.accepted += round.accepted;
@@ -130,8 +138,8 @@ pub fn carry(from: &Replica, to: &mut Replica) -> Merged {
     total
 }
 
-fn carry_once(from: &Replica, to: &mut Replica) -> Merged {
-    let mut total = Merged::default();
+fn carry_once(from: &Replica, to: &mut Replica) -> ReplicaMergeOutcome {
+    let mut total = ReplicaMergeOutcome::default();
     for scope in from.scopes().cloned().collect::<Vec<_>>() {
         to.parts_from(&scope, &from.vector(&scope)).expect("memory does not fail");
         let mut after = from.start_for(&scope, &to.asking(&scope)).expect("memory does not fail");

@@ -35,9 +35,9 @@ use clap::error::ErrorKind;
 use clap::{Arg, CommandFactory as _, FromArgMatches as _};
 
 use crate::telemetry;
-use args::{Cli, Command};
+use args::{Cli, CliCommand};
 use commands::operations::completion::live;
-use failure::Failure;
+use failure::CliError;
 
 /// Parses the arguments, runs the command, and returns its exit code to the shell.
 pub fn main() -> ExitCode {
@@ -47,10 +47,10 @@ pub fn main() -> ExitCode {
     driftless_api::COMMIT.get_or_init(|| env!("DRIFTLESS_COMMIT"));
     let cli = match parse() {
         Ok(cli) => cli,
-        Err(error) => return not_understood(&error),
+        Err(error) => return report_usage(&error),
     };
     // An edge may replace its own process here, so this runs before any thread starts or file opens.
-    let heap = if cfg!(feature = "jemalloc") && matches!(cli.command, Command::Edge(_)) {
+    let heap = if cfg!(feature = "jemalloc") && matches!(cli.command, CliCommand::Edge(_)) {
         driftless_daemon::edge::heap::keep_small()
     } else {
         Ok(())
@@ -61,7 +61,7 @@ pub fn main() -> ExitCode {
     }
     let runtime = match runtime(Some(&cli.command)) {
         Ok(runtime) => runtime,
-        Err(source) => return report(Failure::io("start", "the program's threads", source)),
+        Err(source) => return report(CliError::io("start", "the program's threads", source)),
     };
     // Boxing lets the compiler instantiate the future once for both kinds of runtime; each copy adds 250 KB to the
     // binary.
@@ -76,9 +76,9 @@ pub fn main() -> ExitCode {
 
 /// Serves a request from a shell completion script. Its arguments are an incomplete command, which the normal parser
 /// would reject.
-fn complete() -> Result<(), Failure> {
+fn complete() -> Result<(), CliError> {
     let words = std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned()).collect();
-    let runtime = runtime(None).map_err(|source| Failure::io("start", "the program's threads", source))?;
+    let runtime = runtime(None).map_err(|source| CliError::io("start", "the program's threads", source))?;
     let outcome = runtime.block_on(Box::pin(live::run(command(), words)));
     // A pending DNS lookup must not block the shell.
     runtime.shutdown_background();
@@ -143,7 +143,7 @@ fn command() -> clap::Command {
 }
 
 /// Prints the help or the argument error, and returns the exit code. A call without arguments prints the help.
-fn not_understood(error: &clap::Error) -> ExitCode {
+fn report_usage(error: &clap::Error) -> ExitCode {
     if std::env::args_os().len() < 2 {
         // A closed standard output leaves no way to report the failure, so the result is ignored.
         let _ = Cli::command().print_help();
@@ -159,24 +159,25 @@ fn not_understood(error: &clap::Error) -> ExitCode {
 fn exit_code_of_misuse() -> u8 {
     // The arguments that do parse show which command the user meant.
     let meant = command().ignore_errors(true).try_get_matches();
-    let compares = meant
-        .is_ok_and(|meant| meant.subcommand_name().is_some_and(|name| Command::COMPARISONS.contains(&name)));
-    if compares { commands::TROUBLE } else { 1 }
+    let compares = meant.is_ok_and(|meant| {
+        meant.subcommand_name().is_some_and(|name| CliCommand::COMPARISONS.contains(&name))
+    });
+    if compares { commands::COMPARISON_ERROR } else { 1 }
 }
 
-fn runtime(command: Option<&Command>) -> std::io::Result<tokio::runtime::Runtime> {
+fn runtime(command: Option<&CliCommand>) -> std::io::Result<tokio::runtime::Runtime> {
     let mut threads = match command {
-        Some(Command::Hub(_) | Command::Edge(_)) => tokio::runtime::Builder::new_multi_thread(),
+        Some(CliCommand::Hub(_) | CliCommand::Edge(_)) => tokio::runtime::Builder::new_multi_thread(),
         _ => tokio::runtime::Builder::new_current_thread(),
     };
     // An edge has little concurrent work, and each change would wake additional workers needlessly.
-    if matches!(command, Some(Command::Edge(_))) && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+    if matches!(command, Some(CliCommand::Edge(_))) && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
         threads.worker_threads(1);
     }
     threads.enable_all().build()
 }
 
-fn report(failure: Failure) -> ExitCode {
+fn report(failure: CliError) -> ExitCode {
     let code = failure.exit_code();
     if let Some(text) = failure.report() {
         output::note::note(&text);

@@ -27,6 +27,7 @@
 //! ```
 
 pub mod cli;
+mod compat;
 pub mod telemetry;
 
 pub use driftless_api as api;
@@ -37,17 +38,5 @@ pub use driftless_daemon::edge;
 pub use driftless_identity as identity;
 pub use driftless_store as store;
 
-// The re-exports keep the paths of the first release, so that programs written for it still compile.
 #[doc(hidden)]
-pub use driftless_api::threads;
-#[doc(hidden)]
-pub use driftless_fleet::{desired, inputs};
-#[doc(hidden)]
-pub use driftless_format::config as formats;
-
-/// Types of the hubs' responses to delivery queries, re-exported under their path from the first release.
-#[doc(hidden)]
-pub mod convergence {
-    pub use driftless_daemon::ConvergenceError;
-    pub use driftless_fleet::hub_answers::{Deliveries, HubName, Silence, Told};
-}
+pub use compat::root::*;

@@ -20,13 +20,13 @@ pub enum LogFormat {
 
 /// Installs the process-wide log subscriber. Later calls have no effect.
 pub fn init(format: LogFormat, is_daemon: bool) {
-    let usual = if is_daemon { "info" } else { "warn" };
-    let (filter, complaint) = match std::env::var(EnvFilter::DEFAULT_ENV) {
-        Err(_) => (EnvFilter::new(usual), None),
+    let default_level = if is_daemon { "info" } else { "warn" };
+    let (filter, warning) = match std::env::var(EnvFilter::DEFAULT_ENV) {
+        Err(_) => (EnvFilter::new(default_level), None),
         Ok(text) => match EnvFilter::try_new(&text) {
             Ok(filter) => (filter, None),
             Err(error) => {
-                (EnvFilter::new(usual), Some(format!("RUST_LOG={text:?} is not understood: {error}")))
+                (EnvFilter::new(default_level), Some(format!("RUST_LOG={text:?} is not understood: {error}")))
             }
         },
     };
@@ -45,8 +45,8 @@ pub fn init(format: LogFormat, is_daemon: bool) {
         }
         LogFormat::Json => builder.json().flatten_event(true).with_current_span(false).try_init(),
     };
-    if let Some(complaint) = complaint {
-        tracing::warn!("{complaint}; logging from {usual} on");
+    if let Some(complaint) = warning {
+        tracing::warn!("{complaint}; logging from {default_level} on");
     }
 }
 
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_are_for_terminals_whose_user_wants_them() {
+    fn colours_require_a_terminal_and_respect_no_color() {
         let has = |is_terminal, no_color: &str, term: &str| {
             has_colours(is_terminal, no_color.as_ref(), term.as_ref())
         };

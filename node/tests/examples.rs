@@ -7,18 +7,18 @@ mod site_store;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use driftless::api::{Backend as _, Operation};
+use driftless::api::{Backend as _, NodeOperation};
 use driftless::daemon::{HubOptions, start_hub};
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_of_a_site_keeps_values_in_its_fleet() {
+async fn site_store_example_runs_against_a_hub() {
     let dir = tempfile::tempdir().unwrap();
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let options = HubOptions { name: Some("hub-1".into()), ..HubOptions::new(dir.path().join("hub")) };
     let hub = start_hub(HubOptions { listen: any, api: any, ..options }).await.unwrap();
     let request = json!({"role": "edge", "site": "store-17"});
-    let create = Operation::TokenCreate { request, by: "tester".into() };
+    let create = NodeOperation::TokenCreate { request, by: "tester".into() };
     let minted = hub.runtime().operate(create).await.unwrap();
     let token = dir.path().join("token");
     std::fs::write(&token, minted["token"].as_str().unwrap()).unwrap();

@@ -43,9 +43,9 @@ mod receipt;
 #[cfg(test)]
 mod tests;
 
-use driftless_core::event::codec::{DecodeError, Reader, Writer};
-use driftless_core::event::version_vector::Vector;
-use driftless_core::ids::{Author, Boot, FleetId};
+use driftless_core::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use driftless_core::event::version_vector::VersionVector;
+use driftless_core::ids::{Author, FleetId, WriterEpoch};
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 
@@ -53,9 +53,12 @@ use crate::proto::PeerKind;
 use crate::proto::frame::SCOPE_BYTES_MAX;
 
 pub use export::Exporter;
-pub use import::{ImportError, Imported, Importer, Missing};
-pub use parts::{BundleError, Part, Parts};
-pub use receipt::{Holdings, Receipt, held_by_all, held_by_any};
+pub use import::{BundleImportOutcome, ImportError, Importer, MissingEventRange};
+pub use parts::{BundleError, BundlePart, BundleReader};
+pub use receipt::{BundleReceipt, ScopeVectors, held_by_all, held_by_any};
+
+#[doc(hidden)]
+pub use crate::compat::bundle::*;
 
 /// The magic bytes at the start of a bundle file.
 pub const MAGIC: &[u8; 17] = b"driftless bundle\n";
@@ -110,7 +113,7 @@ pub enum Purpose {
 
 /// The header of a bundle: which node exported it, when, and for whom.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Head {
+pub struct BundleHeader {
     /// The fleet to which the events belong.
     pub fleet: FleetId,
     /// The purpose of the bundle.
@@ -120,7 +123,7 @@ pub struct Head {
     /// The exporting node's role and name, as in its certificate.
     pub maker: PeerKind,
     /// The exporting node's writer epoch.
-    pub boot: Boot,
+    pub boot: WriterEpoch,
     /// Time of export by the exporting node's clock, in milliseconds since 1970. For display only.
     pub made_ms: u64,
     /// The exporting node's log position at the time of export.
@@ -133,42 +136,42 @@ pub struct Head {
 
 /// The range of one scope's events that a bundle contains, as two version vectors.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outline {
+pub struct ScopeOutline {
     /// The scope described.
     pub scope: Scope,
     /// The exporting node's version vector of the scope.
-    pub held: Vector,
+    pub held: VersionVector,
     /// The version vector that the importer is assumed to have. The bundle contains the events after it.
-    pub since: Vector,
+    pub since: VersionVector,
 }
 
 /// A named value that a bundle carries besides events, such as a file of the data directory in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct AuxiliaryRecord {
     /// The record's name.
     pub name: String,
     /// The record's content.
     pub value: Vec<u8>,
 }
 
-impl Outline {
+impl ScopeOutline {
     /// Describes a replica's durable events in a scope, for an importer that is assumed to have the version vector
     /// `known`.
-    pub fn of(replica: &Replica, scope: &Scope, known: &Vector) -> Self {
+    pub fn of(replica: &Replica, scope: &Scope, known: &VersionVector) -> Self {
         let held = replica.vector(scope);
         Self { scope: scope.clone(), since: held.meet(known), held }
     }
 
-    fn encode(&self, writer: &mut Writer) {
+    fn encode(&self, writer: &mut BinaryWriter) {
         writer.text(self.scope.as_str());
         self.held.encode(writer);
         self.held.iter().for_each(|(chain, _)| writer.varint(self.since.seq(&chain)));
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn decode(reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
         let name = reader.text(SCOPE_BYTES_MAX, "scope")?;
         let scope = name.parse().map_err(|_| reader.fault("scope"))?;
-        let held = Vector::decode(reader)?;
+        let held = VersionVector::decode(reader)?;
         let mut since = Vec::new();
         for (chain, head) in held.iter() {
             let seq = reader.varint("seq")?;
@@ -177,7 +180,7 @@ impl Outline {
                 seq if seq <= head.seq => {
                     // The event id is needed only for the head of the chain.
                     let id = if seq == head.seq { head.id } else { Default::default() };
-                    since.push((chain, driftless_core::event::version_vector::Head { seq, id }));
+                    since.push((chain, driftless_core::event::version_vector::ChainHead { seq, id }));
                 }
                 _ => return Err(reader.fault("seq")),
             }
@@ -186,8 +189,8 @@ impl Outline {
     }
 }
 
-impl Head {
-    fn encode(&self, writer: &mut Writer) {
+impl BundleHeader {
+    fn encode(&self, writer: &mut BinaryWriter) {
         writer.fixed(&self.fleet.0);
         match &self.purpose {
             Purpose::Hubs => writer.byte(0),
@@ -207,7 +210,7 @@ impl Head {
         self.certificates.iter().for_each(|certificate| writer.blob(certificate));
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn decode(reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
         let fleet = FleetId(reader.fixed("fleet")?);
         let purpose = match reader.byte("purpose")? {
             0 => Purpose::Hubs,
@@ -217,7 +220,7 @@ impl Head {
         };
         let key = Author(reader.fixed("key")?);
         let maker = decode_node(reader)?;
-        let boot = Boot(reader.fixed("boot")?);
+        let boot = WriterEpoch(reader.fixed("boot")?);
         let made_ms = reader.varint("time")?;
         let position = reader.varint("position")?;
         let mut certificates = Vec::new();
@@ -228,7 +231,7 @@ impl Head {
     }
 }
 
-fn encode_node(node: &PeerKind, writer: &mut Writer) {
+fn encode_node(node: &PeerKind, writer: &mut BinaryWriter) {
     match node {
         PeerKind::Hub { name, region } => {
             writer.byte(0);
@@ -241,7 +244,7 @@ fn encode_node(node: &PeerKind, writer: &mut Writer) {
     }
 }
 
-fn decode_node(reader: &mut Reader<'_>) -> Result<PeerKind, DecodeError> {
+fn decode_node(reader: &mut BinaryReader<'_>) -> Result<PeerKind, DecodeError> {
     match reader.byte("node")? {
         0 => Ok(PeerKind::Hub { name: name(reader)?, region: name(reader)? }),
         1 => Ok(PeerKind::Site { namespace: name(reader)?, site: name(reader)?, node: name(reader)? }),
@@ -249,7 +252,7 @@ fn decode_node(reader: &mut Reader<'_>) -> Result<PeerKind, DecodeError> {
     }
 }
 
-fn name(reader: &mut Reader<'_>) -> Result<String, DecodeError> {
+fn name(reader: &mut BinaryReader<'_>) -> Result<String, DecodeError> {
     Ok(reader.text(NAME_BYTES_MAX, "name")?.to_owned())
 }
 

@@ -17,6 +17,7 @@
 //! Only [`quic`] uses an async runtime, a network, clocks or random numbers.
 
 pub mod bundle;
+mod compat;
 pub mod proto;
 #[cfg(feature = "quic")]
 pub mod quic;

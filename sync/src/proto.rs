@@ -50,7 +50,7 @@
 //! next session resumes from there.
 //!
 //! # Limits
-//! The memory and work that a peer can cause are bounded. Plain names are fields of [`Limits`]:
+//! The memory and work that a peer can cause are bounded. Plain names are fields of [`EngineLimits`]:
 //!
 //! | per session | limit |
 //! | --- | --- |
@@ -71,19 +71,19 @@
 //!
 //! ```
 //! use driftless_core::{name::{Document, Kind}, replica::Replica, store::MemoryStore, testing};
-//! use driftless_sync::proto::{Engine, EngineConfig, Input, Interest, Output, PeerInfo, PeerKind, SessionId};
+//! use driftless_sync::proto::{SyncEngine, EngineConfig, EngineInput, Interest, Output, PeerInfo, PeerKind, SessionId};
 //! use serde_json::json;
 //!
-//! struct Node { engine: Engine, replica: Replica<MemoryStore> }
+//! struct Node { engine: SyncEngine, replica: Replica<MemoryStore> }
 //!
 //! impl Node {
 //!     /// The order of calls: handle, commit, say so.
-//!     fn handle(&mut self, input: Input) -> Vec<Vec<u8>> {
+//!     fn handle(&mut self, input: EngineInput) -> Vec<Vec<u8>> {
 //!         let mut outputs = vec![];
 //!         self.engine.handle(0, input, &mut self.replica, &mut outputs).expect("the disk works");
 //!         if self.engine.wants_commit() {
 //!             let changed = self.replica.commit().expect("the disk works").scopes.into_iter().collect();
-//!             let committed = Input::Committed { changed };
+//!             let committed = EngineInput::Committed { changed };
 //!             self.engine.handle(0, committed, &mut self.replica, &mut outputs).expect("the disk works");
 //!         }
 //!         let frames = outputs.into_iter().filter_map(|output| match output {
@@ -105,21 +105,21 @@
 //! let profile = json!({"spec": {"priority": 1, "selector": {"matchAll": true}, "values": {"replicas": 2}}});
 //! testing::put(&mut replica, Kind::Profile, "acme", "base", profile);
 //! replica.commit().expect("the disk works");
-//! let engine = Engine::new(EngineConfig::new(info(1, &hub, false), Interest::All));
+//! let engine = SyncEngine::new(EngineConfig::new(info(1, &hub, false), Interest::All));
 //! let mut hub_node = Node { engine, replica };
 //!
 //! let scopes = ["fleet", "profiles/acme", "sites/acme/store-1"].map(|scope| scope.parse().expect("a scope"));
-//! let config = EngineConfig::new(info(11, &store, false), Interest::Scopes(scopes.into()));
-//! let mut store_node = Node { engine: Engine::new(config), replica: testing::open(MemoryStore::new(), 11, 2) };
+//! let config = EngineConfig::new(info(11, &store, false), Interest::SessionScopes(scopes.into()));
+//! let mut store_node = Node { engine: SyncEngine::new(config), replica: testing::open(MemoryStore::new(), 11, 2) };
 //!
 //! // The store dials. Frames go back and forth until neither side has anything to say.
 //! let session = SessionId(1);
-//! hub_node.handle(Input::Connected { session, peer: info(11, &store, false) });
-//! let mut frames = store_node.handle(Input::Connected { session, peer: info(1, &hub, true) });
+//! hub_node.handle(EngineInput::Connected { session, peer: info(11, &store, false) });
+//! let mut frames = store_node.handle(EngineInput::Connected { session, peer: info(1, &hub, true) });
 //! while !frames.is_empty() {
 //!     let answers: Vec<_> =
-//!         frames.into_iter().flat_map(|bytes| hub_node.handle(Input::Frame { session, bytes })).collect();
-//!     frames = answers.into_iter().flat_map(|bytes| store_node.handle(Input::Frame { session, bytes })).collect();
+//!         frames.into_iter().flat_map(|bytes| hub_node.handle(EngineInput::Frame { session, bytes })).collect();
+//!     frames = answers.into_iter().flat_map(|bytes| store_node.handle(EngineInput::Frame { session, bytes })).collect();
 //! }
 //!
 //! let base = Document::new(Kind::Profile, "acme", "base").expect("a name");
@@ -128,13 +128,13 @@
 //! assert_eq!(hub_node.engine.peers()[0].lag_events, 0);
 //! ```
 
-mod allowance;
 pub mod engine;
 pub mod frame;
 pub mod interest;
 pub mod limits;
 mod output;
 pub mod presence;
+mod quota;
 pub mod reason;
 pub mod reconciliation;
 pub mod refusals;
@@ -143,38 +143,17 @@ pub mod status;
 mod this_node;
 
 pub use engine::status::footprint::Footprint;
-pub use engine::{Engine, EngineConfig, Input, Output, RequiredScopes};
-pub use frame::inquiry::{Answer, Bits, Question, SiteReach};
-pub use frame::inquiry::{Backlog, Delivery, EventPlace, PeerDelivery};
+pub use engine::{EngineConfig, EngineInput, Output, RequiredScopes, SyncEngine};
+pub use frame::query::{Backlog, Delivery, EventLocator, PeerDelivery};
+pub use frame::query::{EventBits, PropagationQuery, PropagationResponse, SiteReach};
 pub use interest::{Class, Interest, PeerId, PeerInfo, PeerKind};
-pub use limits::Limits;
-pub use presence::{Heard, HubPresence, Lease, Presence};
+pub use limits::EngineLimits;
+pub use presence::{HubPresence, Lease, LeaseAtHub, Presence};
 pub use reason::{Reason, Violation};
-pub use refusals::{Claimed, Refused, RefusedFor, RefusedLog};
+pub use refusals::{ClaimedAuthor, RefusalRow, RefusedFor, RefusedLog};
 pub use session::SessionId;
 pub use session::site_lag::SiteLag;
-pub use status::{Condition, Counters, CutTarget, PeerState, PeerStatus};
+pub use status::{CutTarget, EngineCounters, PeerState, PeerStatus, SyncCondition};
 
-// Module paths of the first release, retained for compatibility.
 #[doc(hidden)]
-pub use engine::status::footprint;
-#[doc(hidden)]
-pub use frame::codec;
-#[doc(hidden)]
-pub use reconciliation::iblt as riblt;
-#[doc(hidden)]
-pub use refusals as refused;
-
-/// Compatibility re-exports of the delivery types at their paths in the first release.
-#[doc(hidden)]
-pub mod delivery {
-    pub use super::engine::delivery::BACKLOG_BYTES_MAX;
-    pub use super::frame::inquiry::{Backlog, Delivery, EventPlace, PeerDelivery};
-}
-
-/// Compatibility re-exports of the query types at their paths in the first release.
-#[doc(hidden)]
-pub mod inquiry {
-    pub use super::frame::inquiry::{ANSWER_ENTRIES_MAX, Answer, Bits, PLACES_MAX, Question, SiteReach};
-    pub use super::session::inquiries::{INQUIRIES_PER_MINUTE, OPEN_INQUIRIES_MAX};
-}
+pub use crate::compat::proto::*;

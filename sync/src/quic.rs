@@ -25,6 +25,9 @@ use crate::proto::frame::{FRAME_BYTES_MAX, frame_length};
 pub use pulse::Pulse;
 pub use setup::{PING_EVERY, client_config, endpoint_config, server_config, transport};
 
+#[doc(hidden)]
+pub use crate::compat::quic::*;
+
 /// Capacity of the outgoing queue to one peer, in frames. The engine keeps fewer in flight, and a peer that overflows
 /// the queue is disconnected.
 pub const OUTGOING_FRAMES_MAX: usize = 1_024;
@@ -33,13 +36,13 @@ const READ_BYTES: usize = 64 * 1024;
 /// Size in bytes up to which frames are coalesced into one write.
 const WRITE_BYTES: usize = 64 * 1024;
 /// Timeout for the dialler to open the session's stream.
-const OPENING: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for delivering the last frames of a closed session.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reason for the end of a session whose peer was killed and restarted.
 const RESTARTED: &str = "the peer was restarted";
 /// Maximum time for which a peer may accept no bytes before the session ends.
-const STUCK: Duration = Duration::from_secs(120);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A request from the engine to the QUIC transport.
 #[derive(Debug)]
@@ -57,7 +60,7 @@ pub enum Outgoing {
 
 /// This node's side of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Side {
+pub enum ConnectionSide {
     /// This node dialled, so it opens the stream.
     Dialled,
     /// The peer dialled.
@@ -66,7 +69,7 @@ pub enum Side {
 
 /// Why a session ended, and how long its peer had been silent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ended {
+pub struct SessionEnd {
     /// Human-readable close reason.
     pub reason: String,
     /// How long the peer had been silent at that time.
@@ -79,10 +82,10 @@ pub struct Ended {
 /// busy node applies backpressure to its peers instead of queueing.
 pub async fn run<F, D>(
     connection: &Connection,
-    side: Side,
+    side: ConnectionSide,
     outgoing: mpsc::Receiver<Outgoing>,
     deliver: F,
-) -> Ended
+) -> SessionEnd
 where
     F: FnMut(Vec<Vec<u8>>) -> D,
     D: Future<Output = bool>,
@@ -93,31 +96,31 @@ where
 /// Runs a session as [`run`] does, and lets other tasks read from `pulse` when the peer was last seen.
 pub async fn run_with<F, D>(
     connection: &Connection,
-    side: Side,
+    side: ConnectionSide,
     mut outgoing: mpsc::Receiver<Outgoing>,
     deliver: F,
     pulse: &Pulse,
-) -> Ended
+) -> SessionEnd
 where
     F: FnMut(Vec<Vec<u8>>) -> D,
     D: Future<Output = bool>,
 {
     let opening = async {
         match side {
-            Side::Dialled => connection.open_bi().await,
-            Side::Accepted => connection.accept_bi().await,
+            ConnectionSide::Dialled => connection.open_bi().await,
+            ConnectionSide::Accepted => connection.accept_bi().await,
         }
     };
     // Without a stream, no message of the engine reaches the peer, not even its last one.
-    let (mut send, receive) = match tokio::time::timeout(OPENING, opening).await {
+    let (mut send, receive) = match tokio::time::timeout(OPEN_TIMEOUT, opening).await {
         Ok(Ok(streams)) => streams,
         Ok(Err(error)) => {
-            return Ended { reason: format!("no stream: {error}"), silent: silence(connection, pulse) };
+            return SessionEnd { reason: format!("no stream: {error}"), silent: silence(connection, pulse) };
         }
         Err(_) => {
-            let reason = format!("no stream within {} s", OPENING.as_secs());
+            let reason = format!("no stream within {} s", OPEN_TIMEOUT.as_secs());
             connection.close(VarInt::from_u32(0), reason.as_bytes());
-            return Ended { reason, silent: OPENING };
+            return SessionEnd { reason, silent: OPEN_TIMEOUT };
         }
     };
     // A single future writes during the whole session. A new one would not know how much of a frame was
@@ -128,10 +131,10 @@ where
         reason = &mut writing => reason,
         reason = read_frames(receive, deliver) => if connection.close_reason().is_some() { reason } else {
             // The engine's last messages, such as the reason for refusing the peer, are already queued.
-            let last = tokio::time::timeout(DRAIN, &mut writing);
+            let last = tokio::time::timeout(DRAIN_TIMEOUT, &mut writing);
             outgoing_ended(last.await.ok(), reason)
         },
-        () = pulse.end(connection) => {
+        () = pulse.wait_for_timeout(connection) => {
             is_silent = true;
             format!("nothing was heard for {} s", pulse.silent().as_secs())
         }
@@ -148,7 +151,7 @@ where
     if connection.close_reason().is_none() {
         connection.close(VarInt::from_u32(0), reason.as_bytes());
     }
-    Ended { reason, silent }
+    SessionEnd { reason, silent }
 }
 
 /// Returns how long the peer had been silent if the connection timed out, and zero otherwise.
@@ -183,17 +186,17 @@ async fn write_frames(send: &mut SendStream, outgoing: &mut mpsc::Receiver<Outgo
         }
         let mut rest = &buffer[..];
         while !rest.is_empty() {
-            match tokio::time::timeout(STUCK, send.write(rest)).await {
+            match tokio::time::timeout(WRITE_TIMEOUT, send.write(rest)).await {
                 Ok(Ok(written)) => rest = &rest[written..],
                 Ok(Err(error)) => return format!("sending failed: {error}"),
-                Err(_) => return format!("the peer has taken nothing for {} s", STUCK.as_secs()),
+                Err(_) => return format!("the peer has taken nothing for {} s", WRITE_TIMEOUT.as_secs()),
             }
         }
         buffer = Vec::new();
         if let Some(reason) = close {
             // The peer should read the last frames before it learns of the close. It may also be gone.
             let _ = send.finish();
-            let _ = tokio::time::timeout(DRAIN, send.stopped()).await;
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, send.stopped()).await;
             return reason;
         }
     }

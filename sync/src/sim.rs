@@ -40,15 +40,24 @@ use driftless_core::ids::hex;
 use driftless_core::store::StoreFault;
 
 use node::Audience;
-use world::World;
+use world::SimWorld;
 
 pub use driftless_core::testing::random;
 
 pub use capacity::Capacity;
-pub use checkers::GREETING_BYTES_MAX;
+pub use checkers::HANDSHAKE_BYTES_MAX;
 pub use churn::Churn;
-pub use report::{Broken, Cost, Failure, Glance, Report, Returned, Totals, Traffic};
-pub use scenario::{DiskFaults, Faults, Link, Links, Outage, Rate, Recording, Scenario, Work};
+pub use report::{
+    FrameTraffic, HubCost, PropertyViolation, ReconnectCost, SimulationFailure, SimulationProgress,
+    SimulationReport, Totals,
+};
+pub use scenario::{
+    DiskFaults, LinkProperties, Outage, Rate, Recording, Scenario, ScenarioFaults, ScenarioLinks,
+    ScenarioWorkload,
+};
+
+#[doc(hidden)]
+pub use crate::compat::sim::*;
 
 /// Interval between two checks for convergence.
 const STEP_MS: u64 = 1_000;
@@ -57,7 +66,7 @@ const NODES_COMPARED: usize = 64;
 /// Number of nodes whose stores are checked after churn.
 const STORES_CHECKED: usize = 2;
 /// Handshake bytes allowed for each scope that an edge has beyond the default ones.
-const GREETING_BYTES_PER_SCOPE: u64 = 50;
+const HANDSHAKE_BYTES_PER_SCOPE: u64 = 50;
 /// Number of edges that reconnect so that their handshake size can be measured.
 const NODES_RECONNECTED: usize = 5;
 /// Time for which an idle fleet is observed.
@@ -66,30 +75,42 @@ const IDLE_MS: u64 = 60_000;
 const IDLE_TRIES: u32 = 6;
 
 /// Runs a scenario and checks every property.
-pub fn run(scenario: &Scenario, seed: u64) -> Result<Report, Failure> {
+pub fn run(scenario: &Scenario, seed: u64) -> Result<SimulationReport, SimulationFailure> {
     run_watched(scenario, seed, &mut |_| {})
 }
 
 /// Runs a scenario while `churn` changes the fleet, and checks every property.
-pub fn run_with_churn(scenario: &Scenario, churn: &Churn, seed: u64) -> Result<Report, Failure> {
-    run_world(World::new(scenario, churn, seed), seed, &mut |_| {})
+pub fn run_with_churn(
+    scenario: &Scenario,
+    churn: &Churn,
+    seed: u64,
+) -> Result<SimulationReport, SimulationFailure> {
+    run_world(SimWorld::new(scenario, churn, seed), seed, &mut |_| {})
 }
 
 /// Runs a scenario and regularly passes its progress to `on_progress`, which has no effect on the run.
-pub fn run_watched(scenario: &Scenario, seed: u64, look: &mut dyn FnMut(Glance)) -> Result<Report, Failure> {
-    run_world(World::new(scenario, &Churn::default(), seed), seed, look)
+pub fn run_watched(
+    scenario: &Scenario,
+    seed: u64,
+    on_progress: &mut dyn FnMut(SimulationProgress),
+) -> Result<SimulationReport, SimulationFailure> {
+    run_world(SimWorld::new(scenario, &Churn::default(), seed), seed, on_progress)
 }
 
-fn run_world(mut world: World, seed: u64, look: &mut dyn FnMut(Glance)) -> Result<Report, Failure> {
+fn run_world(
+    mut world: SimWorld,
+    seed: u64,
+    on_progress: &mut dyn FnMut(SimulationProgress),
+) -> Result<SimulationReport, SimulationFailure> {
     let scenario = world.scenario.clone();
-    let failed = |broken| Failure { scenario: scenario.name.clone(), seed, broken };
-    let converged_ms = work_and_converge(&mut world, look).map_err(failed)?;
+    let failed = |broken| SimulationFailure { scenario: scenario.name.clone(), seed, broken };
+    let converged_ms = work_and_converge(&mut world, on_progress).map_err(failed)?;
     let returned = world::outage::returned(&world);
     let acknowledged = check_everything(&world).map_err(failed)?;
     let hubs = world::outage::hub_cost(&world);
     let greeting_bytes_max = idle_and_reconnect(&mut world).map_err(failed)?;
     world.count_hub_events();
-    Ok(Report {
+    Ok(SimulationReport {
         scenario: scenario.name.clone(),
         seed,
         nodes: world.nodes.len(),
@@ -104,27 +125,30 @@ fn run_world(mut world: World, seed: u64, look: &mut dyn FnMut(Glance)) -> Resul
         sessions_max: world.sessions_max,
         policy_ms: world.follower.took_ms(Audience::Everybody).to_vec(),
         machine_ms: world.follower.took_ms(Audience::Hubs).to_vec(),
-        not_arrived: world.follower.under_way(),
+        not_arrived: world.follower.in_progress(),
         returned,
         totals: world.totals,
     })
 }
 
 /// Runs the phase with faults, and then the fleet without faults until it converges.
-fn work_and_converge(world: &mut World, look: &mut dyn FnMut(Glance)) -> Result<u64, Broken> {
-    let busy_until = World::begin_ms() + world.scenario.busy_ms;
+fn work_and_converge(
+    world: &mut SimWorld,
+    on_progress: &mut dyn FnMut(SimulationProgress),
+) -> Result<u64, PropertyViolation> {
+    let busy_until = SimWorld::begin_ms() + world.scenario.busy_ms;
     while world.now < busy_until {
         step(world, (world.now + world.scenario.step_ms.max(1)).min(busy_until))?;
-        look(watch::glance(world));
+        on_progress(watch::progress(world));
     }
     world::faults::end_all(world)?;
     let healed_at = world.now;
     loop {
         step(world, world.now + STEP_MS)?;
-        look(watch::glance(world));
-        let settled = checkers::convergence(world).and_then(|()| world::stolen_key::is_revoked(world));
-        let settled = settled.and_then(|()| world::churn::members::are_known(world));
-        match settled.and_then(|()| world::disks::whole(world)) {
+        on_progress(watch::progress(world));
+        let converged = checkers::convergence(world).and_then(|()| world::stolen_key::is_revoked(world));
+        let converged = converged.and_then(|()| world::churn::members::are_known(world));
+        match converged.and_then(|()| world::disks::check_integrity(world)) {
             Ok(()) => return Ok(world.now - healed_at),
             Err(broken) if world.now - healed_at >= world.scenario.settle_ms => return Err(broken),
             Err(_) => {}
@@ -132,7 +156,7 @@ fn work_and_converge(world: &mut World, look: &mut dyn FnMut(Glance)) -> Result<
     }
 }
 
-fn step(world: &mut World, until: u64) -> Result<(), Broken> {
+fn step(world: &mut SimWorld, until: u64) -> Result<(), PropertyViolation> {
     world.run_until(until)?;
     watch::sessions(world);
     checkers::bounded_queues(world)?;
@@ -143,10 +167,10 @@ fn step(world: &mut World, until: u64) -> Result<(), Broken> {
     checkers::interest(world)
 }
 
-fn check_everything(world: &World) -> Result<u64, Broken> {
+fn check_everything(world: &SimWorld) -> Result<u64, PropertyViolation> {
     checkers::views(world, NODES_COMPARED)?;
     checkers::causality(world, NODES_COMPARED)?;
-    checkers::void(world, NODES_COMPARED)?;
+    checkers::no_unauthorised_values(world, NODES_COMPARED)?;
     if world.churn.plan != Churn::default() {
         checkers::stores(world, STORES_CHECKED)?;
     }
@@ -159,7 +183,7 @@ fn check_everything(world: &World) -> Result<u64, Broken> {
 ///
 /// Two machines with one key compete for their site's uplink for a while, so a fleet with such clones is first given
 /// time to stabilise.
-fn idle(world: &mut World) -> Result<(), Broken> {
+fn idle(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     let (mut tries, wanted) = if world.scenario.faults.copies == 0 { (1, 1) } else { (IDLE_TRIES, 2) };
     let mut quiet = 0;
     while quiet < wanted {
@@ -177,7 +201,7 @@ fn idle(world: &mut World) -> Result<(), Broken> {
 
 /// Checks that an idle fleet does no work, and that a reconnect without new events costs only a handshake. Returns the
 /// largest handshake in bytes.
-fn idle_and_reconnect(world: &mut World) -> Result<u64, Broken> {
+fn idle_and_reconnect(world: &mut SimWorld) -> Result<u64, PropertyViolation> {
     world.heal(world::churn::paths::LASTING)?;
     // Pending announcements, acknowledgements and reconnects must finish first.
     world.run_until(world.now + IDLE_MS)?;
@@ -209,11 +233,12 @@ fn idle_and_reconnect(world: &mut World) -> Result<u64, Broken> {
             bytes_max = bytes_max.max(session.bytes_sent).max(session.bytes_received);
         }
     }
-    let added = |node: &node::Node| node.interest().listed().count() - node.first_interest.listed().count();
+    let added =
+        |node: &node::SimNode| node.interest().listed().count() - node.first_interest.listed().count();
     let added = world.nodes.iter().map(added).max().unwrap_or(0) as u64;
-    if bytes_max == 0 || bytes_max > GREETING_BYTES_MAX + added * GREETING_BYTES_PER_SCOPE {
+    if bytes_max == 0 || bytes_max > HANDSHAKE_BYTES_MAX + added * HANDSHAKE_BYTES_PER_SCOPE {
         let detail = format!("{bytes_max} bytes for a reconnect with nothing new");
-        return Err(Broken::new(world.elapsed_ms(), "greeting", detail));
+        return Err(PropertyViolation::new(world.elapsed_ms(), "greeting", detail));
     }
     Ok(bytes_max)
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use driftless_core::testing::is_second_tier;
-use driftless_sync::sim::{Churn, Failure, Report, Scenario, run, run_with_churn};
+use driftless_sync::sim::{Churn, Scenario, SimulationFailure, SimulationReport, run, run_with_churn};
 
 /// The default number of seeds for each scenario.
 const SEEDS: u64 = 50;
@@ -27,7 +27,7 @@ const SEEDS_WITH_CHURN: u64 = 300;
 const SITES: u64 = 2_000;
 const FIRST_TIER_SITES: u64 = 50;
 
-type Outcome = Result<Report, Failure>;
+type SimulationOutcome = Result<SimulationReport, SimulationFailure>;
 
 #[test]
 fn storm() {
@@ -100,18 +100,18 @@ fn large() {
     assert_eq!(report.nodes, sites + 2);
 }
 
-fn each_seed(scenario: &Scenario, seeds: u64) -> Vec<Report> {
+fn each_seed(scenario: &Scenario, seeds: u64) -> Vec<SimulationReport> {
     each_run(&scenario.name, seeds, |seed| run(scenario, seed))
 }
 
 /// Runs the regression seeds and the new ones. The test fails with a list of all failing seeds.
-fn each_run(name: &str, seeds: u64, run: impl Fn(u64) -> Outcome + Sync) -> Vec<Report> {
+fn each_run(name: &str, seeds: u64, run: impl Fn(u64) -> SimulationOutcome + Sync) -> Vec<SimulationReport> {
     let seeds: Vec<u64> = match from_environment("DRIFTLESS_SEED") {
         Some(seed) => vec![seed],
         None if is_one_seed() => vec![0],
         None => {
             let count = from_environment("DRIFTLESS_SEEDS").unwrap_or(seeds);
-            remembered(name).chain(0..count).collect()
+            regression_seeds(name).chain(0..count).collect()
         }
     };
     let mut reports = vec![];
@@ -127,7 +127,7 @@ fn each_run(name: &str, seeds: u64, run: impl Fn(u64) -> Outcome + Sync) -> Vec<
 }
 
 /// Runs every seed, one at a time on each processor. Runs share no state, so they do not affect each other.
-fn run_all(seeds: &[u64], run: impl Fn(u64) -> Outcome + Sync) -> Vec<Outcome> {
+fn run_all(seeds: &[u64], run: impl Fn(u64) -> SimulationOutcome + Sync) -> Vec<SimulationOutcome> {
     let processors = thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicUsize::new(0);
     let work = || {
@@ -145,7 +145,7 @@ fn run_all(seeds: &[u64], run: impl Fn(u64) -> Outcome + Sync) -> Vec<Outcome> {
 
 /// Returns the seeds of a scenario in `tests/seeds.txt`. Each line has the scenario, the seed and the fault that it
 /// found.
-fn remembered(scenario: &str) -> impl Iterator<Item = u64> {
+fn regression_seeds(scenario: &str) -> impl Iterator<Item = u64> {
     include_str!("../../tests/seeds.txt").lines().filter(|line| !line.starts_with('#')).filter_map(
         move |line| {
             let mut words = line.split_whitespace();

@@ -1,8 +1,8 @@
 //! Fuzzes the bundle readers, once with the raw input and once wrapped with valid checksums.
 
-use driftless_core::event::codec::{Reader, Writer};
+use driftless_core::event::codec::{BinaryReader, BinaryWriter};
 use driftless_core::testing;
-use driftless_sync::bundle::{Importer, MAGIC, Parts, Receipt, VERSION};
+use driftless_sync::bundle::{BundleReader, BundleReceipt, Importer, MAGIC, VERSION};
 use driftless_sync::proto::Interest;
 
 use super::merging::store;
@@ -21,7 +21,7 @@ pub(super) fn bundle(input: &[u8]) {
 }
 
 fn read(file: &[u8]) {
-    let mut parts = Parts::default();
+    let mut parts = BundleReader::default();
     let mut importer = Importer::new(Interest::All);
     let mut replica = testing::open(store(), 2, 9);
     parts.push(file);
@@ -35,13 +35,13 @@ fn read(file: &[u8]) {
 }
 
 fn receipt(input: &[u8]) {
-    let Ok(receipt) = Receipt::decode(input) else { return };
-    assert_eq!(Receipt::decode(&receipt.encode()), Ok(receipt), "a decoded value has another encoding");
+    let Ok(receipt) = BundleReceipt::decode(input) else { return };
+    assert_eq!(BundleReceipt::decode(&receipt.encode()), Ok(receipt), "a decoded value has another encoding");
 }
 
 /// Builds a bundle file with valid checksums from these parts, as a malicious author could.
 fn sealed(contents: &[u8]) -> Vec<u8> {
-    let mut file = Writer { bytes: [MAGIC.as_slice(), &[VERSION]].concat() };
+    let mut file = BinaryWriter { bytes: [MAGIC.as_slice(), &[VERSION]].concat() };
     let mut hasher = blake3::Hasher::new_derive_key(CONTEXT);
     hasher.update(&file.bytes);
     let mut rest = contents;
@@ -59,7 +59,7 @@ fn sealed(contents: &[u8]) -> Vec<u8> {
 
 /// Extracts a bundle file's parts in the input format of [`bundle`].
 pub(super) fn opened(file: &[u8]) -> Vec<u8> {
-    let mut reader = Reader::new(&file[MAGIC.len() + 1..]);
+    let mut reader = BinaryReader::new(&file[MAGIC.len() + 1..]);
     let mut contents = vec![];
     while reader.remaining() > 0 {
         let length = reader.take(LENGTH_BYTES, "length").expect("a file of ours");

@@ -1,12 +1,14 @@
 //! Fuzz targets for the decoders of single values.
 
 use driftless::cli::yaml;
-use driftless::identity::{AccessToken, JoinAsk, JoinReply, PeerIdentity, SigningRequest, Token};
+use driftless::identity::{
+    AccessToken, EnrolmentRequest, JoinReply, JoinToken, PeerIdentity, SigningRequest,
+};
 use driftless_core::document::checkpoint::Checkpoint;
 use driftless_core::event::Event;
-use driftless_core::event::codec::{Reader, Writer};
-use driftless_core::event::record::Record;
-use driftless_core::event::version_vector::Vector;
+use driftless_core::event::codec::{BinaryReader, BinaryWriter};
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::version_vector::VersionVector;
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::testing;
 use rustls_pki_types::CertificateDer;
@@ -15,21 +17,21 @@ use super::merging::header;
 use super::seeds::chain;
 
 pub(super) fn record(input: &[u8]) {
-    let Ok(record) = Record::decode(testing::fleet(), input) else { return };
-    let again = Record::decode(testing::fleet(), &record.encode());
+    let Ok(record) = LogRecord::decode(testing::fleet(), input) else { return };
+    let again = LogRecord::decode(testing::fleet(), &record.encode());
     assert_eq!(again.ok().as_ref(), Some(&record), "a decoded value has another encoding");
     // Verification must not panic, whoever the signer is.
     match &record {
-        Record::Group(group) => {
+        LogRecord::Group(group) => {
             let _ = group.verify();
             // The holder of the authority key is shown these descriptions for any event that a hub puts in a signing
             // request.
             let events = group.events().map(|event| (**event).clone()).collect();
             drop(SigningRequest::new(testing::fleet(), events).sentences());
         }
-        Record::Fork(fork) => drop(fork.verify()),
-        Record::Closing(closing) => drop(closing.verify()),
-        Record::Gap(_) => {}
+        LogRecord::Fork(fork) => drop(fork.verify()),
+        LogRecord::Closing(closing) => drop(closing.verify()),
+        LogRecord::Gap(_) => {}
     }
 }
 
@@ -46,10 +48,11 @@ pub(super) fn checkpoint(input: &[u8]) {
 }
 
 pub(super) fn vector(input: &[u8]) {
-    let Ok(vector) = Vector::decode(&mut Reader::new(input)) else { return };
-    let mut writer = Writer::default();
+    let Ok(vector) = VersionVector::decode(&mut BinaryReader::new(input)) else { return };
+    let mut writer = BinaryWriter::default();
     vector.encode(&mut writer);
-    let again = Vector::decode(&mut Reader::new(&writer.bytes)).expect("an encoded value can be decoded");
+    let again = VersionVector::decode(&mut BinaryReader::new(&writer.bytes))
+        .expect("an encoded value can be decoded");
     assert_eq!(again.digest(), vector.digest());
 }
 
@@ -82,13 +85,13 @@ pub(super) fn certificate(input: &[u8]) {
 
 /// Fuzzes the parsing of join requests and replies, join tokens and access tokens.
 pub(super) fn join(input: &[u8]) {
-    drop(JoinAsk::from_frame(input));
+    drop(EnrolmentRequest::from_frame(input));
     drop(JoinReply::from_frame(input));
-    drop(Token::parse(&String::from_utf8_lossy(input)));
+    drop(JoinToken::parse(&String::from_utf8_lossy(input)));
     drop(AccessToken::parse(&String::from_utf8_lossy(input)));
 }
 
 pub(super) fn manifest(input: &[u8]) {
     drop(yaml::parse("input.yaml", input));
-    drop(yaml::each_document("input.yaml", input, yaml::Mode::Lenient, &mut drop));
+    drop(yaml::each_document("input.yaml", input, yaml::YamlStrictness::Lenient, &mut drop));
 }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use driftless_core::event::record::Record;
-use driftless_core::event::record::group::Group;
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::record::group::EventGroup;
 use driftless_core::event::{ChainId, Event, Header, SCHEMA_VERSION};
 use driftless_core::name::{Document, Kind};
 use driftless_core::store::MemoryStore;
@@ -23,7 +23,7 @@ pub(super) fn store() -> MemoryStore {
     static STORE: OnceLock<std::sync::Mutex<MemoryStore>> = OnceLock::new();
     let made = STORE.get_or_init(|| {
         let mut replica = testing::enrolled(&[("hub-eu", HUB), ("hub-us", 2)], &[("acme", "store-1", EDGE)]);
-        replica.settle().expect("memory does not fail");
+        replica.flush_to_segments().expect("memory does not fail");
         replica.flush_store().expect("memory does not fail");
         std::sync::Mutex::new(replica.store().fork())
     });
@@ -63,9 +63,9 @@ pub(super) fn merging(input: &[u8]) {
         let Ok(event) = Event::decode(header.clone(), operations) else { continue };
         let id = event.id();
         let event = Arc::new(event);
-        let group = Group::sign(&testing::key(HUB), vec![event]);
+        let group = EventGroup::sign(&testing::key(HUB), vec![event]);
         // The replica rejects invalid records; an engine would then close the sender's session.
-        if replica.merge(&[Record::Group(group).encode()]).is_ok() {
+        if replica.merge(&[LogRecord::Group(group).encode()]).is_ok() {
             header.author_seq += 1;
             header.lamport += 1;
             (header.previous, header.dependencies) = (Some(id), vec![id]);

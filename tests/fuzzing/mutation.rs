@@ -7,7 +7,7 @@ const INPUT_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of mutations applied to one seed.
 const CHANGES_MAX: u64 = 6;
 /// Boundary byte values that often break parsers.
-const EDGES: [u8; 8] = [0, 1, 0x7f, 0x80, 0xff, 0xfe, b'/', b'"'];
+const BOUNDARY_BYTES: [u8; 8] = [0, 1, 0x7f, 0x80, 0xff, 0xfe, b'/', b'"'];
 
 pub(super) fn mutated(seeds: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     let pick = |random: &mut Random| {
@@ -19,7 +19,7 @@ pub(super) fn mutated(seeds: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
         let to = (at + index(random, 32)).min(bytes.len());
         match random.below(9) {
             0 if at < bytes.len() => bytes[at] ^= 1 << random.below(8),
-            1 if at < bytes.len() => bytes[at] = EDGES[index(random, EDGES.len())],
+            1 if at < bytes.len() => bytes[at] = BOUNDARY_BYTES[index(random, BOUNDARY_BYTES.len())],
             2 if at < bytes.len() => bytes[at] = random.bits() as u8,
             3 => drop(bytes.drain(at..to)),
             4 => {

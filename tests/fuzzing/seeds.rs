@@ -4,21 +4,23 @@ use std::sync::OnceLock;
 
 use driftless::identity::NodeIdentity;
 use driftless_core::document::checkpoint::Checkpoint;
-use driftless_core::event::codec::Writer;
-use driftless_core::event::record::Record;
-use driftless_core::event::record::boot_retirement::Closing;
-use driftless_core::event::version_vector::Vector;
+use driftless_core::event::codec::BinaryWriter;
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::record::boot_retirement::EpochFence;
+use driftless_core::event::version_vector::VersionVector;
 use driftless_core::ids::FleetId;
 use driftless_core::name::{Document, Kind, Scope};
-use driftless_core::replica::{ChangeRequest, Replica, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, Replica};
 use driftless_core::store::Store;
 use driftless_core::testing;
-use driftless_sync::bundle::{Exporter, Head, Outline, Purpose, Record as BundleRecord};
-use driftless_sync::proto::{Input, Interest, PeerInfo, PeerKind, SessionId};
+use driftless_sync::bundle::{
+    AuxiliaryRecord as BundleRecord, BundleHeader, Exporter, Purpose, ScopeOutline,
+};
+use driftless_sync::proto::{EngineInput, Interest, PeerInfo, PeerKind, SessionId};
 use rustls_pki_types::CertificateDer;
 use serde_json::json;
 
-use super::engine::{Node, edge, hub_of, opened};
+use super::engine::{FuzzedNode, edge, hub_of, opened};
 use super::merging::{EDGE, HUB, store};
 
 /// Maximum number of rounds of frames in a recorded session.
@@ -37,7 +39,7 @@ pub fn of(name: &str) -> Vec<Vec<u8>> {
         "manifest" => manifests(),
         "join" => vec![b"\0\0\0\x10{\"join\":{\"a\":1}}".to_vec(), b"\0\0\0\x02{}".to_vec()],
         "bundle" => bundles(),
-        "merging" => vec![operations().iter().flat_map(|bytes| behind_length(bytes)).collect()],
+        "merging" => vec![operations().iter().flat_map(|bytes| length_prefixed(bytes)).collect()],
         "engine" => vec![conversation(0, hub_of(2, "hub-us"), 2), conversation(1, edge(), EDGE)],
         _ => vec![],
     }
@@ -79,7 +81,7 @@ fn written() -> (Replica<impl Store>, Replica<impl Store>) {
         );
     }
     let profile = Document::new(Kind::Profile, "acme", "base").expect("a name of a profile");
-    hub.write(Write::new(profile, ChangeRequest::Delete, "mia", 9)).expect("a hub may");
+    hub.write(DocumentWrite::new(profile, ChangeRequest::Delete, "mia", 9)).expect("a hub may");
     hub.commit().expect("memory does not fail");
     edge.commit().expect("memory does not fail");
     let machine = Document::new(Kind::Machine, "acme", "store-1.till-1").expect("a name of a machine");
@@ -99,21 +101,21 @@ fn records() -> Vec<Vec<u8>> {
     let mut records = [log_of(&hub), log_of(&edge)].concat();
     let site = Scope::site("acme", "store-1");
     let held = hub.vector(&Scope::profiles("acme"));
-    let closing = Closing::sign(&testing::key(EDGE), testing::fleet(), site, 9, held);
-    records.push(Record::Closing(Box::new(closing)).encode());
+    let closing = EpochFence::sign(&testing::key(EDGE), testing::fleet(), site, 9, held);
+    records.push(LogRecord::Closing(Box::new(closing)).encode());
     records.sort_by_key(Vec::len);
     records.dedup();
     records
 }
 
 fn events() -> Vec<std::sync::Arc<driftless_core::event::Event>> {
-    let decode = |bytes: &Vec<u8>| Record::decode(testing::fleet(), bytes).expect("what was written");
+    let decode = |bytes: &Vec<u8>| LogRecord::decode(testing::fleet(), bytes).expect("what was written");
     let groups = records().iter().map(decode).collect::<Vec<_>>();
     groups
         .iter()
         .flat_map(|record| match record {
-            Record::Group(group) => group.events().cloned().collect(),
-            Record::Gap(_) | Record::Fork(_) | Record::Closing(_) => vec![],
+            LogRecord::Group(group) => group.events().cloned().collect(),
+            LogRecord::Gap(_) | LogRecord::Fork(_) | LogRecord::Closing(_) => vec![],
         })
         .collect()
 }
@@ -136,12 +138,12 @@ fn checkpoints() -> Vec<Vec<u8>> {
 fn vectors() -> Vec<Vec<u8>> {
     let (hub, edge) = written();
     let encoded = |replica: &Replica<_>, scope: &Scope| {
-        let mut writer = Writer::default();
+        let mut writer = BinaryWriter::default();
         replica.vector(scope).encode(&mut writer);
         writer.bytes
     };
     let of_edge = edge.scopes().map(|scope| {
-        let mut writer = Writer::default();
+        let mut writer = BinaryWriter::default();
         edge.vector(scope).encode(&mut writer);
         writer.bytes
     });
@@ -166,7 +168,7 @@ fn file(
     purpose: Purpose,
     records: Vec<BundleRecord>,
 ) -> Vec<u8> {
-    let head = Head {
+    let head = BundleHeader {
         fleet: replica.fleet(),
         purpose,
         key: replica.author(),
@@ -176,7 +178,8 @@ fn file(
         position: replica.position(),
         certificates: vec![b"a certificate".to_vec()],
     };
-    let outlines = replica.scopes().map(|scope| Outline::of(replica, scope, &Vector::default())).collect();
+    let outlines =
+        replica.scopes().map(|scope| ScopeOutline::of(replica, scope, &VersionVector::default())).collect();
     let mut exporter = Exporter::new(head, outlines, records);
     let mut bytes = vec![];
     while let Some(more) = exporter.step(replica).expect("memory does not fail") {
@@ -194,7 +197,7 @@ fn manifests() -> Vec<Vec<u8>> {
     texts.map(|text| text.as_bytes().to_vec()).to_vec()
 }
 
-fn behind_length(bytes: &[u8]) -> Vec<u8> {
+fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).expect("seeds are small");
     [&length.to_be_bytes(), bytes].concat()
 }
@@ -210,8 +213,8 @@ fn conversation(who: u8, peer: PeerInfo, key: u16) -> Vec<u8> {
                 .collect(),
         ),
     };
-    let mut hub = Node::hub(HUB, "hub-eu");
-    let mut other = Node::new(peer.clone(), key, interest);
+    let mut hub = FuzzedNode::hub(HUB, "hub-eu");
+    let mut other = FuzzedNode::new(peer.clone(), key, interest);
     let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"a": 1}});
     testing::put(&mut hub.replica, Kind::Profile, "acme", "base", json!({"spec": spec}));
     let (kind, name, resource) = match who {
@@ -222,19 +225,22 @@ fn conversation(who: u8, peer: PeerInfo, key: u16) -> Vec<u8> {
     hub.replica.commit().expect("memory does not fail");
     other.replica.commit().expect("memory does not fail");
     let session = SessionId(1);
-    hub.handle(1, Input::Connected { session, peer });
-    other.handle(1, Input::Connected { session, peer: PeerInfo { dialled: true, ..hub_of(HUB, "hub-eu") } });
+    hub.handle(1, EngineInput::Connected { session, peer });
+    other.handle(
+        1,
+        EngineInput::Connected { session, peer: PeerInfo { dialled: true, ..hub_of(HUB, "hub-eu") } },
+    );
     let mut said = vec![who];
     for round in 2..ROUNDS_MAX {
         for bytes in std::mem::take(&mut hub.sent) {
-            other.handle(round, Input::Frame { session, bytes });
+            other.handle(round, EngineInput::Frame { session, bytes });
         }
         for bytes in std::mem::take(&mut other.sent) {
-            said.extend(behind_length(&opened(&bytes).expect("a frame of ours")));
-            hub.handle(round, Input::Frame { session, bytes });
+            said.extend(length_prefixed(&opened(&bytes).expect("a frame of ours")));
+            hub.handle(round, EngineInput::Frame { session, bytes });
         }
-        hub.handle(round, Input::Tick);
-        other.handle(round, Input::Tick);
+        hub.handle(round, EngineInput::Tick);
+        other.handle(round, EngineInput::Tick);
     }
     said
 }

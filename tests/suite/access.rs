@@ -1,9 +1,9 @@
 //! End-to-end tests of authentication and authorisation.
 
 mod namespaces;
-mod people;
 mod revoked;
 mod rights;
 mod roles;
-mod strangers;
 mod tokens;
+mod unauthenticated;
+mod users;

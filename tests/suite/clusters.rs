@@ -11,19 +11,19 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::rig::{Fleet, Kubernetes, Outcome, driftless, until, without_settings};
+use crate::rig::{CommandResult, TestCluster, TestFleet, driftless, until, without_settings};
 
 const HUB: &str = "hub-eu";
 const SITE: &str = "store-17";
 
 /// A running `driftless cluster` process. Dropping it kills it.
-struct Applier {
+struct ClusterApplierProcess {
     child: Child,
     log: PathBuf,
 }
 
-impl Applier {
-    fn start(fleet: &Fleet, node: &str, cluster: &Kubernetes) -> Self {
+impl ClusterApplierProcess {
+    fn start(fleet: &TestFleet, node: &str, cluster: &TestCluster) -> Self {
         let log = fleet.path(&format!("{node}.cluster.log"));
         let mut command = Command::new(driftless());
         without_settings(&mut command);
@@ -41,7 +41,7 @@ impl Applier {
     }
 }
 
-impl Drop for Applier {
+impl Drop for ClusterApplierProcess {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(
@@ -57,19 +57,19 @@ impl Drop for Applier {
 }
 
 /// Returns a fleet with one hub and one site.
-fn one_store() -> Fleet {
-    let mut fleet = Fleet::new();
+fn one_site() -> TestFleet {
+    let mut fleet = TestFleet::new();
     fleet.edge(HUB, SITE);
     fleet
 }
 
 /// Runs a CLI command at the hub, splitting `line` at spaces.
-fn run(fleet: &Fleet, line: &str) -> Outcome {
+fn run(fleet: &TestFleet, line: &str) -> CommandResult {
     fleet.cli(HUB, &line.split(' ').collect::<Vec<_>>())
 }
 
 /// Pushes objects as a release of an app in the namespace `pos`.
-fn push(fleet: &Fleet, app: &str, version: &str, objects: &[Value]) {
+fn push(fleet: &TestFleet, app: &str, version: &str, objects: &[Value]) {
     let json: String = objects.iter().map(|object| format!("---\n{object}\n")).collect();
     // JSON leaves these control characters as they are, but YAML needs them escaped.
     let file = fleet.file("release.yaml", &json.replace('\u{7f}', "\\u007f").replace('\u{85}', "\\u0085"));
@@ -78,7 +78,7 @@ fn push(fleet: &Fleet, app: &str, version: &str, objects: &[Value]) {
 }
 
 /// Writes the profile `base`. `apps` has the form `till=1 db=2`, and `more` has further fields of the resource.
-fn profile(fleet: &Fleet, apps: &str, mut more: Value) {
+fn profile(fleet: &TestFleet, apps: &str, mut more: Value) {
     let entry = |(app, version): (&str, &str)| json!({"app": app, if version == "stable" { "channel" } else { "version" }: version});
     more["spec"]["apps"] = apps.split_whitespace().map(|app| entry(app.split_once('=').unwrap())).collect();
     (more["spec"]["priority"], more["spec"]["selector"]) = (json!(1), json!({"matchAll": true}));
@@ -86,7 +86,7 @@ fn profile(fleet: &Fleet, apps: &str, mut more: Value) {
     fleet.cli_with(HUB, &["apply", "-f", "-", "--yes"], &profile).ok();
 }
 
-fn status(fleet: &Fleet, node: &str) -> Value {
+fn status(fleet: &TestFleet, node: &str) -> Value {
     fleet.json(node, &["get", &format!("site/{SITE}")])["status"].take()
 }
 
@@ -102,7 +102,7 @@ fn condition(status: &Value, kind: &str) -> Value {
 
 /// Waits until the site's status at a node satisfies `condition`, and returns it.
 #[track_caller]
-fn until_status(fleet: &Fleet, node: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+fn until_status(fleet: &TestFleet, node: &str, condition: impl Fn(&Value) -> bool) -> Value {
     let mut last = Value::Null;
     until("the store has the wanted status", || {
         let now = status(fleet, node);
@@ -110,14 +110,14 @@ fn until_status(fleet: &Fleet, node: &str, is_so: impl Fn(&Value) -> bool) -> Va
             eprintln!("{}", now["cluster"]);
         }
         last = now;
-        is_so(&last)
+        condition(&last)
     });
     last
 }
 
 /// Waits until the hub reports that the site has applied its desired state and that its apps are ready.
 #[track_caller]
-fn until_ready(fleet: &Fleet) -> Value {
+fn until_ready(fleet: &TestFleet) -> Value {
     let is_true = |status: &Value, kind| condition(status, kind)["status"] == "True";
     until_status(fleet, HUB, |status| {
         ["Applied", "Healthy", "Cluster"].into_iter().all(|kind| is_true(status, kind))
@@ -126,7 +126,7 @@ fn until_ready(fleet: &Fleet) -> Value {
 
 /// Waits until an app has failed with `reason`, and returns the failure message.
 #[track_caller]
-fn until_failed(fleet: &Fleet, app: &str, reason: &str) -> String {
+fn until_failed(fleet: &TestFleet, app: &str, reason: &str) -> String {
     let fails = |status: &Value| {
         status["cluster"]["apps"][app]["state"] == "Failed"
             && status["cluster"]["apps"][app]["reason"] == reason
@@ -135,7 +135,7 @@ fn until_failed(fleet: &Fleet, app: &str, reason: &str) -> String {
 }
 
 /// Returns the kind and name of each ApplySet member, discovered from the parent object alone as kubectl does.
-fn members(cluster: &Kubernetes) -> Vec<String> {
+fn members(cluster: &TestCluster) -> Vec<String> {
     let parent = &cluster.get("-n driftless-system secret/driftless")["metadata"];
     let kinds =
         parent["annotations"]["applyset.kubernetes.io/contains-group-kinds"].as_str().unwrap_or_default();

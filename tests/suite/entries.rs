@@ -9,18 +9,18 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::rig::{Fleet, Outcome};
+use crate::rig::{CommandResult, TestFleet};
 
 /// An HTTP client that calls one node with an access token, as an application would.
-struct Program {
+struct TokenClient {
     url: String,
     root: String,
     token: String,
 }
 
-impl Program {
+impl TokenClient {
     /// Creates a client for `node`, with a new token for the user `till` that has `role`.
-    fn at(fleet: &Fleet, node: &str, role: &str) -> Self {
+    fn at(fleet: &TestFleet, node: &str, role: &str) -> Self {
         let token = fleet.cli("hub-eu", &["token", "create", "--user", "till", "--role", role]).ok().stdout;
         let root = fleet.path(node).join("identity/root.pem").display().to_string();
         Self { url: fleet.url(node), root, token: token.trim().to_owned() }
@@ -36,9 +36,10 @@ impl Program {
             curl.args(["-H", header]);
         }
         curl.args(body.iter().flat_map(|_| ["--data-binary", "@-"])).arg(format!("{}{path}", self.url));
-        let output = Outcome::of_command(&mut curl, &body.map(|body| body.to_string()).unwrap_or_default())
-            .ok()
-            .stdout;
+        let output =
+            CommandResult::of_command(&mut curl, &body.map(|body| body.to_string()).unwrap_or_default())
+                .ok()
+                .stdout;
         let (body, status) = output.rsplit_once('\n').unwrap();
         (status.parse().unwrap(), serde_json::from_str(body).unwrap_or_default())
     }

@@ -14,7 +14,7 @@ const INPUTS: u32 = 20_000;
 const INPUTS_OF_REPLICAS: u32 = 2_000;
 
 #[test]
-fn no_input_makes_a_reader_or_the_engine_panic() {
+fn no_input_panics_a_decoder_or_the_engine() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let first = number("DRIFTLESS_FUZZ_FIRST").unwrap_or(0);
     let only = std::env::var("DRIFTLESS_FUZZ_TARGET").ok();

@@ -11,8 +11,8 @@ mod cases;
 mod control_plane;
 mod informers;
 mod intended;
+mod normalise;
 mod server;
-mod shown;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -23,9 +23,9 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use self::cases::Case;
-use self::server::Server;
-use crate::rig::{Fleet, Kubernetes};
+use self::cases::ConformanceCase;
+use self::server::ConformanceServer;
+use crate::rig::{TestCluster, TestFleet};
 
 /// Number of cases that run concurrently, each in its own namespace.
 const CASES_AT_A_TIME: usize = 24;
@@ -46,12 +46,12 @@ const DIFFERENT_IN_1_34: [&str; 7] = [
 ];
 
 /// Normalised responses to each step of each case, by case title.
-type Answers = BTreeMap<String, Vec<Value>>;
+type CaseResponses = BTreeMap<String, Vec<Value>>;
 
 #[test]
-fn a_hub_answers_as_kubernetes_does() {
-    let fleet = Fleet::new();
-    let hub = Server::of(&fleet.path("hub-eu").join("admin.kubeconfig"));
+fn hub_responses_match_kubernetes_recording() {
+    let fleet = TestFleet::new();
+    let hub = ConformanceServer::of(&fleet.path("hub-eu").join("admin.kubeconfig"));
     let cases = cases::read();
     let recorded = recording();
     let answers = block_on(run(&hub, &cases, &recorded, false));
@@ -72,14 +72,14 @@ fn a_hub_answers_as_kubernetes_does() {
 /// With `DRIFTLESS_RECORD` set, the test writes the recording instead of checking it.
 #[test]
 #[ignore = "second tier: needs Kubernetes"]
-fn the_recording_is_what_kubernetes_answers() {
-    let Some(plane) = Kubernetes::api_server() else { return };
-    let fleet = Fleet::new();
-    let hub = Server::of(&fleet.path("hub-eu").join("admin.kubeconfig"));
-    let judge = Server::of(&plane.kubeconfig());
+fn recording_matches_real_kubernetes() {
+    let Some(plane) = TestCluster::api_server() else { return };
+    let fleet = TestFleet::new();
+    let hub = ConformanceServer::of(&fleet.path("hub-eu").join("admin.kubeconfig"));
+    let judge = ConformanceServer::of(&plane.kubeconfig());
     let cases = cases::read();
     let is_new = is_recording();
-    let recorded = if is_new { Answers::new() } else { recording() };
+    let recorded = if is_new { CaseResponses::new() } else { recording() };
     let (version, answers) = block_on(async {
         control_plane::define_kinds(&hub, &judge).await;
         (control_plane::version(&judge).await, run(&judge, &cases, &recorded, true).await)
@@ -99,7 +99,12 @@ fn the_recording_is_what_kubernetes_answers() {
 }
 
 /// Runs all cases against a server, and returns its responses.
-async fn run(server: &Server, cases: &[Case], recorded: &Answers, needs_namespaces: bool) -> Answers {
+async fn run(
+    server: &ConformanceServer,
+    cases: &[ConformanceCase],
+    recorded: &CaseResponses,
+    needs_namespaces: bool,
+) -> CaseResponses {
     let titles: BTreeSet<&String> = cases.iter().map(|case| &case.title).collect();
     assert_eq!(titles.len(), cases.len(), "two cases have the same title");
     let places = Arc::new(Semaphore::new(CASES_AT_A_TIME));
@@ -121,7 +126,7 @@ async fn run(server: &Server, cases: &[Case], recorded: &Answers, needs_namespac
 }
 
 /// Reads Kubernetes' recorded responses. The file's first line names the server version.
-fn recording() -> Answers {
+fn recording() -> CaseResponses {
     let text = std::fs::read_to_string(cases::folder().join("recording.jsonl")).unwrap();
     let lines = text.lines().skip(1).map(|line| serde_json::from_str::<Value>(line).unwrap());
     let answers = lines.map(|line| {

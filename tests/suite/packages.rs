@@ -10,7 +10,7 @@ use std::process::Command;
 
 use driftless_core::testing::skipped;
 
-use crate::rig::{Outcome, driftless};
+use crate::rig::{CommandResult, driftless};
 
 #[test]
 #[ignore = "second tier: needs dpkg-dev and root"]
@@ -29,13 +29,13 @@ fn the_image_runs_a_hub_and_an_edge_without_root() {
 }
 
 /// Runs one of these tests' scripts in its own namespaces, so that its mounts and processes end with it.
-fn isolated(script: &str) -> Outcome {
+fn isolated(script: &str) -> CommandResult {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new("unshare");
     command.args(["--mount-proc", "--pid", "--kill-child", "bash"]);
     command.arg(root().join("tests/suite/packages").join(script)).arg(root());
     command.arg(driftless().canonicalize().unwrap()).current_dir(&dir);
-    Outcome::of_command(&mut command, "").ok()
+    CommandResult::of_command(&mut command, "").ok()
 }
 
 /// Returns whether all programs are installed, and reports the test as skipped otherwise.
@@ -48,7 +48,7 @@ fn may_isolate() -> bool {
 }
 
 fn succeeds(need: &str, probe: &str) -> bool {
-    let is_there = Outcome::of_command(Command::new("sh").args(["-c", probe]), "").code == 0;
+    let is_there = CommandResult::of_command(Command::new("sh").args(["-c", probe]), "").code == 0;
     if !is_there {
         skipped(need, &format!("`{probe}` fails"));
     }

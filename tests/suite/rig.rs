@@ -9,10 +9,10 @@
 mod binary;
 mod cli;
 mod curl;
+mod host;
 mod kubernetes;
 mod manifests;
 mod node;
-mod place;
 mod tls;
 
 use std::collections::BTreeMap;
@@ -23,37 +23,37 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 pub(crate) use binary::driftless;
-pub(crate) use cli::{Outcome, without_settings};
+pub(crate) use cli::{CommandResult, without_settings};
 pub(crate) use curl::has_curl;
-pub(crate) use kubernetes::Kubernetes;
+pub(crate) use host::{TestHost, VethPair};
+pub(crate) use kubernetes::TestCluster;
 pub(crate) use manifests::{LOCAL_OVERRIDE, MACHINE, PROFILE};
-pub(crate) use node::{Node, failed_start, pass, start_and_kill, start_unheard};
-pub(crate) use place::{Cable, Place};
-pub(crate) use tls::{answer_of, as_operator, connect, shake_hands};
+pub(crate) use node::{TestNode, failed_start, sleep_for, start_and_kill, start_without_waiting};
+pub(crate) use tls::{as_operator, connect, handshake, read_response};
 
 /// Timeout for any condition. It is generous, because it only delays failing tests.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// Interval at which conditions are polled.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A fleet of hub and edge processes, with a temporary directory for their data.
-pub(crate) struct Fleet {
-    nodes: Vec<Node>,
+pub(crate) struct TestFleet {
+    nodes: Vec<TestNode>,
     /// Hosts of the nodes that do not use the default one, by node name.
-    places: BTreeMap<String, Place>,
+    hosts: BTreeMap<String, TestHost>,
     dir: TempDir,
 }
 
-impl Fleet {
+impl TestFleet {
     /// Starts a new fleet with one hub, `hub-eu`.
     pub(crate) fn new() -> Self {
-        Self::at(BTreeMap::new())
+        Self::on_hosts(BTreeMap::new())
     }
 
     /// Starts a new fleet with one hub, `hub-eu`. Nodes named in `hosts` run on the given hosts, even if added later.
-    pub(crate) fn at(places: BTreeMap<&str, Place>) -> Self {
-        let places = places.into_iter().map(|(node, place)| (node.to_owned(), place)).collect();
-        let mut fleet = Self { nodes: vec![], places, dir: tempfile::tempdir().unwrap() };
+    pub(crate) fn on_hosts(hosts: BTreeMap<&str, TestHost>) -> Self {
+        let hosts = hosts.into_iter().map(|(node, host)| (node.to_owned(), host)).collect();
+        let mut fleet = Self { nodes: vec![], hosts, dir: tempfile::tempdir().unwrap() };
         fleet.add_hub("hub-eu", "eu", None);
         fleet
     }
@@ -66,12 +66,12 @@ impl Fleet {
     }
 
     /// Adds a hub that joins with a token from the first hub.
-    pub(crate) fn hub(&mut self, name: &str, region: &str) -> &mut Node {
+    pub(crate) fn hub(&mut self, name: &str, region: &str) -> &mut TestNode {
         let token = self.token(&["--role", "hub", "--region", region]);
         self.add_hub(name, region, Some(token))
     }
 
-    fn add_hub(&mut self, name: &str, region: &str, join: Option<PathBuf>) -> &mut Node {
+    fn add_hub(&mut self, name: &str, region: &str, join: Option<PathBuf>) -> &mut TestNode {
         let mut arguments = vec!["hub".to_owned(), "--name".to_owned(), name.to_owned()];
         arguments.extend(["--region".to_owned(), region.to_owned()]);
         arguments.extend(joining(join));
@@ -79,28 +79,28 @@ impl Fleet {
     }
 
     /// Adds an edge for a new site labelled `class=store`. The site gets the region of the hub that the edge joins.
-    pub(crate) fn edge(&mut self, hub: &str, site: &str) -> &mut Node {
+    pub(crate) fn edge(&mut self, hub: &str, site: &str) -> &mut TestNode {
         let token = self.token_of(hub, &["--role", "edge", "--site", site, "--label", "class=store"]);
         self.edge_with(site, &token)
     }
 
     /// Adds an edge that joins with this token, and waits until it has received its enrolment.
-    pub(crate) fn edge_with(&mut self, site: &str, token: &Path) -> &mut Node {
-        self.newcomer(site, token);
+    pub(crate) fn edge_with(&mut self, site: &str, token: &Path) -> &mut TestNode {
+        self.edge_without_waiting(site, token);
         self.enrolled(site, site, "n1")
     }
 
     /// Adds an edge with extra command-line arguments, and waits until it has received its enrolment.
-    pub(crate) fn edge_told(&mut self, hub: &str, site: &str, more: &[&str]) -> &mut Node {
+    pub(crate) fn edge_with_arguments(&mut self, hub: &str, site: &str, more: &[&str]) -> &mut TestNode {
         let token = self.token_of(hub, &["--role", "edge", "--site", site]);
-        let mut told = joining(Some(token));
-        told.extend(more.iter().map(|argument| (*argument).to_owned()));
-        self.start_edge(site, "n1", told);
+        let mut arguments = joining(Some(token));
+        arguments.extend(more.iter().map(|argument| (*argument).to_owned()));
+        self.start_edge(site, "n1", arguments);
         self.enrolled(site, site, "n1")
     }
 
     /// Adds another node to an existing site, as a peer of the first. It is named `<site>.<node>`.
-    pub(crate) fn edge_beside(&mut self, hub: &str, site: &str, node: &str) -> &mut Node {
+    pub(crate) fn edge_beside(&mut self, hub: &str, site: &str, node: &str) -> &mut TestNode {
         let token = self.token_of(hub, &["--role", "edge", "--site", site]);
         let mut more = joining(Some(token));
         more.extend(["--peer".to_owned(), self.node(site).quic.clone()]);
@@ -110,7 +110,7 @@ impl Fleet {
     }
 
     /// Waits until an edge has received its own enrolment. Writes before that would have no effect.
-    fn enrolled(&mut self, name: &str, site: &str, node: &str) -> &mut Node {
+    fn enrolled(&mut self, name: &str, site: &str, node: &str) -> &mut TestNode {
         let own = format!("member/{site}.{node}");
         let within = format!("{}s", DEADLINE.as_secs());
         self.cli(name, &["wait", &own, "--for=create", "--timeout", &within]).ok();
@@ -118,12 +118,12 @@ impl Fleet {
     }
 
     /// Adds an edge that joins with this token, without waiting for it to receive its enrolment.
-    pub(crate) fn newcomer(&mut self, site: &str, token: &Path) -> &mut Node {
+    pub(crate) fn edge_without_waiting(&mut self, site: &str, token: &Path) -> &mut TestNode {
         self.start_edge(site, "n1", joining(Some(token.to_path_buf())))
     }
 
     /// Replaces an edge with a new machine that has an empty data directory and joins with this token.
-    pub(crate) fn replace(&mut self, site: &str, token: &Path) -> &mut Node {
+    pub(crate) fn replace(&mut self, site: &str, token: &Path) -> &mut TestNode {
         self.nodes.retain(|node| node.name != site);
         std::fs::remove_dir_all(self.path(site)).unwrap();
         self.edge_with(site, token)
@@ -136,11 +136,11 @@ impl Fleet {
     }
 
     /// Adds an edge that uses an existing data directory.
-    pub(crate) fn edge_again(&mut self, name: &str) -> &mut Node {
+    pub(crate) fn edge_again(&mut self, name: &str) -> &mut TestNode {
         self.start_edge(name, "n1", vec![])
     }
 
-    fn start_edge(&mut self, name: &str, node: &str, more: Vec<String>) -> &mut Node {
+    fn start_edge(&mut self, name: &str, node: &str, more: Vec<String>) -> &mut TestNode {
         let render = self.rendered(name).display().to_string();
         let mut arguments: Vec<String> = ["edge", "--node", node, "--render"].map(str::to_owned).to_vec();
         arguments.push(render);
@@ -148,13 +148,13 @@ impl Fleet {
         self.start(name, arguments)
     }
 
-    fn start(&mut self, name: &str, arguments: Vec<String>) -> &mut Node {
-        self.nodes.push(Node::start(name, self.path(name), self.place(name), arguments));
+    fn start(&mut self, name: &str, arguments: Vec<String>) -> &mut TestNode {
+        self.nodes.push(TestNode::start(name, self.path(name), self.host(name), arguments));
         self.nodes.last_mut().unwrap()
     }
 
-    fn place(&self, node: &str) -> Place {
-        self.places.get(node).cloned().unwrap_or_default()
+    fn host(&self, node: &str) -> TestHost {
+        self.hosts.get(node).cloned().unwrap_or_default()
     }
 
     /// Creates a token at the first hub, writes it to a file, and returns the file's path.
@@ -190,23 +190,23 @@ impl Fleet {
     }
 
     /// Returns a node by name.
-    pub(crate) fn node(&mut self, name: &str) -> &mut Node {
+    pub(crate) fn node(&mut self, name: &str) -> &mut TestNode {
         self.nodes.iter_mut().find(|node| node.name == name).unwrap_or_else(|| panic!("no node {name}"))
     }
 
     /// Runs the CLI with a node's data directory, on the node's host.
-    pub(crate) fn cli(&self, node: &str, arguments: &[&str]) -> Outcome {
+    pub(crate) fn cli(&self, node: &str, arguments: &[&str]) -> CommandResult {
         self.cli_with(node, arguments, "")
     }
 
     /// Runs `driftless apply` at a node with this manifest.
-    pub(crate) fn apply(&self, node: &str, manifest: &str) -> Outcome {
+    pub(crate) fn apply(&self, node: &str, manifest: &str) -> CommandResult {
         self.cli_with(node, &["apply", "-f", "-"], manifest)
     }
 
     /// Runs the CLI with a node's data directory, passing `input` on standard input.
-    pub(crate) fn cli_with(&self, node: &str, arguments: &[&str], input: &str) -> Outcome {
-        Outcome::at(&self.place(node), &self.path(node), arguments, input)
+    pub(crate) fn cli_with(&self, node: &str, arguments: &[&str], input: &str) -> CommandResult {
+        CommandResult::at(&self.host(node), &self.path(node), arguments, input)
     }
 
     /// Runs a CLI command with `-o json`, asserts that it succeeds, and returns the parsed output.
@@ -215,7 +215,7 @@ impl Fleet {
     }
 
     /// Waits with `driftless wait` until the field `path` of the resource `name` has this value at `node`.
-    pub(crate) fn shows(&self, node: &str, name: &str, path: &str, value: &str) {
+    pub(crate) fn wait_for_field(&self, node: &str, name: &str, path: &str, value: &str) {
         let until = format!("--for=jsonpath={{{path}}}={value}");
         let deadline = format!("{}s", DEADLINE.as_secs());
         let exists = ["wait", name, "--for=create", "--timeout", &deadline];
@@ -234,7 +234,7 @@ impl Fleet {
     pub(crate) fn allow_local_override(&self, hub: &str) {
         let allowed = r#"{"spec":{"localOverride":{"allow":true,"paths":["pos.mode"]}}}"#;
         self.cli(hub, &["patch", "site/store-01", "-p", allowed]).ok();
-        self.shows("store-01", "site/store-01", ".spec.localOverride.allow", "true");
+        self.wait_for_field("store-01", "site/store-01", ".spec.localOverride.allow", "true");
     }
 
     /// Cuts all links of a node, and waits until its sessions have ended.
@@ -254,7 +254,7 @@ impl Fleet {
     }
 
     /// Waits until these nodes have converged: their digests match in every scope that they share.
-    pub(crate) fn agree(&self, nodes: &[&str]) {
+    pub(crate) fn wait_converged(&self, nodes: &[&str]) {
         let urls: Vec<String> = nodes.iter().map(|name| self.url(name)).collect();
         let within = format!("{}s", DEADLINE.as_secs());
         let mut arguments = vec!["verify", "--all", "--within", &within, "--peers"];
@@ -278,9 +278,9 @@ impl Fleet {
 
 /// Polls until `condition` is true, and panics with `reason` at the deadline.
 #[track_caller]
-pub(crate) fn until(reason: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) fn until(reason: &str, mut condition: impl FnMut() -> bool) {
     let ends = now() + DEADLINE;
-    while !is_so() {
+    while !condition() {
         assert!(now() < ends, "timed out after {} s waiting until {reason}", DEADLINE.as_secs());
         pause();
     }
@@ -288,9 +288,9 @@ pub(crate) fn until(reason: &str, mut is_so: impl FnMut() -> bool) {
 
 /// Polls until `condition` is true, and returns how long that took.
 #[track_caller]
-pub(crate) fn time_until(reason: &str, is_so: impl FnMut() -> bool) -> Duration {
+pub(crate) fn time_until(reason: &str, condition: impl FnMut() -> bool) -> Duration {
     let begun = now();
-    until(reason, is_so);
+    until(reason, condition);
     now() - begun
 }
 
@@ -301,7 +301,7 @@ pub(crate) fn now() -> Instant {
 
 #[expect(clippy::disallowed_methods, reason = "a test can only poll the state of other processes")]
 fn pause() {
-    std::thread::sleep(LOOK_AGAIN_AFTER);
+    std::thread::sleep(POLL_INTERVAL);
 }
 
 /// Recursively copies a data directory, to simulate cloning a disk.

@@ -60,7 +60,7 @@ fn manifests_depend_downwards_only() {
 }
 
 #[test]
-fn every_dependency_has_its_reason_and_every_reason_a_dependency() {
+fn dependencies_match_their_documentation() {
     let mut named = BTreeSet::new();
     for (_, src) in crates() {
         let text = read(&src.with_file_name("Cargo.toml"));
@@ -96,7 +96,7 @@ fn files_are_short() {
 }
 
 #[test]
-fn modules_do_not_import_each_other_in_circles() {
+fn modules_have_no_import_cycles() {
     let imports = Imports::read(&crates(), &sources());
     assert!(imports.count() > 1_000, "{}", imports.count());
     let cycles = imports.cycles();
@@ -104,7 +104,7 @@ fn modules_do_not_import_each_other_in_circles() {
 }
 
 #[test]
-fn nothing_is_left_to_do_and_nothing_is_unbounded() {
+fn source_has_no_todos_and_nothing_unbounded() {
     let mut found = vec![];
     for file in sources().into_iter().filter(|file| !file.ends_with("tidy.rs")) {
         let text = read(&file);
@@ -157,7 +157,7 @@ fn no_code_matches_the_text_of_a_message() {
 }
 
 #[test]
-fn links_in_documents_lead_somewhere() {
+fn document_links_resolve() {
     let mut documents = vec![root().join("README.md")];
     collect(&root().join("docs"), "md", &mut documents);
     let mut broken = vec![];
@@ -183,12 +183,12 @@ fn imports(code: &str, word: &str) -> bool {
         let before = code[..at].chars().next_back();
         let after = code[at + word.len()..].chars().next();
         let is_word = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric() || c == '_');
-        !is_word(before) && (word.ends_with(':') || !is_word(after)) && !in_text(code, at)
+        !is_word(before) && (word.ends_with(':') || !is_word(after)) && !in_string(code, at)
     })
 }
 
 /// Returns whether byte offset `at` of a line is inside a string literal.
-fn in_text(code: &str, at: usize) -> bool {
+fn in_string(code: &str, at: usize) -> bool {
     code[..at].matches('"').count() % 2 == 1
 }
 

@@ -14,10 +14,10 @@ use driftless_core::replica::Replica;
 use driftless_core::store::{DiskOptions, DiskStore, MemoryStore, Store, StoreEngine};
 use driftless_core::testing;
 
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::Section;
 use crate::report::samples::Samples;
-use crate::rig::disk::{RECORD_BYTES, appends, race};
+use crate::rig::disk::{RECORD_BYTES, appends, throughput};
 use crate::rig::workload;
 
 /// Number of writers in the concurrent runs.
@@ -46,11 +46,11 @@ const CONTENDERS: [Contender; 11] = [
     ("Driftless on disk, with redb, tasks", WRITERS, |dir, writers, time| {
         on_disk_from_tasks(StoreEngine::Redb, dir, writers, time)
     }),
-    ("raw sled, one flush + sync_data for all that wait", WRITERS, raw_sled_together),
+    ("raw sled, one flush + sync_data for all that wait", WRITERS, raw_sled_group_commit),
 ];
 
 /// Measures all contenders, interleaving them in each round.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let duration = options.size(Duration::from_millis(300), Duration::from_secs(3));
     let mut rates = vec![vec![]; CONTENDERS.len()];
     for _ in 0..options.rounds() {
@@ -92,7 +92,7 @@ fn plural(writers: usize) -> String {
 fn raw_sled(dir: &Path, writers: usize, duration: Duration) -> anyhow::Result<f64> {
     let sled = sled::Config::new().path(dir).open()?;
     let log = File::open(dir.join("db"))?;
-    race(writers, duration, |number| {
+    throughput(writers, duration, |number| {
         sled.insert(number.to_be_bytes(), vec![0x5a; RECORD_BYTES])?;
         sled.flush()?;
         Ok(log.sync_data()?)
@@ -100,13 +100,13 @@ fn raw_sled(dir: &Path, writers: usize, duration: Duration) -> anyhow::Result<f6
 }
 
 /// Measures raw sled with group commit: each writer waits for an fsync, by any thread, that began after its own insert.
-fn raw_sled_together(dir: &Path, writers: usize, duration: Duration) -> anyhow::Result<f64> {
+fn raw_sled_group_commit(dir: &Path, writers: usize, duration: Duration) -> anyhow::Result<f64> {
     let sled = sled::Config::new().path(dir).open()?;
     let log = File::open(dir.join("db"))?;
     let inserted = AtomicU64::new(0);
     // Number of inserts covered by the last fsync.
     let synced = Mutex::new(0);
-    race(writers, duration, |number| {
+    throughput(writers, duration, |number| {
         sled.insert(number.to_be_bytes(), vec![0x5a; RECORD_BYTES])?;
         let own = inserted.fetch_add(1, Ordering::SeqCst) + 1;
         let mut synced = synced.lock().unwrap_or_else(PoisonError::into_inner);
@@ -142,7 +142,7 @@ fn store(engine: StoreEngine, dir: &Path) -> anyhow::Result<DiskStore> {
 fn on_disk(engine: StoreEngine, dir: &Path, writers: usize, duration: Duration) -> anyhow::Result<f64> {
     let replica = replica(store(engine, dir)?)?;
     let (handle, owner) = Handle::spawn("owner", || anyhow::Ok(replica))?;
-    let rate = race(writers, duration, |number| {
+    let rate = throughput(writers, duration, |number| {
         let change = workload::change(number as usize % PROFILES, number + 1);
         handle.write(move |replica| replica.write(change).map(drop))??;
         Ok(())

@@ -11,18 +11,18 @@ mod ours;
 pub(crate) mod peers;
 mod riblt;
 
-use crate::options::Options;
-use crate::report::plot::{Content, Line, Plot, Scale};
+use crate::options::BenchOptions;
+use crate::report::plot::{LineSeries, Plot, PlotData, Scale};
 use crate::report::samples::Samples;
-use crate::report::{Section, Table};
-use crate::rig::pair::Other;
-use crate::rig::progress::Progress;
-use negentropy::Differences;
-use ours::Ours;
+use crate::report::{ResultTable, Section};
+use crate::rig::pair::DiallerRole;
+use crate::rig::progress::ProgressReporter;
+use negentropy::DifferenceDistribution;
+use ours::DriftlessPair;
 
 /// Size of the history that both nodes share before they diverge.
 #[derive(Debug, Clone, Copy)]
-struct Work {
+struct SharedHistorySize {
     documents: usize,
     /// Events per document: the first creates it, and each later one changes a field.
     events_per_document: usize,
@@ -34,13 +34,13 @@ const REPEATED_UP_TO: usize = 1_000;
 
 /// Traffic, message flights and CPU time of one reconciliation.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-struct Cost {
+struct ReconciliationCost {
     /// Bytes in both directions, excluding event payloads.
     bytes: u64,
     /// Bytes in both directions including event payloads, for protocols that carry them.
     bytes_with_events: Option<u64>,
     /// Number of one-way message flights before each side sends the events that the other lacks.
-    turns: u32,
+    flights: u32,
     /// CPU seconds of the responder and the initiator.
     cpu: [f64; 2],
 }
@@ -59,36 +59,36 @@ const METHODS: [&str; 7] = [
 ];
 
 /// Runs every protocol for every number of differences.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let work = options.size(
-        Work { documents: 100, events_per_document: 10 },
-        Work { documents: 10_000, events_per_document: 10 },
+        SharedHistorySize { documents: 100, events_per_document: 10 },
+        SharedHistorySize { documents: 10_000, events_per_document: 10 },
     );
     let differences = options.size(vec![0, 1, 10, 100], vec![0, 1, 100, 1_000, 10_000]);
     let rounds: Vec<usize> =
         differences.iter().map(|d| if *d > REPEATED_UP_TO { 1 } else { options.rounds() }).collect();
-    let mut progress = Progress::new("compare", rounds.iter().sum::<usize>() as u64);
-    let mut edge = Ours::new(Other::Edge, work)?;
-    let mut hubs = Ours::new(Other::Hub, work)?;
-    let mut many = Ours::with_writers(OTHER_WRITERS, work)?;
-    let mut automerge = automerge::Documents::new(work)?;
+    let mut progress = ProgressReporter::new("compare", rounds.iter().sum::<usize>() as u64);
+    let mut edge = DriftlessPair::new(DiallerRole::Edge, work)?;
+    let mut hubs = DriftlessPair::new(DiallerRole::Hub, work)?;
+    let mut many = DriftlessPair::with_writers(OTHER_WRITERS, work)?;
+    let mut automerge = automerge::AutomergeReplicas::new(work)?;
     // Costs by differences, method and round.
-    let mut costs: Vec<[Vec<Cost>; METHODS.len()]> = vec![];
+    let mut costs: Vec<[Vec<ReconciliationCost>; METHODS.len()]> = vec![];
     let mut done = 0;
     for (d, rounds) in differences.iter().zip(rounds) {
-        let mut found: [Vec<Cost>; METHODS.len()] = std::array::from_fn(|_| vec![]);
+        let mut found: [Vec<ReconciliationCost>; METHODS.len()] = std::array::from_fn(|_| vec![]);
         for _ in 0..rounds {
-            edge.differ(*d)?;
-            hubs.differ(*d)?;
-            many.differ(*d)?;
+            edge.diverge(*d)?;
+            hubs.diverge(*d)?;
+            many.diverge(*d)?;
             let [here, there] = edge.ids()?;
             let costs = [
                 edge.reconcile()?,
                 hubs.reconcile()?,
                 many.reconcile()?,
                 riblt::reconcile(&here, &there)?,
-                negentropy::reconcile(&here, &there, Differences::Newest)?,
-                negentropy::reconcile(&here, &there, Differences::Anywhere)?,
+                negentropy::reconcile(&here, &there, DifferenceDistribution::Newest)?,
+                negentropy::reconcile(&here, &there, DifferenceDistribution::Anywhere)?,
                 automerge.reconcile(*d)?,
             ];
             found.iter_mut().zip(costs).for_each(|(found, cost)| found.push(cost));
@@ -109,40 +109,45 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
 }
 
 /// A reported metric: its title, and how to extract it from a reconciliation's cost.
-struct Measure {
+struct CostMetric {
     title: &'static str,
-    value: fn(&Cost) -> Option<f64>,
+    value: fn(&ReconciliationCost) -> Option<f64>,
 }
 
-const BYTES: Measure = Measure { title: "bytes, without the events", value: |cost| Some(cost.bytes as f64) };
-const CPU: Measure = Measure {
+const BYTES: CostMetric =
+    CostMetric { title: "bytes, without the events", value: |cost| Some(cost.bytes as f64) };
+const CPU: CostMetric = CostMetric {
     title: "CPU of both sides, ms (of ours: all but taking the events in)",
     value: |cost| Some(1e3 * cost.cpu.iter().sum::<f64>()),
 };
-const MEASURES: [Measure; 6] = [
+const MEASURES: [CostMetric; 6] = [
     BYTES,
-    Measure {
+    CostMetric {
         title: "bytes, with the events",
         value: |cost| cost.bytes_with_events.map(|bytes| bytes as f64),
     },
-    Measure {
+    CostMetric {
         title: "round trips until each side sends what the other lacks, or knows that it lacks nothing",
-        value: |cost| Some(f64::from(cost.turns) / 2.0),
+        value: |cost| Some(f64::from(cost.flights) / 2.0),
     },
     CPU,
-    Measure { title: "CPU of the side that is asked, ms", value: |cost| Some(1e3 * cost.cpu[0]) },
-    Measure { title: "CPU of the side that asks, ms", value: |cost| Some(1e3 * cost.cpu[1]) },
+    CostMetric { title: "CPU of the side that is asked, ms", value: |cost| Some(1e3 * cost.cpu[0]) },
+    CostMetric { title: "CPU of the side that asks, ms", value: |cost| Some(1e3 * cost.cpu[1]) },
 ];
 
-fn section(about: String, differences: &[usize], costs: &[[Vec<Cost>; METHODS.len()]]) -> Section {
+fn section(
+    about: String,
+    differences: &[usize],
+    costs: &[[Vec<ReconciliationCost>; METHODS.len()]],
+) -> Section {
     let mut section = Section::new("compare", about);
-    let median = |measure: &Measure, d: usize, method: usize| {
+    let median = |measure: &CostMetric, d: usize, method: usize| {
         let values = costs[d][method].iter().filter_map(measure.value);
         values.collect::<Samples>().median()
     };
     for measure in &MEASURES {
         let columns = differences.iter().map(|d| format!("d = {d}")).collect();
-        let mut table = Table::new(measure.title, columns);
+        let mut table = ResultTable::new(measure.title, columns);
         for (method, name) in METHODS.iter().enumerate() {
             table.row(*name, (0..costs.len()).map(|d| median(measure, d, method)).collect());
         }
@@ -155,7 +160,7 @@ fn section(about: String, differences: &[usize], costs: &[[Vec<Cost>; METHODS.le
             // A logarithmic axis cannot show d = 0; the tables have that case.
             let places = differences.iter().enumerate().filter(|(_, d)| **d > 0);
             let points = places.filter_map(|(at, d)| Some((*d as f64, median(&measure, at, method)?)));
-            Line { name: (*name).to_owned(), points: points.filter(|(_, y)| *y > 0.0).collect() }
+            LineSeries { name: (*name).to_owned(), points: points.filter(|(_, y)| *y > 0.0).collect() }
         });
         section.plot(Plot {
             name,
@@ -163,7 +168,7 @@ fn section(about: String, differences: &[usize], costs: &[[Vec<Cost>; METHODS.le
             x: "events missing on each side".to_owned(),
             y: y.to_owned(),
             y_scale: Scale::Log,
-            content: Content::Lines { x_scale: Scale::Log, series: series.collect() },
+            content: PlotData::Lines { x_scale: Scale::Log, series: series.collect() },
         });
     }
     section

@@ -14,14 +14,18 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use driftless_core::replica::{ChangeRequest, CheckpointPolicy, Write};
-use driftless_core::store::{Batch, DiskStore, Order, Space, Store, StoreEngine, StoreError, Visit};
+use driftless_core::replica::{ChangeRequest, CheckpointPolicy, DocumentWrite};
+use driftless_core::store::{
+    DiskStore, ScanOrder, Store, StoreEngine, StoreError, StoreUsage, Visit, WriteBatch,
+};
 use driftless_core::testing;
 
-use super::soak::{MINUTES_PER_DAY, MINUTES_PER_SETTLING, SITE, idle, inventory, machine, scope};
-use crate::options::Options;
-use crate::report::{Section, Table};
-use crate::rig::process::{Written, written};
+use super::soak::{
+    MINUTES_PER_DAY, MINUTES_PER_FULL_FLUSH, SITE, idle_maintenance, inventory, machine, scope,
+};
+use crate::options::BenchOptions;
+use crate::report::{ResultTable, Section};
+use crate::rig::process::{BytesWritten, written};
 
 /// Number of events per simulated day.
 const EVENTS: usize = 1_000;
@@ -30,23 +34,23 @@ const MACHINES: usize = 20;
 /// Burst sizes to measure, in events. Each burst is one report, signed and fsynced together.
 const BURSTS: [usize; 3] = [50, 20, 5];
 /// Maximum allowed write amplification: bytes written per byte of event.
-const TIMES_MAX: f64 = 20.0;
+const WRITE_AMPLIFICATION_MAX: f64 = 20.0;
 /// File system block size.
 const BLOCK_BYTES: u64 = 4_096;
 /// Maximum allowed fsyncs per minute for an idle edge.
 const IDLE_SYNCS_MAX: f64 = 2.0;
 /// Warm-up days before the measured one, so that checkpoints become due and the store has compacted events to drop.
-const DAYS_BEFORE: usize = 3;
+const WARM_UP_DAYS: usize = 3;
 
 /// Simulates a day for each burst size.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let about = format!(
-        "an edge with {MACHINES} machines that change {EVENTS} times a day, evenly in bursts, after {DAYS_BEFORE} such days; settled as a daemon does",
+        "an edge with {MACHINES} machines that change {EVENTS} times a day, evenly in bursts, after {WARM_UP_DAYS} such days; settled as a daemon does",
     );
     let mut section = Section::new(options.section("flash"), about);
     // The limits apply only to sled, the engine for edges on flash memory. redb writes more and is meant for other
     // nodes.
-    let judged = options.store.unwrap_or_default() == StoreEngine::Sled;
+    let enforces_limits = options.store.unwrap_or_default() == StoreEngine::Sled;
     let columns = [
         "bytes of events",
         "bytes written",
@@ -56,20 +60,20 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
         "write_bytes of the kernel",
         "bytes that the device took",
     ];
-    let mut table = Table::new("a day, by events of a burst", columns.map(str::to_owned).into());
+    let mut table = ResultTable::new("a day, by events of a burst", columns.map(str::to_owned).into());
     for burst in BURSTS.into_iter().take(options.size(1, BURSTS.len())) {
         let day = day(options, burst)?;
-        let written = day.written.given + day.syncs * BLOCK_BYTES;
+        let written = day.written.syscall_bytes + day.syncs * BLOCK_BYTES;
         let times = written as f64 / day.event_bytes as f64;
         let idle_syncs = day.idle_syncs as f64 / day.idle_minutes as f64;
         let bytes = [day.event_bytes as f64, written as f64, times];
         let others = [day.syncs as f64, idle_syncs, day.written.pages as f64];
         let values = bytes.into_iter().chain(others).map(Some);
         table.row(format!("{burst}"), values.chain([day.device_bytes.map(|bytes| bytes as f64)]).collect());
-        if judged && times > TIMES_MAX {
+        if enforces_limits && times > WRITE_AMPLIFICATION_MAX {
             section.fail(format!("in bursts of {burst}: {times:.1} bytes written per byte of event"));
         }
-        if judged && idle_syncs > IDLE_SYNCS_MAX {
+        if enforces_limits && idle_syncs > IDLE_SYNCS_MAX {
             section.fail(format!("in bursts of {burst}: {idle_syncs:.1} syncs a minute without events"));
         }
     }
@@ -79,9 +83,9 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
 
 /// Disk writes and fsyncs during one simulated day.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Day {
+struct FlashDay {
     event_bytes: u64,
-    written: Written,
+    written: BytesWritten,
     syncs: u64,
     idle_syncs: u64,
     idle_minutes: u64,
@@ -89,22 +93,22 @@ struct Day {
     device_bytes: Option<u64>,
 }
 
-fn day(options: &Options, burst: usize) -> anyhow::Result<Day> {
+fn day(options: &BenchOptions, burst: usize) -> anyhow::Result<FlashDay> {
     let scratch = options.scratch()?;
-    let store = Counting::new(DiskStore::open(&scratch.path().join("store"), options.disk())?);
+    let store = FsyncCountingStore::new(DiskStore::open(&scratch.path().join("store"), options.disk())?);
     let mut edge = testing::open(store, SITE, 1);
     let enrolled = testing::enrolled(&[("hub-1", 1)], &[("default", &crate::rig::fleet::site(0), SITE)]);
     testing::carry(&enrolled, &mut edge);
-    let mut day = Day::default();
-    let mut written_before = Written::default();
+    let mut day = FlashDay::default();
+    let mut written_before = BytesWritten::default();
     let mut read_to = edge.position();
     let mut device_before = None;
     let bursts = EVENTS / burst;
     let mut next = 0;
     let minutes_per_burst = MINUTES_PER_DAY / bursts;
-    for minute in 0..(DAYS_BEFORE + 1) * MINUTES_PER_DAY {
-        if minute == DAYS_BEFORE * MINUTES_PER_DAY {
-            (day, written_before) = (Day::default(), written(std::process::id())?);
+    for minute in 0..(WARM_UP_DAYS + 1) * MINUTES_PER_DAY {
+        if minute == WARM_UP_DAYS * MINUTES_PER_DAY {
+            (day, written_before) = (FlashDay::default(), written(std::process::id())?);
             device_before = device_bytes(scratch.path())?;
         }
         let syncs_before = edge.store().syncs;
@@ -115,7 +119,12 @@ fn day(options: &Options, burst: usize) -> anyhow::Result<Day> {
             for _ in 0..burst {
                 let document = machine(next % MACHINES);
                 let change = ChangeRequest::Put(inventory(&document, next));
-                edge.write(Write::new(document.clone(), change, "site/inventory", minute as u64 * 60_000))?;
+                edge.write(DocumentWrite::new(
+                    document.clone(),
+                    change,
+                    "site/inventory",
+                    minute as u64 * 60_000,
+                ))?;
                 changed.push(document);
                 next += 1;
             }
@@ -130,7 +139,7 @@ fn day(options: &Options, burst: usize) -> anyhow::Result<Day> {
             edge.commit()?;
             read_to = edge.position();
         }
-        idle(&mut edge, minute % MINUTES_PER_SETTLING == 0)?;
+        idle_maintenance(&mut edge, minute % MINUTES_PER_FULL_FLUSH == 0)?;
         let syncs = edge.store().syncs - syncs_before;
         day.syncs += syncs;
         if !is_burst {
@@ -163,29 +172,35 @@ fn device_bytes(dir: &Path) -> anyhow::Result<Option<u64>> {
 
 /// A store wrapper that counts the flushes that need an fsync.
 #[derive(Debug)]
-struct Counting<S> {
+struct FsyncCountingStore<S> {
     store: S,
     syncs: u64,
     /// Whether there are changes since the last flush.
     unflushed: bool,
 }
 
-impl<S> Counting<S> {
+impl<S> FsyncCountingStore<S> {
     fn new(store: S) -> Self {
         Self { store, syncs: 0, unflushed: false }
     }
 }
 
-impl<S: Store> Store for Counting<S> {
+impl<S: Store> Store for FsyncCountingStore<S> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.store.get(key)
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
         self.store.scan(start, end, order, visit)
     }
 
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
         self.unflushed |= !batch.is_empty();
         self.store.apply(batch)
     }
@@ -195,7 +210,7 @@ impl<S: Store> Store for Counting<S> {
         self.store.flush()
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> StoreUsage {
         self.store.space()
     }
 }

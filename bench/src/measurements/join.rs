@@ -11,32 +11,32 @@ use driftless::daemon::Daemon;
 use driftless_core::name::{Scope, ScopeKind};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::Section;
-use crate::rig::fleet::{Hub, join_edge};
-use crate::rig::progress::Progress;
-use crate::rig::relay::{Link, Relay};
+use crate::rig::fleet::{BenchHub, join_edge};
+use crate::rig::progress::ProgressReporter;
+use crate::rig::relay::{LinkShape, Relay};
 
 /// Bandwidth and one-way latency of the simulated link.
-const LINK: Link = Link { kbit_per_second: 50, latency: Duration::from_millis(60) };
+const LINK: LinkShape = LinkShape { kbit_per_second: 50, latency: Duration::from_millis(60) };
 /// Interval at which the edge's progress is polled.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for the initial sync.
-const PATIENCE: Duration = Duration::from_secs(3_600);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Overhead budget per event, in bytes. `GROUP_BYTES` is the budget per signature group.
 const EVENT_BYTES: f64 = 20.0;
 const GROUP_BYTES: f64 = 64.0;
 
 /// Measures an empty edge that joins a hub and must fetch ten thousand documents.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     tokio::runtime::Runtime::new()?.block_on(run(options))
 }
 
-async fn run(options: &Options) -> anyhow::Result<Section> {
+async fn run(options: &BenchOptions) -> anyhow::Result<Section> {
     let documents = options.size(300, 10_000);
     let hub_dir = options.scratch()?;
     let edge_dir = options.edge_scratch()?;
-    let mut hub = Hub::start(hub_dir.path()).await?;
+    let mut hub = BenchHub::start(hub_dir.path()).await?;
     let filled = hub.fill(documents).await?;
     let number = |name: &str| filled[name].as_f64().with_context(|| format!("{name} in {filled}"));
     let events = number("events")? as u64;
@@ -46,12 +46,12 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
     let started = Instant::now();
     let edge = join_edge(&mut hub, 0, edge_dir.path(), vec![relay.address().to_string()]).await?;
     let joined = started.elapsed();
-    let mut progress = Progress::new("join, documents that arrived", documents as u64);
+    let mut progress = ProgressReporter::new("join, documents that arrived", documents as u64);
     let arriving = async {
         let mut usable = None;
         let mut ahead = 0;
         loop {
-            let (of_configuration, of_catalog) = held(&edge).await?;
+            let (of_configuration, of_catalog) = stored_events(&edge).await?;
             if usable.is_none() && of_configuration >= configuration {
                 (usable, ahead) = (Some(started.elapsed()), of_catalog);
             }
@@ -60,13 +60,13 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
                 Some(usable) if of_configuration + of_catalog >= events => {
                     return anyhow::Ok((usable, ahead, started.elapsed()));
                 }
-                _ => sleep(LOOK).await,
+                _ => sleep(POLL_INTERVAL).await,
             }
         }
     };
     let (usable, ahead, complete) =
-        timeout(PATIENCE, arriving).await.context("documents that do not arrive")??;
-    let passed = relay.passed();
+        timeout(JOIN_TIMEOUT, arriving).await.context("documents that do not arrive")??;
+    let passed = relay.traffic();
     ensure!(passed.bytes() > 0, "the edge does not sync through the relay");
     edge.stop().await?;
     hub.stop().await?;
@@ -97,12 +97,12 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
 }
 
 /// Returns the number of configuration events and of catalog events that the edge stores.
-async fn held(edge: &Daemon) -> anyhow::Result<(u64, u64)> {
-    let held = edge.runtime().owner.read_async(|node| {
+async fn stored_events(edge: &Daemon) -> anyhow::Result<(u64, u64)> {
+    let counts = edge.runtime().owner.read_async(|node| {
         let events = |scope: &Scope| node.replica.vector(scope).events();
         let configuration = corpus::configuration();
         let catalog = node.replica.scopes().filter(|scope| matches!(scope.kind(), ScopeKind::Catalog { .. }));
         (events(&configuration), catalog.map(events).sum())
     });
-    Ok(held.await?)
+    Ok(counts.await?)
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 use driftless::daemon::{EdgeOptions, start_edge};
 use tokio::time::sleep;
 
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::Section;
 use crate::report::samples::Samples;
-use crate::rig::ask::{ANY, edge_options};
-use crate::rig::fleet::{Hub, Program, site, wait_events, wait_in_sync};
+use crate::rig::common::{ANY, edge_options};
+use crate::rig::fleet::{BenchHub, DaemonProcess, site, wait_events, wait_in_sync};
 use crate::rig::process::{cpu_seconds, resident};
 
 /// Number of 1 KB profiles that every node stores.
@@ -18,11 +18,11 @@ const MIB: f64 = (1 << 20) as f64;
 const KIB: f64 = 1024.0;
 
 /// Measures each process while idle: first the hub without edges, then with them.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     tokio::runtime::Runtime::new()?.block_on(run(options))
 }
 
-async fn run(options: &Options) -> anyhow::Result<Section> {
+async fn run(options: &BenchOptions) -> anyhow::Result<Section> {
     let edges = options.edges.unwrap_or(options.size(2, 50)).max(1);
     // Time for an idle node to flush its log to segments, and for the allocator to return freed memory.
     let quiet = options.size(Duration::from_millis(500), Duration::from_secs(30));
@@ -32,8 +32,8 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
     let edge_dir = |number| dir.path().join(site(number));
 
     // Enrol all edges first, so that the baseline includes what a hub keeps for a disconnected edge.
-    let mut hub = Hub::start(&hub_dir).await?;
-    let events = hub.make(PROFILES).await?;
+    let mut hub = BenchHub::start(&hub_dir).await?;
+    let events = hub.create_profiles(PROFILES).await?;
     for number in 0..edges {
         let join = Some(hub.token(&site(number)).await?);
         let edge = EdgeOptions { store: options.store, ..edge_options(&edge_dir(number), join, vec![]) };
@@ -44,12 +44,12 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
     let address = hub.quic();
     hub.stop().await?;
 
-    let hub = Program::start(&program, "hub", &hub_dir, address).await?;
+    let hub = DaemonProcess::start(&program, "hub", &hub_dir, address).await?;
     sleep(quiet).await;
     let alone = resident(hub.pid()?)?;
     let mut processes = vec![];
     for number in 0..edges {
-        processes.push(Program::start(&program, "edge", &edge_dir(number), ANY).await?);
+        processes.push(DaemonProcess::start(&program, "edge", &edge_dir(number), ANY).await?);
     }
     wait_in_sync(&program, &hub_dir, edges).await?;
     sleep(quiet).await;
@@ -60,7 +60,7 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
     for edge in &processes {
         let memory = resident(edge.pid()?)?;
         totals.push(memory.total as f64 / MIB);
-        owns.push(memory.own as f64 / MIB);
+        owns.push(memory.anonymous as f64 / MIB);
         cpus.push(cpu_seconds(edge.pid()?)?);
     }
     sleep(quiet).await;
@@ -79,8 +79,8 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
     );
     let mut section = Section::new(options.section("memory"), about);
     let samples = |values: Vec<f64>| values.into_iter().collect::<Samples>();
-    section.spread("edge, resident", &samples(totals), "MiB");
-    section.spread("edge, of that heap and stacks", &samples(owns), "MiB");
+    section.distribution("edge, resident", &samples(totals), "MiB");
+    section.distribution("edge, of that heap and stacks", &samples(owns), "MiB");
     section.median("edge, CPU when idle, median", &samples(idle), "% of a core");
     section.figure("hub without edges, resident", alone.total as f64 / MIB, "MiB");
     section.figure("hub with all edges, resident", connected.total as f64 / MIB, "MiB");

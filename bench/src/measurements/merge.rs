@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
-use driftless_core::event::record::Record;
+use driftless_core::event::record::LogRecord;
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 use driftless_core::store::{DiskOptions, DiskStore, MemoryStore, Store};
 use driftless_core::testing;
 
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::Section;
 use crate::report::samples::Samples;
 use crate::rig::process::thread_cpu_seconds;
@@ -23,7 +23,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 const HUBS: [(&str, u16); 2] = [("hub-1", 1), ("hub-2", 2)];
 
 /// Parameters of one history to merge: signature group size and concurrency.
-struct Shape {
+struct HistoryShape {
     name: &'static str,
     /// Number of events per signature.
     group: usize,
@@ -32,17 +32,17 @@ struct Shape {
     profiles: usize,
 }
 
-const SHAPES: [Shape; 4] = [
-    Shape { name: "linear, groups of 64", group: 64, branches: 1, profiles: 256 },
-    Shape { name: "linear, each event signed alone", group: 1, branches: 1, profiles: 256 },
-    Shape { name: "two branches of 5 events per document", group: 64, branches: 2, profiles: 0 },
-    Shape { name: "two branches of 50 events per document", group: 64, branches: 2, profiles: 0 },
+const SHAPES: [HistoryShape; 4] = [
+    HistoryShape { name: "linear, groups of 64", group: 64, branches: 1, profiles: 256 },
+    HistoryShape { name: "linear, each event signed alone", group: 1, branches: 1, profiles: 256 },
+    HistoryShape { name: "two branches of 5 events per document", group: 64, branches: 2, profiles: 0 },
+    HistoryShape { name: "two branches of 50 events per document", group: 64, branches: 2, profiles: 0 },
 ];
 /// Events per document and branch in the concurrent shapes.
 const BRANCH_EVENTS: [usize; 2] = [5, 50];
 
 /// Measures every shape in memory, and the linear one also on disk.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let events = options.size(1_024, 32_768);
     let concurrent_events = options.size(512, 8_192);
     let about = format!(
@@ -55,7 +55,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
         let total = if concurrent { concurrent_events } else { events };
         let profiles =
             if concurrent { total / shape.branches / BRANCH_EVENTS[index - 2] } else { shape.profiles };
-        let history = History::write(shape, total, profiles)?;
+        let history = MergeWorkload::write(shape, total, profiles)?;
         let (in_memory, cpu) = history.rates(options.rounds(), || Ok(MemoryStore::new()))?;
         section.rounds(format!("{}: in memory", shape.name), &in_memory, "events/s");
         section.rounds(format!("{}: CPU", shape.name), &cpu, "µs/event");
@@ -74,15 +74,15 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
 }
 
 /// A generated history: the events to merge, and the base replica to merge them into.
-struct History {
+struct MergeWorkload {
     base: Replica<MemoryStore>,
     /// The branches' logs in chunks, interleaved round-robin.
     chunks: Vec<Vec<Arc<[u8]>>>,
     events: u64,
 }
 
-impl History {
-    fn write(shape: &Shape, events: usize, profiles: usize) -> anyhow::Result<Self> {
+impl MergeWorkload {
+    fn write(shape: &HistoryShape, events: usize, profiles: usize) -> anyhow::Result<Self> {
         let mut base = testing::open(MemoryStore::new(), HUBS[0].1, 1);
         testing::carry(&testing::enrolled(&HUBS, &[]), &mut base);
         for profile in 0..profiles {
@@ -157,13 +157,13 @@ impl History {
         let fleet = self.base.fleet();
         let mut groups = vec![];
         for record in &records {
-            match Record::decode(fleet, record)? {
-                Record::Group(group) => groups.push(group),
-                Record::Gap(_) | Record::Fork(_) | Record::Closing(_) => continue,
+            match LogRecord::decode(fleet, record)? {
+                LogRecord::Group(group) => groups.push(group),
+                LogRecord::Gap(_) | LogRecord::Fork(_) | LogRecord::Closing(_) => continue,
             }
         }
         let cpu = thread_cpu_seconds();
-        groups.iter().try_for_each(driftless_core::event::record::group::Group::verify)?;
+        groups.iter().try_for_each(driftless_core::event::record::group::EventGroup::verify)?;
         let verifying = (thread_cpu_seconds() - cpu) * 1e6;
         let cost = costs.median().context("at least one round")?;
         section.figure(format!("{name}: bytes per event in the log"), bytes / events, "B");

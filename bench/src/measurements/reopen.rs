@@ -6,16 +6,16 @@ use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use driftless_core::name::{Document, Kind, Scope};
-use driftless_core::replica::{ChangeRequest, LabelSelector, Replica, Write};
-use driftless_core::store::{DiskOptions, DiskStore, MemoryStore, Order, Rewriting, Store as _};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, LabelSelector, Replica};
+use driftless_core::store::{CompactionStatus, DiskOptions, DiskStore, MemoryStore, ScanOrder, Store as _};
 use driftless_core::testing;
 use serde_json::{Value, json};
 
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::samples::Samples;
-use crate::report::{Section, Table};
+use crate::report::{ResultTable, Section};
 use crate::rig::process::{resident, thread_cpu_seconds};
-use crate::rig::progress::Progress;
+use crate::rig::progress::ProgressReporter;
 
 /// Number of machines per site. Each report changes all of them, under one signature.
 const MACHINES: usize = 10;
@@ -26,13 +26,13 @@ const HUB: u16 = 1;
 const MIB: f64 = (1 << 20) as f64;
 
 /// Fills stores of several sizes, and opens each in fresh processes.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let sizes = options.size(vec![2_000], vec![100_000, 1_000_000]);
     let about = format!(
         "sites of {MACHINES} machines that reported {REPORTS} times, {MACHINES} events under one signature each time, in as many sites as make so many events; each opened by a new process, files in the page cache; median of {}",
         options.rounds(),
     );
-    let mut keys_per_event = Table::new(
+    let mut keys_per_event = ResultTable::new(
         "keys in the store per event, of stores that differ only in the number of sites",
         ["events", "keys per event", "of these log", "of these documents and indexes"]
             .map(str::to_owned)
@@ -46,7 +46,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
         let filled = fill(&dir, &options.disk(), sites)?;
         let what = format!("{} events", filled.events);
         let opened =
-            (0..options.rounds()).map(|_| open_elsewhere(&dir)).collect::<anyhow::Result<Vec<_>>>()?;
+            (0..options.rounds()).map(|_| open_in_child(&dir)).collect::<anyhow::Result<Vec<_>>>()?;
         let observed = |name: &str, unit: f64| -> anyhow::Result<Samples> {
             let value = |found: &Value| found[name].as_f64().with_context(|| format!("{name} in {found}"));
             opened.iter().map(|found| Ok(value(found)? / unit)).collect()
@@ -76,11 +76,11 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
             filled.disk_bytes / live_bytes,
             "x",
         );
-        let anew = write_anew(&dir)?;
-        section.figure(format!("{what}: written anew, on disk"), anew.disk_bytes / MIB, "MiB");
-        section.figure(format!("{what}: writing anew, all steps"), anew.steps_ms.iter().sum(), "ms");
-        section.figure(format!("{what}: writing anew, steps"), anew.steps_ms.len() as f64, "");
-        let longest = anew.steps_ms.iter().copied().fold(0.0, f64::max);
+        let rewritten = rewrite(&dir)?;
+        section.figure(format!("{what}: written anew, on disk"), rewritten.disk_bytes / MIB, "MiB");
+        section.figure(format!("{what}: writing anew, all steps"), rewritten.steps_ms.iter().sum(), "ms");
+        section.figure(format!("{what}: writing anew, steps"), rewritten.steps_ms.len() as f64, "");
+        let longest = rewritten.steps_ms.iter().copied().fold(0.0, f64::max);
         section.figure(format!("{what}: writing anew, longest step"), longest, "ms");
     }
     section.table(keys_per_event);
@@ -88,22 +88,22 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
 }
 
 /// Step durations and resulting size of a full store rewrite (compaction).
-struct Anew {
+struct RewriteCost {
     /// Duration of each step, during which the writer thread would be blocked.
     steps_ms: Vec<f64>,
     disk_bytes: f64,
 }
 
-fn write_anew(dir: &Path) -> anyhow::Result<Anew> {
+fn rewrite(dir: &Path) -> anyhow::Result<RewriteCost> {
     let mut store = DiskStore::open(dir, DiskOptions::default())?;
     let mut steps_ms = vec![];
-    let mut outcome = Rewriting::UnderWay;
-    while outcome == Rewriting::UnderWay {
+    let mut outcome = CompactionStatus::UnderWay;
+    while outcome == CompactionStatus::UnderWay {
         let started = Instant::now();
         outcome = store.rewrite(true)?;
         steps_ms.push(milliseconds(started));
     }
-    Ok(Anew { steps_ms, disk_bytes: store.space().disk_bytes as f64 })
+    Ok(RewriteCost { steps_ms, disk_bytes: store.space().disk_bytes as f64 })
 }
 
 /// Opens a store in this process and returns its timings and memory as JSON. Runs in a child process.
@@ -132,12 +132,12 @@ fn milliseconds(since: Instant) -> f64 {
 }
 
 /// Runs [`open`] in a separate process.
-fn open_elsewhere(dir: &Path) -> anyhow::Result<Value> {
-    crate::rig::ask::asked(["reopen".as_ref(), dir.as_os_str()])
+fn open_in_child(dir: &Path) -> anyhow::Result<Value> {
+    crate::rig::common::run_child(["reopen".as_ref(), dir.as_os_str()])
 }
 
 /// Throughput and resource use of filling a store.
-struct Filled {
+struct FillStats {
     events: u64,
     rate: f64,
     /// Microseconds of this thread's CPU time per event.
@@ -149,16 +149,16 @@ struct Filled {
 }
 
 /// An in-memory site replica that generates reports for the hub.
-struct Reporter {
+struct ReportingSite {
     number: usize,
     scope: Scope,
     replica: Replica<MemoryStore>,
     /// Position in the site's log up to which records have been delivered to the hub.
-    carried: u64,
+    delivered: u64,
 }
 
 /// Fills a hub's store: the sites take turns reporting all their machines, until each has sent `REPORTS` reports.
-fn fill(dir: &Path, options: &DiskOptions, sites: usize) -> anyhow::Result<Filled> {
+fn fill(dir: &Path, options: &DiskOptions, sites: usize) -> anyhow::Result<FillStats> {
     let names: Vec<String> = (0..sites).map(crate::rig::fleet::site).collect();
     let keys = HUB + 1..;
     let members: Vec<_> = names.iter().zip(keys).map(|(site, key)| ("default", site.as_str(), key)).collect();
@@ -166,8 +166,8 @@ fn fill(dir: &Path, options: &DiskOptions, sites: usize) -> anyhow::Result<Fille
     let mut hub = testing::open(DiskStore::open(dir, options.clone())?, HUB, 1);
     testing::carry(&enrolled, &mut hub);
     let mut reporters =
-        (0..sites).map(|site| Reporter::new(site, &enrolled)).collect::<anyhow::Result<Vec<_>>>()?;
-    let mut progress = Progress::new(format!("reopen, reports of {sites} sites"), REPORTS as u64);
+        (0..sites).map(|site| ReportingSite::new(site, &enrolled)).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut progress = ProgressReporter::new(format!("reopen, reports of {sites} sites"), REPORTS as u64);
     let mut record_bytes = 0;
     let mut merging = 0.0;
     let mut cpu = 0.0;
@@ -191,14 +191,14 @@ fn fill(dir: &Path, options: &DiskOptions, sites: usize) -> anyhow::Result<Fille
     }
     let taken = hub.position() - before;
     let resident = resident(std::process::id())?.total as f64;
-    hub.settle()?;
+    hub.flush_to_segments()?;
     hub.flush_store()?;
     let mut log_keys = 0;
-    hub.store().scan(b"r", b"s", Order::Ascending, &mut |_, _| {
+    hub.store().scan(b"r", b"s", ScanOrder::Ascending, &mut |_, _| {
         log_keys += 1;
         ControlFlow::Continue(())
     })?;
-    Ok(Filled {
+    Ok(FillStats {
         events: hub.position(),
         rate: taken as f64 / merging,
         cpu: cpu * 1e6 / taken as f64,
@@ -212,7 +212,7 @@ fn fill(dir: &Path, options: &DiskOptions, sites: usize) -> anyhow::Result<Fille
 /// Number of site reports that the hub commits with one fsync.
 const REPORTS_PER_COMMIT: usize = 16;
 
-impl Reporter {
+impl ReportingSite {
     fn new(number: usize, enrolled: &Replica<MemoryStore>) -> anyhow::Result<Self> {
         let scope = machine(number, 0).scope();
         let key = HUB + 1 + u16::try_from(number)?;
@@ -223,7 +223,7 @@ impl Reporter {
             replica.merge(&records)?;
         }
         replica.commit()?;
-        Ok(Self { number, scope, carried: replica.position(), replica })
+        Ok(Self { number, scope, delivered: replica.position(), replica })
     }
 
     /// Writes a report for all machines, and returns the new log records.
@@ -234,11 +234,11 @@ impl Reporter {
                 0 => ChangeRequest::Put(inventory(&document, index)),
                 _ => ChangeRequest::MergePatch(json!({"spec": {"load": round, "uptimeHours": round * 6}})),
             };
-            self.replica.write(Write::new(document, change, "site/inventory", 1_700_000_000_000))?;
+            self.replica.write(DocumentWrite::new(document, change, "site/inventory", 1_700_000_000_000))?;
         }
         self.replica.commit()?;
-        let read = self.replica.log(&self.scope, self.carried, usize::MAX)?;
-        self.carried = read.next;
+        let read = self.replica.log(&self.scope, self.delivered, usize::MAX)?;
+        self.delivered = read.next;
         Ok(read.entries.into_iter().map(|entry| entry.bytes).collect())
     }
 }
@@ -263,7 +263,7 @@ fn inventory(document: &Document, index: usize) -> Value {
 fn records(dir: &Path) -> anyhow::Result<(f64, f64)> {
     let store = DiskStore::open(dir, DiskOptions::default())?;
     let mut records = 0;
-    store.scan(&[], &[u8::MAX], Order::Ascending, &mut |_, _| {
+    store.scan(&[], &[u8::MAX], ScanOrder::Ascending, &mut |_, _| {
         records += 1;
         ControlFlow::Continue(())
     })?;

@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
-use driftless_core::document::{Conflict, DocumentState, Effect, view};
+use driftless_core::document::{DocumentState, Effect, RegisterConflict, view};
 use driftless_core::event::Event;
 use driftless_core::name::{Document, Kind};
 use driftless_core::testing::shared_data;
-use driftless_recordings::{Content, Merge, Trace};
+use driftless_recordings::{FileRegisters, Merge, RepositoryTrace};
 
-use crate::options::Options;
-use crate::report::{Section, Table};
+use crate::options::BenchOptions;
+use crate::report::{ResultTable, Section};
 
 const TRACES: [&str; 3] = ["lsst-control", "2i2c-infrastructure", "bjws-home-ops"];
 
 /// Replays every trace that is available.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let orders = options.size(1, 5);
     let about = format!(
         "real histories, each file a document, each commit an event of its writer, the commit graph their causality; every file delivered in {orders} random orders"
@@ -30,14 +30,16 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let mut merged = table_of_merges();
     let mut values = table_of_values();
     for name in TRACES.into_iter().take(options.size(1, TRACES.len())) {
-        let trace = Trace::read(&data.join("traces"), name).with_context(|| format!("reading {name}"))?;
+        let trace =
+            RepositoryTrace::read(&data.join("traces"), name).with_context(|| format!("reading {name}"))?;
         replayed.row(name, converge(&trace, orders)?);
-        let judged = trace.merges.iter().map(judge).collect::<anyhow::Result<Vec<Judged>>>()?;
-        if !judged.is_empty() {
-            merged.row(name, verdicts(&judged, trace.unjudged));
-            values.row(name, causes(&judged));
+        let comparisons =
+            trace.merges.iter().map(compare_merge).collect::<anyhow::Result<Vec<MergeComparison>>>()?;
+        if !comparisons.is_empty() {
+            merged.row(name, verdicts(&comparisons, trace.unjudged));
+            values.row(name, causes(&comparisons));
         }
-        write_silent(options.out_dir(), name, &trace.merges, &judged)?;
+        write_silent(options.out_dir(), name, &trace.merges, &comparisons)?;
     }
     section.table(replayed);
     section.table(merged);
@@ -45,7 +47,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-fn table_of_histories() -> Table {
+fn table_of_histories() -> ResultTable {
     let columns = [
         "writers",
         "files",
@@ -56,10 +58,10 @@ fn table_of_histories() -> Table {
         "events/s",
         "versions left out",
     ];
-    Table::new("histories", columns.map(str::to_owned).into())
+    ResultTable::new("histories", columns.map(str::to_owned).into())
 }
 
-fn table_of_merges() -> Table {
+fn table_of_merges() -> ResultTable {
     let columns = [
         "files",
         "equal",
@@ -68,10 +70,10 @@ fn table_of_merges() -> Table {
         "differ elsewhere too",
         "left out",
     ];
-    Table::new("files that people merged: ours and theirs", columns.map(str::to_owned).into())
+    ResultTable::new("files that people merged: ours and theirs", columns.map(str::to_owned).into())
 }
 
-fn table_of_values() -> Table {
+fn table_of_values() -> ResultTable {
     let columns = [
         "conflicts listed",
         "of them lists",
@@ -80,7 +82,7 @@ fn table_of_values() -> Table {
         "a change of one side was undone",
         "of other causes",
     ];
-    Table::new(
+    ResultTable::new(
         "conflicts in those files, and values that differ where none is listed, by cause",
         columns.map(str::to_owned).into(),
     )
@@ -88,7 +90,7 @@ fn table_of_values() -> Table {
 
 /// Delivers each file's events to replicas in `orders` random orders, checks that they converge, and returns the table
 /// row.
-fn converge(trace: &Trace, orders: usize) -> anyhow::Result<Vec<Option<f64>>> {
+fn converge(trace: &RepositoryTrace, orders: usize) -> anyhow::Result<Vec<Option<f64>>> {
     let files = by_file(trace.events.iter().map(Arc::as_ref));
     let expected = files.values().map(|events| rebuilt(events)).collect::<anyhow::Result<Vec<_>>>()?;
     let mut differing = 0;
@@ -97,7 +99,7 @@ fn converge(trace: &Trace, orders: usize) -> anyhow::Result<Vec<Option<f64>>> {
     for round in 0..orders {
         let order = trace.shuffled(round as u64);
         concurrent = 0;
-        let delivered = by_file(order.into_iter().map(|place| trace.events[place].as_ref()));
+        let delivered = by_file(order.into_iter().map(|index| trace.events[index].as_ref()));
         for (events, expected) in delivered.into_values().zip(&expected) {
             let started = Instant::now();
             let (state, rebuilds) = deliver(&events)?;
@@ -132,9 +134,9 @@ fn by_file<'t>(events: impl Iterator<Item = &'t Event>) -> BTreeMap<&'t Document
 fn deliver(events: &[&Event]) -> anyhow::Result<(DocumentState, usize)> {
     let mut state = DocumentState::new();
     let mut rebuilds = 0;
-    for (place, event) in events.iter().enumerate() {
+    for (index, event) in events.iter().enumerate() {
         if state.apply(event, Effect::Effective).is_err() {
-            state = rebuilt(&events[..=place])?;
+            state = rebuilt(&events[..=index])?;
             rebuilds += 1;
         }
     }
@@ -146,18 +148,18 @@ fn rebuilt(events: &[&Event]) -> anyhow::Result<DocumentState> {
 }
 
 /// Differences between one automatic merge and the manual merge of the same file.
-struct Judged {
+struct MergeComparison {
     conflicts: usize,
     /// Number of conflicts in which every value is a list.
     lists: usize,
     differing: usize,
     /// Paths that differ although no conflict is reported, with the cause of each.
-    silent: Vec<(String, Cause)>,
+    silent: Vec<(String, DifferenceCause)>,
 }
 
 /// Why a value in a manual merge differs from the automatic merge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cause {
+enum DifferenceCause {
     /// The manual merge has a value that neither side had.
     New,
     /// Only one side changed the value, and the manual merge reverted that change.
@@ -166,16 +168,17 @@ enum Cause {
     Other,
 }
 
-fn judge(merge: &Merge) -> anyhow::Result<Judged> {
+fn compare_merge(merge: &Merge) -> anyhow::Result<MergeComparison> {
     let document = Document::new(Kind::Profile, "acme", "merged")?;
     let ours = if merge.state.is_live() {
         view::flatten(&view::resource(&document, &merge.state))?
     } else {
-        Content::new()
+        FileRegisters::new()
     };
     let rows = merge.state.conflicts();
-    let is_list =
-        |row: &&Conflict| row.losers.iter().chain([&row.winner]).all(|one| one.value.starts_with('['));
+    let is_list = |row: &&RegisterConflict| {
+        row.losers.iter().chain([&row.winner]).all(|one| one.value.starts_with('['))
+    };
     let lists = rows.iter().filter(is_list).count();
     let conflicts: Vec<String> = rows.into_iter().map(|conflict| conflict.path).collect();
     let paths: BTreeSet<&String> = ours.keys().chain(merge.human.keys()).collect();
@@ -183,7 +186,7 @@ fn judge(merge: &Merge) -> anyhow::Result<Judged> {
         paths.into_iter().filter(|path| ours.get(*path) != merge.human.get(*path)).collect();
     let is_listed = |path: &str| conflicts.iter().any(|listed| is_related(listed, path));
     let silent = differing.iter().filter(|path| !is_listed(path));
-    Ok(Judged {
+    Ok(MergeComparison {
         conflicts: conflicts.len(),
         lists,
         differing: differing.len(),
@@ -191,14 +194,14 @@ fn judge(merge: &Merge) -> anyhow::Result<Judged> {
     })
 }
 
-fn cause(merge: &Merge, path: &str) -> Cause {
+fn cause(merge: &Merge, path: &str) -> DifferenceCause {
     let [one, other] = merge.sides.each_ref().map(|side| side.get(path));
     let base = merge.base.get(path);
     let human = merge.human.get(path);
     match human {
-        _ if human != one && human != other => Cause::New,
-        _ if human == base && (one == base) != (other == base) => Cause::Undone,
-        _ => Cause::Other,
+        _ if human != one && human != other => DifferenceCause::New,
+        _ if human == base && (one == base) != (other == base) => DifferenceCause::Undone,
+        _ => DifferenceCause::Other,
     }
 }
 
@@ -208,8 +211,9 @@ fn is_related(a: &str, b: &str) -> bool {
     long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-fn verdicts(judged: &[Judged], unjudged: usize) -> Vec<Option<f64>> {
-    let count = |is: &dyn Fn(&Judged) -> bool| Some(judged.iter().filter(|one| is(one)).count() as f64);
+fn verdicts(comparisons: &[MergeComparison], unjudged: usize) -> Vec<Option<f64>> {
+    let count =
+        |is: &dyn Fn(&MergeComparison) -> bool| Some(comparisons.iter().filter(|one| is(one)).count() as f64);
     vec![
         count(&|_| true),
         count(&|one| one.differing == 0 && one.conflicts == 0),
@@ -220,26 +224,31 @@ fn verdicts(judged: &[Judged], unjudged: usize) -> Vec<Option<f64>> {
     ]
 }
 
-fn causes(judged: &[Judged]) -> Vec<Option<f64>> {
-    let all = || judged.iter().flat_map(|one| &one.silent);
-    let count = |cause: Cause| Some(all().filter(|(_, found)| *found == cause).count() as f64);
-    let sum = |of: &dyn Fn(&Judged) -> usize| Some(judged.iter().map(of).sum::<usize>() as f64);
+fn causes(comparisons: &[MergeComparison]) -> Vec<Option<f64>> {
+    let all = || comparisons.iter().flat_map(|one| &one.silent);
+    let count = |cause: DifferenceCause| Some(all().filter(|(_, found)| *found == cause).count() as f64);
+    let sum = |of: &dyn Fn(&MergeComparison) -> usize| Some(comparisons.iter().map(of).sum::<usize>() as f64);
     vec![
         sum(&|one| one.conflicts),
         sum(&|one| one.lists),
         Some(all().count() as f64),
-        count(Cause::New),
-        count(Cause::Undone),
-        count(Cause::Other),
+        count(DifferenceCause::New),
+        count(DifferenceCause::Undone),
+        count(DifferenceCause::Other),
     ]
 }
 
 /// Writes every difference without a reported conflict to a TSV file in the results directory.
-fn write_silent(out: Option<&Path>, name: &str, merges: &[Merge], judged: &[Judged]) -> anyhow::Result<()> {
+fn write_silent(
+    out: Option<&Path>,
+    name: &str,
+    merges: &[Merge],
+    comparisons: &[MergeComparison],
+) -> anyhow::Result<()> {
     let Some(out) = out else { return Ok(()) };
     let mut text = String::new();
-    for (merge, judged) in merges.iter().zip(judged) {
-        for (path, cause) in &judged.silent {
+    for (merge, comparisons) in merges.iter().zip(comparisons) {
+        for (path, cause) in &comparisons.silent {
             text.push_str(&format!("{cause:?}\t{}\t{}\t{path}\n", merge.commit, merge.path));
         }
     }

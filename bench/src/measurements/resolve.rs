@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use driftless::threads::Threads;
 use driftless_core::resolve::{
-    Impact, Inputs, ObjectInput, Reach, Reaching, SiteInput, Standing, Subject, explain, impact, resolve,
+    Impact, Inputs, ObjectInput, ResolutionStatus, SelectorIndex, SelectorReach, SiteAttributes, SiteInput,
+    explain, impact, resolve,
 };
 use serde_json::{Value, json};
 
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::Section;
 use crate::report::samples::Samples;
 use crate::rig::process::resident;
@@ -26,12 +27,12 @@ const COUNTRIES: usize = 20;
 const MIB: f64 = (1 << 20) as f64;
 
 /// Times resolution, `why` and impact analysis in a namespace with many sites, profiles and overrides.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let (sites, profiles, overrides) = options.size((300, 100, 100), (10_000, 100, 1_000));
-    let before_bytes = resident(std::process::id())?.own as f64;
-    let fleet = Fleet::new(sites, profiles, overrides);
+    let before_bytes = resident(std::process::id())?.anonymous as f64;
+    let fleet = GeneratedNamespace::new(sites, profiles, overrides);
     let namespace = fleet.namespace();
-    let fleet_bytes = resident(std::process::id())?.own as f64 - before_bytes;
+    let fleet_bytes = resident(std::process::id())?.anonymous as f64 - before_bytes;
     let about = format!(
         "{sites} sites, {profiles} profiles of {PATHS} paths, {overrides} overrides, a tenth of them with a selector"
     );
@@ -42,18 +43,18 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
         ensure!(resolve(&inputs[at]).failed.is_none(), "site {at} does not resolve");
         Ok(())
     })?;
-    section.spread("full resolution of one site", &every, "ms");
+    section.distribution("full resolution of one site", &every, "ms");
     let all = fleet.all();
     let alone = timed(&fleet.sites, |at| {
         black_box(resolve(&Inputs { site: inputs[at].site, ..all.clone() }));
         Ok(())
     })?;
-    section.spread("full resolution of one site, every selector read anew", &alone, "ms");
+    section.distribution("full resolution of one site, every selector read anew", &alone, "ms");
     let why = timed(&fleet.sites, |at| explain(&inputs[at], "base.p3").map(drop).context("why"))?;
-    section.spread("why of one path", &why, "ms");
+    section.distribution("why of one path", &why, "ms");
 
     for (what, profile) in [("of all sites", 0), ("of a class", 1), ("of a country", 1 + CLASSES)] {
-        let change = Change::of(&fleet, profile)?;
+        let change = ProfileChangeImpact::of(&fleet, profile)?;
         section.figure(format!("a changed profile {what}: sites that it touches"), change.touched as f64, "");
         section.figure(format!("a changed profile {what}: sites that change"), change.changed as f64, "");
         section.figure(format!("a changed profile {what}: paths that change"), change.paths as f64, "");
@@ -62,7 +63,11 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
             change.masked as f64,
             "",
         );
-        section.figure(format!("a changed profile {what}: finding the sites"), ms(change.finding), "ms");
+        section.figure(
+            format!("a changed profile {what}: finding the sites"),
+            ms(change.selection_time),
+            "ms",
+        );
         section.figure(
             format!("a changed profile {what}: blast radius over all sites"),
             ms(change.comparing),
@@ -88,18 +93,18 @@ fn ms(time: Duration) -> f64 {
 }
 
 /// Size and computation time of the impact of changing one value in a profile.
-struct Change {
+struct ProfileChangeImpact {
     touched: usize,
     changed: usize,
     paths: usize,
     masked: usize,
-    finding: Duration,
+    selection_time: Duration,
     comparing: Duration,
 }
 
-impl Change {
+impl ProfileChangeImpact {
     /// Changes one path of the profile, and measures the impact.
-    fn of(fleet: &Fleet, profile: usize) -> anyhow::Result<Self> {
+    fn of(fleet: &GeneratedNamespace, profile: usize) -> anyhow::Result<Self> {
         let mut after = fleet.clone();
         let values = &mut after.profiles[profile].1["values"];
         let (_, tree) = values.as_object_mut().and_then(|map| map.iter_mut().next()).context("a tree")?;
@@ -107,24 +112,31 @@ impl Change {
         let old = fleet.namespace();
         let new = after.namespace();
         let begun = Instant::now();
-        let reaches = [&fleet.profiles, &after.profiles].map(|list| Reach::of_profile(&list[profile].1));
+        let reaches =
+            [&fleet.profiles, &after.profiles].map(|list| SelectorReach::of_profile(&list[profile].1));
         let mut touched = vec![];
         for site in 0..fleet.sites.len() {
             let inputs = fleet.bare(site);
-            let subject = Subject::of(&inputs).context("a site that can be read")?;
+            let subject = SiteAttributes::of(&inputs).context("a site that can be read")?;
             if reaches.iter().any(|reach| reach.includes(&subject)) {
                 touched.push(site);
             }
         }
-        let finding = begun.elapsed();
+        let selection_time = begun.elapsed();
         let parts = Threads::default().spread(&touched, |sites| {
             let impact = |site: &usize| impact(&fleet.inputs(&old, *site), &fleet.inputs(&new, *site));
             sites.iter().map(impact).collect::<Vec<Impact>>()
         });
-        let mut change =
-            Self { touched: touched.len(), changed: 0, paths: 0, masked: 0, finding, comparing: finding };
+        let mut change = Self {
+            touched: touched.len(),
+            changed: 0,
+            paths: 0,
+            masked: 0,
+            selection_time,
+            comparing: selection_time,
+        };
         for found in parts.into_iter().flatten() {
-            ensure!(found.after == Standing::Resolved, "a site does not resolve");
+            ensure!(found.after == ResolutionStatus::Resolved, "a site does not resolve");
             change.changed += usize::from(!found.is_none());
             change.paths += found.paths.len();
             change.masked += found.masked.len();
@@ -134,17 +146,17 @@ impl Change {
     }
 }
 
-type Objects = Vec<(String, Value)>;
+type NamedSpecs = Vec<(String, Value)>;
 
 /// An in-memory namespace of generated sites, profiles and overrides.
 #[derive(Clone)]
-struct Fleet {
+struct GeneratedNamespace {
     sites: Vec<(String, BTreeMap<String, String>, Value)>,
-    profiles: Objects,
-    overrides: Objects,
+    profiles: NamedSpecs,
+    overrides: NamedSpecs,
 }
 
-impl Fleet {
+impl GeneratedNamespace {
     /// Generates the namespace. One profile selects all sites, some select a class or a country, and the rest select
     /// hardware. A tenth of the overrides have a selector.
     fn new(sites: usize, profiles: usize, overrides: usize) -> Self {
@@ -206,8 +218,8 @@ impl Fleet {
         }
     }
 
-    fn namespace(&self) -> Reaching<'_> {
-        Reaching::new(objects(&self.profiles), objects(&self.overrides), vec![], vec![])
+    fn namespace(&self) -> SelectorIndex<'_> {
+        SelectorIndex::new(objects(&self.profiles), objects(&self.overrides), vec![], vec![])
     }
 
     fn site(&self, number: usize) -> SiteInput<'_> {
@@ -215,7 +227,7 @@ impl Fleet {
         SiteInput { namespace: "acme", name, labels, spec }
     }
 
-    fn inputs<'a>(&'a self, namespace: &Reaching<'a>, site: usize) -> Inputs<'a> {
+    fn inputs<'a>(&'a self, namespace: &SelectorIndex<'a>, site: usize) -> Inputs<'a> {
         namespace.inputs(self.site(site), BTreeMap::new())
     }
 
@@ -244,7 +256,7 @@ fn labelled(key: &str, number: usize) -> Value {
     json!({"matchLabels": {key: number.to_string()}})
 }
 
-fn objects(list: &Objects) -> Vec<ObjectInput<'_>> {
+fn objects(list: &NamedSpecs) -> Vec<ObjectInput<'_>> {
     list.iter().map(|(name, spec)| ObjectInput { name, spec }).collect()
 }
 
@@ -253,12 +265,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_profile_reaches_the_sites_that_it_selects_and_one_path_of_each() {
-        let fleet = Fleet::new(180, 100, 100);
-        let base = Change::of(&fleet, 0).expect("sites that resolve");
+    fn profile_change_affects_one_path_at_each_selected_site() {
+        let fleet = GeneratedNamespace::new(180, 100, 100);
+        let base = ProfileChangeImpact::of(&fleet, 0).expect("sites that resolve");
         assert_eq!((base.touched, base.paths + base.masked), (180, 180));
         assert!(base.masked > 0 && base.changed == base.paths);
-        let class = Change::of(&fleet, 1).expect("sites that resolve");
+        let class = ProfileChangeImpact::of(&fleet, 1).expect("sites that resolve");
         assert_eq!((class.touched, class.paths), (180 / CLASSES, 180 / CLASSES));
     }
 }

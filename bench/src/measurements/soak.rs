@@ -7,29 +7,29 @@
 //! At the end of each day, both stores are closed and a fresh process opens each. The site's node also restarts several
 //! times a day.
 
-mod look;
+mod growth_checks;
+mod inspection;
 #[cfg(test)]
 mod tests;
-mod verdict;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use clap::Args;
 use driftless_core::name::{Document, Kind, Scope};
-use driftless_core::replica::{ChangeRequest, CheckpointPolicy, ClosingPolicy, Replica, Write};
-use driftless_core::store::{DiskOptions, DiskStore, Rewriting, Store as _, StoreEngine};
+use driftless_core::replica::{ChangeRequest, CheckpointPolicy, DocumentWrite, EpochFencePolicy, Replica};
+use driftless_core::store::{CompactionStatus, DiskOptions, DiskStore, Store as _, StoreEngine};
 use driftless_core::testing;
 use serde_json::{Value, json};
 
-use crate::options::Options;
-use crate::report::plot::{Content, Line, Plot, Scale};
-use crate::report::{Section, Table};
+use crate::options::BenchOptions;
+use crate::report::plot::{LineSeries, Plot, PlotData, Scale};
+use crate::report::{ResultTable, Section};
 use crate::rig::process::{resident, written};
-use crate::rig::progress::Progress;
-use verdict::{Allowed, complaints};
+use crate::rig::progress::ProgressReporter;
+use growth_checks::{SoakLimits, growth_problems};
 
-pub(crate) use look::{Look, look};
+pub(crate) use inspection::{StoreInspection, inspect};
 
 /// Index of the hub's test key. `SITE` is that of the site's node.
 const HUB: u16 = 1;
@@ -38,7 +38,7 @@ pub(crate) const SITE: u16 = 2;
 const MINUTES_PER_CHANGE: usize = 10;
 pub(crate) const MINUTES_PER_DAY: usize = 24 * 60;
 /// Minutes between forced flushes of small remainders of the shared log to segments, as in a daemon.
-pub(crate) const MINUTES_PER_SETTLING: usize = 6 * 60;
+pub(crate) const MINUTES_PER_FULL_FLUSH: usize = 6 * 60;
 /// Maximum number of extra initial changes per machine. Machines get different numbers, so that their checkpoints are
 /// staggered.
 const CHANGES_BEFORE: usize = 64;
@@ -69,8 +69,8 @@ impl Soak {
     }
 
     /// Runs the soak test. Unbounded growth is reported in the section and fails the command.
-    pub(crate) fn measure(&self, options: &Options) -> anyhow::Result<Section> {
-        let shape = Shape {
+    pub(crate) fn measure(&self, options: &BenchOptions) -> anyhow::Result<Section> {
+        let shape = SoakParameters {
             days: self.days.unwrap_or(options.size(2, 30)),
             machines: self.machines.unwrap_or(options.size(20, 100)),
             policy: CheckpointPolicy::default(),
@@ -78,14 +78,14 @@ impl Soak {
         };
         ensure!(shape.days > 0 && shape.machines > 0, "at least one day and one machine");
         let scratch = options.scratch()?;
-        let soaked = soak(&shape, scratch.path(), look::elsewhere)?;
+        let soaked = soak(&shape, scratch.path(), inspection::inspect_in_child)?;
         Ok(section(options.section("soak"), &shape, &soaked))
     }
 }
 
 /// Parameters of a soak run.
 #[derive(Debug, Clone, Copy)]
-struct Shape {
+struct SoakParameters {
     days: usize,
     machines: usize,
     policy: CheckpointPolicy,
@@ -95,19 +95,19 @@ struct Shape {
 
 /// Results of a soak run: observations from the end of each day.
 #[derive(Debug)]
-struct Soaked {
-    days: Vec<Day>,
+struct SoakResults {
+    days: Vec<SoakDay>,
     /// Mean record bytes per event, as written by the site.
     event_bytes: f64,
 }
 
 #[derive(Debug, Clone)]
-struct Day {
+struct SoakDay {
     /// Events that the site has written since the start.
     events: u64,
     checkpoints: u64,
-    site: Store,
-    hub: Store,
+    site: StoreObservation,
+    hub: StoreObservation,
     /// Resident memory of the process that runs both nodes.
     resident: u64,
     /// Bytes that this process passed to the kernel on this day, for both stores.
@@ -116,19 +116,19 @@ struct Day {
 
 /// Size and inspection results of the site's or the hub's store at the end of a day.
 #[derive(Debug, Clone)]
-struct Store {
+struct StoreObservation {
     disk_bytes: u64,
-    look: Look,
+    inspection: StoreInspection,
 }
 
 /// The site's node or the hub in a soak run: an on-disk replica without a daemon.
-struct Node {
+struct SoakNode {
     dir: PathBuf,
     key: u16,
     replica: Replica<DiskStore>,
 }
 
-impl Node {
+impl SoakNode {
     /// Opens the node's replica. `engine` applies only to a new store; an existing one keeps its engine.
     fn open(dir: PathBuf, engine: Option<StoreEngine>, key: u16) -> anyhow::Result<Self> {
         let options = DiskOptions { engine, ..DiskOptions::default() };
@@ -141,65 +141,69 @@ impl Node {
     }
 
     /// Shuts the node down as a daemon would, inspects its store, and reopens it.
-    fn restart(self, look: impl Fn(&Path, u16) -> anyhow::Result<Look>) -> anyhow::Result<(Self, Store)> {
+    fn restart(
+        self,
+        inspect: impl Fn(&Path, u16) -> anyhow::Result<StoreInspection>,
+    ) -> anyhow::Result<(Self, StoreObservation)> {
         let Self { dir, key, mut replica } = self;
-        replica.settle()?;
+        replica.flush_to_segments()?;
         replica.flush_store()?;
         let disk_bytes = replica.store().space().disk_bytes;
         drop(replica);
-        let look = look(&dir, key)?;
-        Ok((Self::open(dir, None, key)?, Store { disk_bytes, look }))
+        let inspection = inspect(&dir, key)?;
+        Ok((Self::open(dir, None, key)?, StoreObservation { disk_bytes, inspection }))
     }
 }
 
 fn soak(
-    shape: &Shape,
+    shape: &SoakParameters,
     dir: &Path,
-    look: impl Fn(&Path, u16) -> anyhow::Result<Look>,
-) -> anyhow::Result<Soaked> {
+    inspect: impl Fn(&Path, u16) -> anyhow::Result<StoreInspection>,
+) -> anyhow::Result<SoakResults> {
     let enrolled = testing::enrolled(&[("hub-1", HUB)], &[("default", &crate::rig::fleet::site(0), SITE)]);
-    let mut site = Node::open(dir.join("site"), Some(shape.engine), SITE)?;
-    let mut hub = Node::open(dir.join("hub"), Some(shape.engine), HUB)?;
+    let mut site = SoakNode::open(dir.join("site"), Some(shape.engine), SITE)?;
+    let mut hub = SoakNode::open(dir.join("hub"), Some(shape.engine), HUB)?;
     for node in [&mut site, &mut hub] {
         testing::carry(&enrolled, &mut node.replica);
     }
-    let mut month = Month { shape, carried: site.replica.position(), events: 0, checkpoints: 0, bytes: 0 };
-    let mut progress = Progress::new("soak, days", shape.days as u64);
+    let mut month =
+        SoakProgress { shape, replicated: site.replica.position(), events: 0, checkpoints: 0, bytes: 0 };
+    let mut progress = ProgressReporter::new("soak, days", shape.days as u64);
     let mut days = vec![];
     for day in 0..shape.days {
         let written_before = written(std::process::id())?;
         for minute in 0..MINUTES_PER_DAY {
             if minute > 0 && minute.is_multiple_of(MINUTES_PER_START) {
-                site = site.restart(|_, _| Ok(Look::default()))?.0;
+                site = site.restart(|_, _| Ok(StoreInspection::default()))?.0;
             }
             month.minute(day * MINUTES_PER_DAY + minute, &mut site, &mut hub)?;
         }
-        let resident = resident(std::process::id())?.own;
-        let written = written(std::process::id())?.since(written_before).given;
-        let (restarted, site_store) = site.restart(&look)?;
+        let resident = resident(std::process::id())?.anonymous;
+        let written = written(std::process::id())?.since(written_before).syscall_bytes;
+        let (restarted, site_store) = site.restart(&inspect)?;
         site = restarted;
-        let (restarted, hub_store) = hub.restart(&look)?;
+        let (restarted, hub_store) = hub.restart(&inspect)?;
         hub = restarted;
         let events = month.events;
         let checkpoints = month.checkpoints;
-        days.push(Day { events, checkpoints, site: site_store, hub: hub_store, resident, written });
+        days.push(SoakDay { events, checkpoints, site: site_store, hub: hub_store, resident, written });
         progress.at(day as u64 + 1);
     }
-    Ok(Soaked { days, event_bytes: month.bytes as f64 / month.events as f64 })
+    Ok(SoakResults { days, event_bytes: month.bytes as f64 / month.events as f64 })
 }
 
 /// Running totals and replication position of a soak run.
-struct Month<'a> {
-    shape: &'a Shape,
+struct SoakProgress<'a> {
+    shape: &'a SoakParameters,
     /// Position in the site's log up to which the hub has merged it.
-    carried: u64,
+    replicated: u64,
     events: u64,
     checkpoints: u64,
     bytes: u64,
 }
 
-impl Month<'_> {
-    fn minute(&mut self, minute: usize, site: &mut Node, hub: &mut Node) -> anyhow::Result<()> {
+impl SoakProgress<'_> {
+    fn minute(&mut self, minute: usize, site: &mut SoakNode, hub: &mut SoakNode) -> anyhow::Result<()> {
         let now_ms = BEGIN_MS + minute as u64 * 60_000;
         let turn = |machine: &usize| machine % MINUTES_PER_CHANGE == minute % MINUTES_PER_CHANGE;
         let mut changed = vec![];
@@ -208,47 +212,47 @@ impl Month<'_> {
         for (number, index) in installed.chain((0..self.shape.machines).filter(turn)).enumerate() {
             let document = machine(index);
             let change = ChangeRequest::Put(inventory(&document, minute + number));
-            site.replica.write(Write::new(document.clone(), change, "site/inventory", now_ms))?;
+            site.replica.write(DocumentWrite::new(document.clone(), change, "site/inventory", now_ms))?;
             changed.push(document);
         }
         self.events += changed.len() as u64;
         site.replica.commit()?;
-        self.bytes += self.carry(site, hub)?;
+        self.bytes += self.replicate(site, hub)?;
         for document in &changed {
             if site.replica.is_checkpoint_due(document, self.shape.policy)? {
                 site.replica.checkpoint(document, now_ms)?;
                 self.checkpoints += 1;
             }
         }
-        while site.replica.close_boots(&scope(), ClosingPolicy::default(), now_ms)? {}
+        while site.replica.fence_old_epochs(&scope(), EpochFencePolicy::default(), now_ms)? {}
         site.replica.commit()?;
-        self.carry(site, hub)?;
-        let whole = minute.is_multiple_of(MINUTES_PER_SETTLING);
-        idle(&mut site.replica, whole)?;
-        idle(&mut hub.replica, whole)
+        self.replicate(site, hub)?;
+        let whole = minute.is_multiple_of(MINUTES_PER_FULL_FLUSH);
+        idle_maintenance(&mut site.replica, whole)?;
+        idle_maintenance(&mut hub.replica, whole)
     }
 
     /// Merges the site's newly committed records into the hub, and returns their size in bytes.
-    fn carry(&mut self, site: &Node, hub: &mut Node) -> anyhow::Result<u64> {
-        let read = site.replica.log(&machine(0).scope(), self.carried, usize::MAX)?;
+    fn replicate(&mut self, site: &SoakNode, hub: &mut SoakNode) -> anyhow::Result<u64> {
+        let read = site.replica.log(&machine(0).scope(), self.replicated, usize::MAX)?;
         let records: Vec<_> = read.entries.into_iter().map(|entry| entry.bytes).collect();
         let merged = hub.replica.merge(&records)?;
         ensure!(merged.wanted.is_empty() && merged.refused.is_empty(), "reports can be taken: {merged:?}");
         hub.replica.commit()?;
-        self.carried = read.next;
+        self.replicated = read.next;
         Ok(records.iter().map(|record| record.len() as u64).sum())
     }
 }
 
 /// Runs the maintenance of an idle daemon: flushes the shared log to segments and compacts the store. With `whole`, it
 /// also flushes small remainders, as a daemon does a few times a day.
-pub(crate) fn idle(
+pub(crate) fn idle_maintenance(
     replica: &mut Replica<impl driftless_core::store::Store>,
     whole: bool,
 ) -> anyhow::Result<()> {
-    while whole && replica.settle_some()? {}
-    while replica.settle_idle()? {}
-    while replica.rewrite_store(false)? == Rewriting::UnderWay {}
+    while whole && replica.flush_oldest()? {}
+    while replica.flush_when_idle()? {}
+    while replica.rewrite_store(false)? == CompactionStatus::UnderWay {}
     Ok(())
 }
 
@@ -275,7 +279,7 @@ pub(crate) fn inventory(document: &Document, minute: usize) -> Value {
     })
 }
 
-fn section(name: String, shape: &Shape, soaked: &Soaked) -> Section {
+fn section(name: String, shape: &SoakParameters, soaked: &SoakResults) -> Section {
     let about = format!(
         "a site of {} machines, each changed once in {MINUTES_PER_CHANGE} minutes for {} days of virtual time, and a hub; both kept by {}, settled as daemons do; the site's node starts again every {} hours; memory and times of a process that opens the store, files in the page cache",
         shape.machines,
@@ -284,30 +288,34 @@ fn section(name: String, shape: &Shape, soaked: &Soaked) -> Section {
         MINUTES_PER_START / 60,
     );
     let mut section = Section::new(name, about);
-    let allowed = Allowed::of(shape, soaked);
+    let allowed = SoakLimits::of(shape, soaked);
     let last = soaked.days.last().expect("at least one day");
     section.figure("events", last.events as f64, "");
     section.figure("checkpoints", last.checkpoints as f64, "");
     section.figure("bytes of record per event", soaked.event_bytes, "B");
     section.figure("configured history", allowed.history as f64 / MIB, "MiB");
-    type Of = fn(&Day) -> &Store;
+    type Of = fn(&SoakDay) -> &StoreObservation;
     let stores: [(&str, Of); 2] = [("site", |day| &day.site), ("hub", |day| &day.hub)];
     let mut lines = vec![];
     for (name, of) in stores {
-        section.figure(format!("{name}, live state"), of(last).look.state_bytes as f64 / MIB, "MiB");
+        section.figure(format!("{name}, live state"), of(last).inspection.state_bytes as f64 / MIB, "MiB");
         section.figure(format!("{name}, on disk in the end"), of(last).disk_bytes as f64 / MIB, "MiB");
         section.figure(format!("{name}, allowed"), allowed.disk(of(last)) as f64 / MIB, "MiB");
         section.table(table(name, soaked, of));
-        let points = |value: &dyn Fn(&Store) -> u64| -> Vec<(f64, f64)> {
+        let points = |value: &dyn Fn(&StoreObservation) -> u64| -> Vec<(f64, f64)> {
             let days = soaked.days.iter().zip(1..);
             days.map(|(day, number)| (f64::from(number), value(of(day)) as f64 / MIB)).collect()
         };
-        lines.push(Line { name: format!("{name}, on disk"), points: points(&|store| store.disk_bytes) });
-        lines.push(Line {
+        lines
+            .push(LineSeries { name: format!("{name}, on disk"), points: points(&|store| store.disk_bytes) });
+        lines.push(LineSeries {
             name: format!("{name}, resident once open"),
-            points: points(&|store| store.look.resident),
+            points: points(&|store| store.inspection.resident),
         });
-        lines.push(Line { name: format!("{name}, live"), points: points(&|store| store.look.live_bytes) });
+        lines.push(LineSeries {
+            name: format!("{name}, live"),
+            points: points(&|store| store.inspection.live_bytes),
+        });
     }
     section.plot(Plot {
         name: "size",
@@ -315,13 +323,13 @@ fn section(name: String, shape: &Shape, soaked: &Soaked) -> Section {
         x: "day".to_owned(),
         y: "MiB".to_owned(),
         y_scale: Scale::Linear,
-        content: Content::Lines { x_scale: Scale::Linear, series: lines },
+        content: PlotData::Lines { x_scale: Scale::Linear, series: lines },
     });
-    complaints(soaked, &allowed).into_iter().for_each(|complaint| section.fail(complaint));
+    growth_problems(soaked, &allowed).into_iter().for_each(|complaint| section.fail(complaint));
     section
 }
 
-fn table(name: &str, soaked: &Soaked, of: fn(&Day) -> &Store) -> Table {
+fn table(name: &str, soaked: &SoakResults, of: fn(&SoakDay) -> &StoreObservation) -> ResultTable {
     let columns = [
         "events written",
         "events held",
@@ -335,9 +343,9 @@ fn table(name: &str, soaked: &Soaked, of: fn(&Day) -> &Store) -> Table {
         "of this process, MiB",
         "written, MiB",
     ];
-    let mut table = Table::new(format!("{name}, by day"), columns.map(str::to_owned).into());
+    let mut table = ResultTable::new(format!("{name}, by day"), columns.map(str::to_owned).into());
     for (number, day) in soaked.days.iter().enumerate() {
-        let Store { disk_bytes, look } = of(day);
+        let StoreObservation { disk_bytes, inspection: look } = of(day);
         let values = [
             day.events as f64,
             look.events as f64,

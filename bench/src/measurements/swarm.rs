@@ -20,17 +20,17 @@ use anyhow::{Context as _, ensure};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::Section;
-use crate::report::plot::{Bars, Content, Plot, Scale};
+use crate::report::plot::{BarSeries, Plot, PlotData, Scale};
 use crate::report::samples::Samples;
-use crate::rig::fleet::Hub;
+use crate::rig::fleet::BenchHub;
 use crate::rig::prober::Prober;
 use crate::rig::process::{cpu_seconds, resident};
-use crate::rig::progress::Progress;
-use edge::Member;
-use edges::Edges;
-use parts::Parts;
+use crate::rig::progress::ProgressReporter;
+use edge::EdgeEndpoint;
+use edges::SwarmEdges;
+use parts::ConnectionMemory;
 
 /// Number of 1 KB profiles that the edges replicate.
 const PROFILES: usize = 100;
@@ -43,12 +43,12 @@ const TOKEN_USES_MAX: usize = 1_000;
 /// Pause between single changes, so that each is replicated on its own.
 const PAUSE: Duration = Duration::from_millis(50);
 /// File descriptors that this process needs in addition to one socket per edge.
-const FILES_BESIDES: usize = 128;
+const EXTRA_FILES: usize = 128;
 const KIB: f64 = 1024.0;
 
 /// Size and timing parameters of a `swarm` run.
 #[derive(Debug, Clone, Copy)]
-struct Sizes {
+struct SwarmSizes {
     edges: usize,
     /// Number of well-behaved edges that are measured while `bad` others misbehave.
     watched: usize,
@@ -56,7 +56,7 @@ struct Sizes {
     /// Period over which the edges' connection attempts are spread.
     ramp: Duration,
     /// Wait between phases, and before memory is measured.
-    calm: Duration,
+    cooldown: Duration,
     /// How long the API's baseline latency is measured while the edges are idle.
     quiet: Duration,
     idle: Duration,
@@ -65,8 +65,8 @@ struct Sizes {
     rounds: usize,
 }
 
-impl Sizes {
-    fn of(options: &Options) -> Self {
+impl SwarmSizes {
+    fn of(options: &BenchOptions) -> Self {
         let edges = options.edges.unwrap_or(options.size(20, 1_000)).max(8);
         let bad = (edges / 5).clamp(3, 30);
         Self {
@@ -74,7 +74,7 @@ impl Sizes {
             bad,
             watched: (edges - bad).min(200),
             ramp: options.size(Duration::from_millis(500), Duration::from_secs(6)),
-            calm: options.size(Duration::from_millis(300), Duration::from_secs(2)),
+            cooldown: options.size(Duration::from_millis(300), Duration::from_secs(2)),
             quiet: options.size(Duration::from_secs(1), Duration::from_secs(10)),
             idle: options.size(Duration::from_secs(2), Duration::from_secs(60)),
             changes: options.size(10, 200),
@@ -86,16 +86,16 @@ impl Sizes {
 
 /// Measures a hub in its own process, with edges in this one. For thousands of edges, runs the shorter `crowd`
 /// measurement instead.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
-    let sizes = Sizes::of(options);
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
+    let sizes = SwarmSizes::of(options);
     if sizes.edges >= crowd::EDGES_MIN {
         return crowd::measure(options);
     }
-    files_suffice(sizes.edges + FILES_BESIDES)?;
+    check_file_limit(sizes.edges + EXTRA_FILES)?;
     tokio::runtime::Runtime::new()?.block_on(run(options, sizes))
 }
 
-async fn run(options: &Options, sizes: Sizes) -> anyhow::Result<Section> {
+async fn run(options: &BenchOptions, sizes: SwarmSizes) -> anyhow::Result<Section> {
     let hub_dir = options.scratch()?;
     let edge_dir = options.edge_scratch()?;
     let about = format!(
@@ -103,31 +103,31 @@ async fn run(options: &Options, sizes: Sizes) -> anyhow::Result<Section> {
         sizes.edges
     );
     let mut section = Section::new("swarm", about);
-    let mut hub = Hub::start(hub_dir.path()).await?;
-    hub.make(PROFILES).await?;
+    let mut hub = BenchHub::start(hub_dir.path()).await?;
+    hub.create_profiles(PROFILES).await?;
     let members = join(&mut hub, sizes.edges, edge_dir.path()).await?;
     hub.stop().await?;
 
-    let parts = parts::measure(&members, hub_dir.path(), edge_dir.path(), sizes.calm).await?;
-    let mut hub = Hub::start(hub_dir.path()).await?;
-    let mut edges = Edges::new(members)?;
-    first(&mut section, &mut hub, &mut edges, sizes).await?;
-    edges.leave().await?;
+    let parts = parts::measure(&members, hub_dir.path(), edge_dir.path(), sizes.cooldown).await?;
+    let mut hub = BenchHub::start(hub_dir.path()).await?;
+    let mut edges = SwarmEdges::new(members)?;
+    first_connect(&mut section, &mut hub, &mut edges, sizes).await?;
+    edges.disconnect_all().await?;
     hub.stop().await?;
 
-    hub = Hub::start(hub_dir.path()).await?;
+    hub = BenchHub::start(hub_dir.path()).await?;
     idle(&mut section, &mut hub, &mut edges, sizes, parts).await?;
     storms(&mut section, &mut hub, &mut edges, sizes, hub_dir.path()).await?;
     changes(&mut section, &mut hub, &edges, sizes).await?;
-    edges.leave().await?;
+    edges.disconnect_all().await?;
     bad::measure(&mut section, &mut hub, edges, sizes).await?;
     hub.stop().await?;
     Ok(section)
 }
 
 /// Enrols `edges` edges, several at a time.
-async fn join(hub: &mut Hub, edges: usize, dir: &Path) -> anyhow::Result<Vec<Member>> {
-    let mut progress = Progress::new("swarm, edges that joined", edges as u64);
+async fn join(hub: &mut BenchHub, edges: usize, dir: &Path) -> anyhow::Result<Vec<EdgeEndpoint>> {
+    let mut progress = ProgressReporter::new("swarm, edges that joined", edges as u64);
     let mut joining = JoinSet::new();
     let mut members = vec![];
     let mut token = String::new();
@@ -142,7 +142,7 @@ async fn join(hub: &mut Hub, edges: usize, dir: &Path) -> anyhow::Result<Vec<Mem
         let token = token.clone();
         let quic = hub.quic();
         let dir = dir.to_owned();
-        joining.spawn(async move { Member::join(number, &token, quic, &dir).await });
+        joining.spawn(async move { EdgeEndpoint::join(number, &token, quic, &dir).await });
     }
     while let Some(joined) = joining.join_next().await {
         members.push(joined??);
@@ -151,13 +151,18 @@ async fn join(hub: &mut Hub, edges: usize, dir: &Path) -> anyhow::Result<Vec<Mem
 }
 
 /// Measures the first connection of empty edges.
-async fn first(section: &mut Section, hub: &mut Hub, edges: &mut Edges, sizes: Sizes) -> anyhow::Result<()> {
+async fn first_connect(
+    section: &mut Section,
+    hub: &mut BenchHub,
+    edges: &mut SwarmEdges,
+    sizes: SwarmSizes,
+) -> anyhow::Result<()> {
     let cpu = cpu_seconds(hub.pid()?)?;
-    let came = edges.come(hub, sizes.ramp).await?;
+    let came = edges.connect_all(hub, sizes.ramp).await?;
     let cpu = cpu_seconds(hub.pid()?)? - cpu;
     let what = format!("first connect within {} s", sizes.ramp.as_secs_f64());
     section.figure(format!("{what}, until the last edge holds everything"), came.last, "s");
-    section.spread(&format!("{what}, from dialling to holding everything"), &came.each, "ms");
+    section.distribution(&format!("{what}, from dialling to holding everything"), &came.each, "ms");
     section.figure(format!("{what}, hub CPU per edge"), 1e3 * cpu / sizes.edges as f64, "ms");
     Ok(())
 }
@@ -165,24 +170,24 @@ async fn first(section: &mut Section, hub: &mut Hub, edges: &mut Edges, sizes: S
 /// Measures up-to-date edges that reconnect to a freshly started hub and then stay idle.
 async fn idle(
     section: &mut Section,
-    hub: &mut Hub,
-    edges: &mut Edges,
-    sizes: Sizes,
-    parts: Parts,
+    hub: &mut BenchHub,
+    edges: &mut SwarmEdges,
+    sizes: SwarmSizes,
+    parts: ConnectionMemory,
 ) -> anyhow::Result<()> {
     let pid = hub.pid()?;
     let count = sizes.edges as f64;
-    sleep(sizes.calm).await;
+    sleep(sizes.cooldown).await;
     let alone = resident(pid)?;
     let cpu = cpu_seconds(pid)?;
-    let came = edges.come(hub, sizes.ramp).await?;
+    let came = edges.connect_all(hub, sizes.ramp).await?;
     let cpu = cpu_seconds(pid)? - cpu;
     let what = format!("reconnect within {} s with nothing new", sizes.ramp.as_secs_f64());
     section.figure(format!("{what}, until the last edge is in sync"), came.last, "s");
-    section.spread(&format!("{what}, from dialling to in sync"), &came.each, "ms");
+    section.distribution(&format!("{what}, from dialling to in sync"), &came.each, "ms");
     section.figure(format!("{what}, hub CPU per edge"), 1e3 * cpu / count, "ms");
 
-    sleep(sizes.calm).await;
+    sleep(sizes.cooldown).await;
     let connected = resident(pid)?;
     let before = cpu_seconds(pid)?;
     sleep(sizes.idle).await;
@@ -195,14 +200,14 @@ async fn idle(
     let grown =
         |of: fn(crate::rig::process::Resident) -> u64| (of(connected) as f64 - of(alone) as f64) / count;
     let all = grown(|memory| memory.total);
-    let own = grown(|memory| memory.own);
+    let own = grown(|memory| memory.anonymous);
     let shares = [("TLS", parts.tls), ("QUIC", parts.quic - parts.tls), ("ours", own - parts.quic)];
     section.figure("hub memory per idle edge, resident", all / KIB, "KiB");
     section.figure("hub memory per idle edge, heap and stacks", own / KIB, "KiB");
     for (part, bytes) in shares {
         section.figure(format!("hub memory per idle edge, of heap and stacks {part}"), bytes / KIB, "KiB");
     }
-    let bars = Bars {
+    let bars = BarSeries {
         name: "hub".to_owned(),
         values: shares.iter().map(|(_, bytes)| Some(bytes.max(0.0) / KIB)).collect(),
     };
@@ -212,7 +217,7 @@ async fn idle(
         x: "what it is for".to_owned(),
         y: "KiB per edge".to_owned(),
         y_scale: Scale::Linear,
-        content: Content::Bars {
+        content: PlotData::Bars {
             groups: shares.iter().map(|(part, _)| (*part).to_owned()).collect(),
             series: vec![bars],
         },
@@ -224,12 +229,12 @@ async fn idle(
 /// rate as when idle.
 async fn storms(
     section: &mut Section,
-    hub: &mut Hub,
-    edges: &mut Edges,
-    sizes: Sizes,
+    hub: &mut BenchHub,
+    edges: &mut SwarmEdges,
+    sizes: SwarmSizes,
     hub_dir: &Path,
 ) -> anyhow::Result<()> {
-    let mut progress = Progress::new("swarm, storms", sizes.rounds as u64);
+    let mut progress = ProgressReporter::new("swarm, storms", sizes.rounds as u64);
     let mut quiet = vec![];
     let mut stormy = vec![];
     let mut ratios = vec![];
@@ -240,10 +245,10 @@ async fn storms(
         let prober = Prober::start(hub_dir).await?;
         sleep(sizes.quiet).await;
         let before = prober.stop().await?;
-        edges.leave().await?;
-        sleep(sizes.calm).await;
+        edges.disconnect_all().await?;
+        sleep(sizes.cooldown).await;
         let prober = Prober::start(hub_dir).await?;
-        let came = edges.come(hub, sizes.ramp).await?;
+        let came = edges.connect_all(hub, sizes.ramp).await?;
         last.push(came.last);
         lost += came.lost;
         let during = prober.stop().await?;
@@ -252,14 +257,14 @@ async fn storms(
         }
         quiet.push(before);
         stormy.push(during);
-        sleep(sizes.calm).await;
+        sleep(sizes.cooldown).await;
     }
     let (quiet, stormy): (Samples, Samples) = (quiet.iter().collect(), stormy.iter().collect());
     let what = format!("while {} edges come back within {} s", sizes.edges, sizes.ramp.as_secs_f64());
     section.rounds(format!("{what}, until the last is in sync"), &last.into_iter().collect(), "s");
     section.figure(format!("{what}, connections lost on the way, all rounds"), lost as f64, "");
-    section.spread("API answers when all is quiet", &quiet, "ms");
-    section.spread(&format!("API answers {what}"), &stormy, "ms");
+    section.distribution("API answers when all is quiet", &quiet, "ms");
+    section.distribution(&format!("API answers {what}"), &stormy, "ms");
     section.rounds("API p99 in the storm / when quiet", &ratios.into_iter().collect(), "x");
     section.plot(Plot::percentiles(
         "api",
@@ -271,14 +276,19 @@ async fn storms(
 }
 
 /// Measures the propagation of single changes, and then of a burst.
-async fn changes(section: &mut Section, hub: &mut Hub, edges: &Edges, sizes: Sizes) -> anyhow::Result<()> {
+async fn changes(
+    section: &mut Section,
+    hub: &mut BenchHub,
+    edges: &SwarmEdges,
+    sizes: SwarmSizes,
+) -> anyhow::Result<()> {
     let cpu = cpu_seconds(hub.pid()?)?;
     let seen = one_at_a_time(hub, edges, sizes.changes).await?;
     let cpu = cpu_seconds(hub.pid()?)? - cpu;
     let what = format!("one change with {} edges", sizes.edges);
-    section.spread(&format!("{what}, durable at the hub"), &seen.durable, "ms");
-    section.spread(&format!("{what}, held by an edge"), &seen.each, "ms");
-    section.spread(&format!("{what}, held by all edges"), &seen.last, "ms");
+    section.distribution(&format!("{what}, durable at the hub"), &seen.durable, "ms");
+    section.distribution(&format!("{what}, held by an edge"), &seen.each, "ms");
+    section.distribution(&format!("{what}, held by all edges"), &seen.last, "ms");
     let delivered = (sizes.changes * sizes.edges as u64) as f64;
     section.figure(format!("{what}, hub CPU per delivered event"), 1e6 * cpu / delivered, "µs");
     section.plot(Plot::percentiles(
@@ -294,7 +304,7 @@ async fn changes(section: &mut Section, hub: &mut Hub, edges: &Edges, sizes: Siz
 
     let cpu = cpu_seconds(hub.pid()?)?;
     let started = Instant::now();
-    edges.look_out_for(hub.events().await? + sizes.burst);
+    edges.set_target(hub.events().await? + sizes.burst);
     hub.burst(sizes.burst, PROFILES, WRITERS).await?;
     edges.all_reached().await?;
     let cpu = cpu_seconds(hub.pid()?)? - cpu;
@@ -311,7 +321,7 @@ async fn changes(section: &mut Section, hub: &mut Hub, edges: &Edges, sizes: Siz
 }
 
 /// Latencies of single changes, in milliseconds since each request.
-struct Seen {
+struct PropagationLatencies {
     durable: Samples,
     /// Latency until an edge stores the change, with one sample per edge and change.
     each: Samples,
@@ -319,16 +329,20 @@ struct Seen {
     last: Samples,
 }
 
-async fn one_at_a_time(hub: &mut Hub, edges: &Edges, changes: u64) -> anyhow::Result<Seen> {
+async fn one_at_a_time(
+    hub: &mut BenchHub,
+    edges: &SwarmEdges,
+    changes: u64,
+) -> anyhow::Result<PropagationLatencies> {
     let mut durable = vec![];
     let mut each = vec![];
     let mut last = vec![];
-    let mut progress = Progress::new("swarm, changes", changes);
+    let mut progress = ProgressReporter::new("swarm, changes", changes);
     for change in 1..=changes {
-        let held = hub.events().await?;
-        edges.look_out_for(held + 1);
+        let stored = hub.events().await?;
+        edges.set_target(stored + 1);
         let started = Instant::now();
-        hub.change(0, FIRST_VALUE + held).await?;
+        hub.change(0, FIRST_VALUE + stored).await?;
         durable.push(milliseconds(started, Instant::now()));
         let before = each.len();
         each.extend(edges.all_reached().await?.into_iter().map(|at| milliseconds(started, at)));
@@ -337,7 +351,7 @@ async fn one_at_a_time(hub: &mut Hub, edges: &Edges, changes: u64) -> anyhow::Re
         sleep(PAUSE).await;
     }
     let samples = |values: Vec<f64>| values.into_iter().collect();
-    Ok(Seen { durable: samples(durable), each: samples(each), last: samples(last) })
+    Ok(PropagationLatencies { durable: samples(durable), each: samples(each), last: samples(last) })
 }
 
 /// Offset for the values of single changes. Bursts never reach it, so every change creates an event.
@@ -348,7 +362,7 @@ fn milliseconds(from: Instant, to: Instant) -> f64 {
 }
 
 /// Fails early if the file descriptor limit is too low for the run.
-fn files_suffice(needed: usize) -> anyhow::Result<()> {
+fn check_file_limit(needed: usize) -> anyhow::Result<()> {
     let limits = std::fs::read_to_string("/proc/self/limits")?;
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
     let soft = line.and_then(|line| line.split_whitespace().next()).context("the limit of open files")?;

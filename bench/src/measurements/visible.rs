@@ -7,38 +7,38 @@ use driftless::daemon::Daemon;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::Section;
 use crate::report::plot::Plot;
 use crate::report::samples::Samples;
-use crate::rig::fleet::{Hub, join_edge, wait_events};
+use crate::rig::fleet::{BenchHub, join_edge, wait_events};
 use crate::rig::workload;
 
 /// Pause between changes, long enough for edges to apply and report one before the next is sent.
 const PAUSE: Duration = Duration::from_millis(300);
 /// Timeout for a change to reach an edge.
-const PATIENCE: Duration = Duration::from_secs(30);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of profiles that the edges replicate.
 const PROFILES: usize = 100;
 
 /// A changed value, and when it became visible at one edge.
-struct Seen {
+struct ObservedValue {
     value: u64,
     at: Instant,
 }
 
 /// Measures a hub in its own process, with edges in this one.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     tokio::runtime::Runtime::new()?.block_on(run(options))
 }
 
-async fn run(options: &Options) -> anyhow::Result<Section> {
+async fn run(options: &BenchOptions) -> anyhow::Result<Section> {
     let edges = options.edges.unwrap_or(options.size(3, 50));
     let changes = options.size(10, 200);
     let hub_dir = options.scratch()?;
     let edge_dir = options.edge_scratch()?;
-    let mut hub = Hub::start(hub_dir.path()).await?;
-    let events = hub.make(PROFILES).await?;
+    let mut hub = BenchHub::start(hub_dir.path()).await?;
+    let events = hub.create_profiles(PROFILES).await?;
     let mut daemons = vec![];
     let (seen, mut arrivals) = mpsc::channel(edges * 4);
     for number in 0..edges {
@@ -66,7 +66,7 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
                     }
                 }
             };
-            let at = timeout(PATIENCE, arrival).await.context("a change that does not arrive")??;
+            let at = timeout(ARRIVAL_TIMEOUT, arrival).await.context("a change that does not arrive")??;
             let elapsed = milliseconds(at.saturating_duration_since(started));
             slowest = slowest.max(elapsed);
             all.push(elapsed);
@@ -89,7 +89,7 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
         ("change visible on all edges", last),
     ];
     let kinds = kinds.map(|(what, values)| (what, values.into_iter().collect::<Samples>()));
-    kinds.iter().for_each(|(what, samples)| section.spread(what, samples, "ms"));
+    kinds.iter().for_each(|(what, samples)| section.distribution(what, samples, "ms"));
     let title = format!("From a change on a hub to {edges} edges");
     let kinds: Vec<_> = kinds.iter().map(|(what, samples)| (*what, samples)).collect();
     section.plot(Plot::percentiles("latency", &title, "ms", &kinds));
@@ -101,7 +101,7 @@ fn milliseconds(duration: Duration) -> f64 {
 }
 
 /// Sends each new value of the first profile at an edge to `seen`. The task is woken by the edge's commits.
-fn watch(edge: &Daemon, seen: mpsc::Sender<Seen>) -> impl Future<Output = ()> + Send + 'static {
+fn watch(edge: &Daemon, seen: mpsc::Sender<ObservedValue>) -> impl Future<Output = ()> + Send + 'static {
     let owner = edge.runtime().owner.clone();
     let mut positions = edge.runtime().positions();
     async move {
@@ -115,7 +115,7 @@ fn watch(edge: &Daemon, seen: mpsc::Sender<Seen>) -> impl Future<Output = ()> + 
             let value = view.and_then(|view| workload::value(&view.resource)).unwrap_or(0);
             if value != before {
                 before = value;
-                if seen.send(Seen { value, at: Instant::now() }).await.is_err() {
+                if seen.send(ObservedValue { value, at: Instant::now() }).await.is_err() {
                     return;
                 }
             }

@@ -11,36 +11,36 @@ use driftless::daemon::{Daemon, EdgeOptions, start_edge};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::Section;
 use crate::report::samples::Samples;
-use crate::rig::ask::edge_options;
-use crate::rig::fleet::{Hub, join_edge, site, wait_events};
+use crate::rig::common::edge_options;
+use crate::rig::fleet::{BenchHub, join_edge, site, wait_events};
 use crate::rig::prober::Prober;
 use crate::rig::process::cpu_seconds;
-use crate::rig::progress::Progress;
-use crate::rig::relay::{Passed, Relay};
+use crate::rig::progress::ProgressReporter;
+use crate::rig::relay::{Relay, RelayTraffic};
 
 /// Time without datagrams after which a link counts as idle. It exceeds QUIC's acknowledgement delay.
-const REST: Duration = Duration::from_millis(150);
+const IDLE_AFTER: Duration = Duration::from_millis(150);
 /// Timeout for a link to become idle.
-const PATIENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of concurrent writers in a burst.
 const WRITERS: u64 = 64;
 
 /// Measures a hub in its own process, with edges in this one. One edge is behind the relay.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     tokio::runtime::Runtime::new()?.block_on(run(options))
 }
 
-async fn run(options: &Options) -> anyhow::Result<Section> {
+async fn run(options: &BenchOptions) -> anyhow::Result<Section> {
     let edges = options.edges.unwrap_or(options.size(2, 50)).max(1);
     let profiles = options.size(100, 1_000);
     let alone = options.size(5, 100);
     let burst = options.size(500, 10_000);
     let hub_dir = options.scratch()?;
     let edge_dir = options.edge_scratch()?;
-    let mut rig = Rig::start(hub_dir.path(), edge_dir.path(), edges, profiles).await?;
+    let mut rig = WireSetup::start(hub_dir.path(), edge_dir.path(), edges, profiles).await?;
     let about = format!(
         "one of {edges} edges that hold {profiles} profiles of 1 KB, behind a relay that counts UDP payloads and 28 bytes of headers for each, both ways"
     );
@@ -55,8 +55,8 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
 }
 
 /// Setup of the `wire` measurement: a hub, one measured edge behind the relay, and other edges.
-struct Rig {
-    hub: Hub,
+struct WireSetup {
+    hub: BenchHub,
     relay: Relay,
     measured: Daemon,
     /// Options with which the measured edge is restarted.
@@ -65,12 +65,12 @@ struct Rig {
     profiles: usize,
 }
 
-impl Rig {
+impl WireSetup {
     /// Starts all nodes, and waits until every edge has the profiles and the link is idle.
     async fn start(hub_dir: &Path, edge_dir: &Path, edges: usize, profiles: usize) -> anyhow::Result<Self> {
-        let mut progress = Progress::new("wire, edges that joined", edges as u64);
-        let mut hub = Hub::start(hub_dir).await?;
-        let made = hub.make(profiles).await?;
+        let mut progress = ProgressReporter::new("wire, edges that joined", edges as u64);
+        let mut hub = BenchHub::start(hub_dir).await?;
+        let made = hub.create_profiles(profiles).await?;
         let relay = Relay::open(hub.quic())?;
         let through = vec![relay.address().to_string()];
         let options = edge_options(&edge_dir.join(site(0)), None, through.clone());
@@ -81,12 +81,12 @@ impl Rig {
             progress.at(number as u64);
         }
         let rig = Self { hub, relay, measured, options, others, profiles };
-        rig.all_hold(made).await?;
-        rest(&rig.relay).await?;
+        rig.wait_for_all_edges(made).await?;
+        wait_until_idle(&rig.relay).await?;
         Ok(rig)
     }
 
-    async fn all_hold(&self, events: u64) -> anyhow::Result<()> {
+    async fn wait_for_all_edges(&self, events: u64) -> anyhow::Result<()> {
         wait_events(&self.measured, events).await?;
         for edge in &self.others {
             wait_events(edge, events).await?;
@@ -98,17 +98,17 @@ impl Rig {
     async fn changes(&mut self, section: &mut Section, changes: u64) -> anyhow::Result<()> {
         let made = self.hub.events().await?;
         let mut bytes = vec![];
-        let start = self.relay.passed();
+        let start = self.relay.traffic();
         for value in 1..=changes {
-            let before = self.relay.passed();
+            let before = self.relay.traffic();
             self.hub.change(0, value).await?;
             wait_events(&self.measured, made + value).await?;
-            rest(&self.relay).await?;
-            bytes.push(self.relay.passed().since(before).bytes() as f64);
+            wait_until_idle(&self.relay).await?;
+            bytes.push(self.relay.traffic().since(before).bytes() as f64);
         }
-        let passed = self.relay.passed().since(start);
+        let passed = self.relay.traffic().since(start);
         ensure!(passed.bytes() > 0, "the measured edge does not sync through the relay");
-        section.spread("update alone, bytes both ways", &bytes.into_iter().collect::<Samples>(), "B");
+        section.distribution("update alone, bytes both ways", &bytes.into_iter().collect::<Samples>(), "B");
         section.figure("update alone, to the edge, mean", passed.down as f64 / changes as f64, "B");
         let datagrams = passed.datagrams as f64 / changes as f64;
         section.figure("update alone, datagrams both ways, mean", datagrams, "");
@@ -119,15 +119,15 @@ impl Rig {
     async fn burst(&mut self, section: &mut Section, burst: u64) -> anyhow::Result<()> {
         let pid = self.hub.pid()?;
         let cpu = cpu_seconds(pid)?;
-        let before = self.relay.passed();
+        let before = self.relay.traffic();
         let started = Instant::now();
         let (events, committing) = self.hub.burst(burst, self.profiles, WRITERS).await?;
         wait_events(&self.measured, events).await?;
         let measured_after = started.elapsed().as_secs_f64();
-        self.all_hold(events).await?;
+        self.wait_for_all_edges(events).await?;
         let all_after = started.elapsed().as_secs_f64();
-        rest(&self.relay).await?;
-        let passed = self.relay.passed().since(before);
+        wait_until_idle(&self.relay).await?;
+        let passed = self.relay.traffic().since(before);
         let updates = burst as f64;
         let cpu = (cpu_seconds(pid)? - cpu) * 1e6 / updates;
         let edges = self.others.len() + 1;
@@ -167,47 +167,47 @@ impl Rig {
         });
         if is_ready.await.is_ok() {
             let (events, _) = self.hub.burst(burst, self.profiles, WRITERS).await?;
-            self.all_hold(events).await?;
+            self.wait_for_all_edges(events).await?;
             let _ = over.send(());
         }
-        section.spread("a GET at the hub during such a burst", &reads.await??, "ms");
-        rest(&self.relay).await
+        section.distribution("a GET at the hub during such a burst", &reads.await??, "ms");
+        wait_until_idle(&self.relay).await
     }
 
     /// Measures a restart and reconnect of the edge when it has missed no changes.
     async fn reconnect(mut self, section: &mut Section) -> anyhow::Result<Self> {
-        let before = self.relay.passed();
+        let before = self.relay.traffic();
         self.measured.stop().await?;
-        rest(&self.relay).await?;
-        let farewell = self.relay.passed().since(before);
-        let before = self.relay.passed();
+        wait_until_idle(&self.relay).await?;
+        let close = self.relay.traffic().since(before);
+        let before = self.relay.traffic();
         self.measured = start_edge(self.options.clone()).await?;
         self.hub.wait_synced(self.others.len() as u64 + 1).await?;
-        rest(&self.relay).await?;
+        wait_until_idle(&self.relay).await?;
         let what = "reconnect with nothing new, TLS handshake included";
-        direction(section, what, self.relay.passed().since(before));
-        direction(section, "farewell", farewell);
+        report_both_directions(section, what, self.relay.traffic().since(before));
+        report_both_directions(section, "farewell", close);
         Ok(self)
     }
 
     /// Measures the edge's catch-up after it has missed a burst of changes.
     async fn catch_up(mut self, section: &mut Section, burst: u64) -> anyhow::Result<Self> {
         self.measured.stop().await?;
-        rest(&self.relay).await?;
+        wait_until_idle(&self.relay).await?;
         let (events, _) = self.hub.burst(burst, self.profiles, WRITERS).await?;
         // Let the other edges finish first, because unlike in a real fleet they share this machine's CPUs.
         for edge in &self.others {
             wait_events(edge, events).await?;
         }
-        let before = self.relay.passed();
+        let before = self.relay.traffic();
         let started = Instant::now();
         self.measured = start_edge(self.options.clone()).await?;
         wait_events(&self.measured, events).await?;
         let caught_up = Instant::now();
         let dialled_at = self.relay.dialled_at().unwrap_or(started);
-        rest(&self.relay).await?;
+        wait_until_idle(&self.relay).await?;
         let what = format!("catch-up of {burst} after a restart");
-        direction(section, &what, self.relay.passed().since(before));
+        report_both_directions(section, &what, self.relay.traffic().since(before));
         for (since, at) in [("the start of the edge", started), ("its first datagram", dialled_at)] {
             let seconds = (caught_up - at).as_secs_f64();
             section.figure(format!("{what}, from {since} until it has all"), seconds, "s");
@@ -223,22 +223,22 @@ impl Rig {
     }
 }
 
-fn direction(section: &mut Section, what: &str, passed: Passed) {
+fn report_both_directions(section: &mut Section, what: &str, passed: RelayTraffic) {
     section.figure(format!("{what}, to the hub"), passed.up as f64, "B");
     section.figure(format!("{what}, to the edge"), passed.down as f64, "B");
 }
 
 /// Waits until no datagram has passed the relay for `IDLE_AFTER`.
-async fn rest(relay: &Relay) -> anyhow::Result<()> {
+async fn wait_until_idle(relay: &Relay) -> anyhow::Result<()> {
     let at_rest = async {
-        let mut before = relay.passed().datagrams;
+        let mut before = relay.traffic().datagrams;
         loop {
-            sleep(REST).await;
-            let now = relay.passed().datagrams;
+            sleep(IDLE_AFTER).await;
+            let now = relay.traffic().datagrams;
             if std::mem::replace(&mut before, now) == now {
                 return;
             }
         }
     };
-    tokio::time::timeout(PATIENCE, at_rest).await.context("the link never became idle")
+    tokio::time::timeout(IDLE_TIMEOUT, at_rest).await.context("the link never became idle")
 }

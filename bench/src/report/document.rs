@@ -22,7 +22,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
 use super::samples::Interval;
-use super::{between, cell, shown};
+use super::{cell, format_interval, format_number};
 use crate::report;
 
 const TEMPLATE: &str = include_str!("../../BENCHMARKS.template.md");
@@ -190,7 +190,7 @@ fn interval(figure: &Value) -> String {
     let of = |key: &str| figure["interval"][key].as_f64();
     match (of("low"), of("high"), of("confidence")) {
         (Some(low), Some(high), Some(confidence)) => {
-            format!(" ({})", between(Interval { low, high, confidence }))
+            format!(" ({})", format_interval(Interval { low, high, confidence }))
         }
         _ => String::new(),
     }
@@ -201,7 +201,7 @@ fn table(table: &Value) -> String {
     let rows = list(&table["rows"]).iter().map(|row| {
         let values: Vec<String> = list(&row["values"])
             .iter()
-            .map(|value| value.as_f64().map_or_else(|| cell(None), shown))
+            .map(|value| value.as_f64().map_or_else(|| cell(None), format_number))
             .collect();
         format!("| {} | {} |", text(row, "name"), values.join(" | "))
     });

@@ -25,26 +25,26 @@ pub(crate) struct Plot {
     /// The label of the vertical axis, with its unit.
     pub(crate) y: String,
     pub(crate) y_scale: Scale,
-    pub(crate) content: Content,
+    pub(crate) content: PlotData,
 }
 
 /// The data of a plot: line series or grouped bars.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Content {
-    Lines { x_scale: Scale, series: Vec<Line> },
-    Bars { groups: Vec<String>, series: Vec<Bars> },
+pub(crate) enum PlotData {
+    Lines { x_scale: Scale, series: Vec<LineSeries> },
+    Bars { groups: Vec<String>, series: Vec<BarSeries> },
 }
 
 /// One series of a line plot, with its points from left to right.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Line {
+pub(crate) struct LineSeries {
     pub(crate) name: String,
     pub(crate) points: Vec<(f64, f64)>,
 }
 
 /// One series of a bar plot: a value for each group, or `None` if it is missing.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Bars {
+pub(crate) struct BarSeries {
     pub(crate) name: String,
     pub(crate) values: Vec<Option<f64>>,
 }
@@ -63,7 +63,7 @@ impl Plot {
         kinds: &[(&str, &Samples)],
     ) -> Self {
         let percents = [("p50", 50.0), ("p90", 90.0), ("p99", 99.0)];
-        let series = kinds.iter().map(|(name, samples)| Bars {
+        let series = kinds.iter().map(|(name, samples)| BarSeries {
             name: (*name).to_owned(),
             values: percents.iter().map(|(_, percent)| samples.percentile(*percent)).collect(),
         });
@@ -73,7 +73,7 @@ impl Plot {
             x: "percentile".to_owned(),
             y: unit.to_owned(),
             y_scale: Scale::Linear,
-            content: Content::Bars {
+            content: PlotData::Bars {
                 groups: percents.iter().map(|(name, _)| (*name).to_owned()).collect(),
                 series: series.collect(),
             },
@@ -88,27 +88,34 @@ impl Plot {
         let mut canvas = Canvas::new(&self.title, &self.x, &self.y);
         canvas.vertical(&y);
         match &self.content {
-            Content::Lines { x_scale, series } => {
+            PlotData::Lines { x_scale, series } => {
                 let across = series.iter().flat_map(|line| line.points.iter().map(|(x, _)| *x)).collect();
                 let x = scale::Axis::over(*x_scale, across, TICKS_MAX);
                 canvas.horizontal(&x);
-                for (number, Line { points, .. }) in series.iter().enumerate() {
+                for (number, LineSeries { points, .. }) in series.iter().enumerate() {
                     let places: Vec<_> =
-                        points.iter().map(|(left, up)| (x.place(*left), y.place(*up))).collect();
+                        points.iter().map(|(left, up)| (x.position(*left), y.position(*up))).collect();
                     canvas.line(number, &places);
                 }
             }
-            Content::Bars { groups, series } => {
+            PlotData::Bars { groups, series } => {
                 canvas.groups(groups);
                 let wide = 1.0 / groups.len() as f64;
                 let floor = y.floor();
                 let bar = wide * GROUP_SHARE / series.len() as f64;
-                for (number, Bars { values, .. }) in series.iter().enumerate() {
+                for (number, BarSeries { values, .. }) in series.iter().enumerate() {
                     assert_eq!(values.len(), groups.len(), "a value for every group");
                     for (group, value) in values.iter().enumerate() {
                         let Some(value) = value else { continue };
                         let left = (group as f64 + (1.0 - GROUP_SHARE) / 2.0) * wide + number as f64 * bar;
-                        canvas.bar(number, left, bar, floor, y.place(*value), &scale::shown(*value));
+                        canvas.bar(
+                            number,
+                            left,
+                            bar,
+                            floor,
+                            y.position(*value),
+                            &scale::format_label(*value),
+                        );
                     }
                 }
             }
@@ -120,11 +127,11 @@ impl Plot {
     /// Returns the content of the plot as JSON.
     pub(crate) fn json(&self) -> Value {
         let content = match &self.content {
-            Content::Lines { series, .. } => {
+            PlotData::Lines { series, .. } => {
                 let lines = series.iter().map(|line| json!({"name": line.name, "points": line.points}));
                 json!({"lines": lines.collect::<Vec<_>>()})
             }
-            Content::Bars { groups, series } => {
+            PlotData::Bars { groups, series } => {
                 let bars = series.iter().map(|bars| json!({"name": bars.name, "values": bars.values}));
                 json!({"groups": groups, "bars": bars.collect::<Vec<_>>()})
             }
@@ -134,10 +141,10 @@ impl Plot {
 
     fn values(&self) -> Vec<f64> {
         match &self.content {
-            Content::Lines { series, .. } => {
+            PlotData::Lines { series, .. } => {
                 series.iter().flat_map(|line| line.points.iter().map(|(_, y)| *y)).collect()
             }
-            Content::Bars { series, .. } => {
+            PlotData::Bars { series, .. } => {
                 series.iter().flat_map(|bars| bars.values.iter().copied().flatten()).collect()
             }
         }
@@ -145,8 +152,8 @@ impl Plot {
 
     fn names(&self) -> Vec<&str> {
         match &self.content {
-            Content::Lines { series, .. } => series.iter().map(|line| line.name.as_str()).collect(),
-            Content::Bars { series, .. } => series.iter().map(|bars| bars.name.as_str()).collect(),
+            PlotData::Lines { series, .. } => series.iter().map(|line| line.name.as_str()).collect(),
+            PlotData::Bars { series, .. } => series.iter().map(|bars| bars.name.as_str()).collect(),
         }
     }
 }

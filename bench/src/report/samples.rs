@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_percentile_is_an_observation_that_enough_do_not_exceed() {
+    fn percentile_uses_nearest_rank() {
         let hundred: Samples = (1..=100).rev().map(f64::from).collect();
         for (percent, expected) in
             [(99.0, 99.0), (7.0, 7.0), (90.0, 90.0), (50.0, 50.0), (0.0, 1.0), (100.0, 100.0)]
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn smallest_largest_and_mean_are_three_things() {
+    fn min_max_and_mean_are_correct() {
         let four = samples(&[2.0, 8.0, -1.0, 5.0]);
         assert_eq!((four.min(), four.max(), four.mean()), (Some(-1.0), Some(8.0), Some(3.5)));
         assert_eq!(four.len(), 4);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn five_rounds_hold_the_median_fifteen_times_of_sixteen() {
+    fn range_of_five_samples_has_confidence_15_in_16() {
         // All five are on one side in 2 of 32 cases.
         let five = samples(&[5.0, 1.0, 4.0, 2.0, 3.0]).median_interval(0.9).expect("observations");
         assert_eq!(five, Interval { low: 1.0, high: 5.0, confidence: 0.9375 });
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn too_few_rounds_say_how_little_they_tell() {
+    fn too_few_samples_report_lower_confidence() {
         assert_eq!(samples(&[]).median_interval(0.9), None);
         let one = samples(&[3.0]).median_interval(0.9).expect("an observation");
         assert_eq!(one, Interval { low: 3.0, high: 3.0, confidence: 0.0 });
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "an observation is a number")]
-    fn nothing_is_made_of_what_is_no_number() {
+    fn nan_sample_panics() {
         samples(&[1.0, f64::NAN]);
     }
 
@@ -205,7 +205,7 @@ mod tests {
         }
 
         #[test]
-        fn a_percentile_leaves_enough_below_and_no_more_than_needed(
+        fn percentile_is_smallest_value_with_enough_rank(
             values in prop::collection::vec(-1e3..1e3, 1..200),
             percent in 0.0..=100.0,
         ) {
@@ -225,7 +225,7 @@ mod tests {
         }
 
         #[test]
-        fn an_interval_holds_the_median_and_grows_with_confidence(values in prop::collection::vec(0.0..1e6, 1..60)) {
+        fn interval_contains_median_and_widens_with_confidence(values in prop::collection::vec(0.0..1e6, 1..60)) {
             let all = samples(&values);
             let median = all.median().expect("some");
             let mut before: Option<Interval> = None;

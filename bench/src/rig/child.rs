@@ -9,14 +9,14 @@ use std::time::Instant;
 
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
-use driftless::api::{Backend as _, Operation};
+use driftless::api::{Backend as _, NodeOperation};
 use driftless::daemon::{Daemon, HubOptions, start_hub};
 use driftless_core::name::{Scope, ScopeKind};
 use driftless_core::store::StoreError;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use super::ask::{ANY, answer};
+use super::common::{ANY, print_reply};
 use super::workload;
 use crate::measurements::join::corpus;
 use crate::measurements::swarm::parts;
@@ -27,7 +27,7 @@ const SITES: &str = "store-*";
 
 /// What a child process of the benchmark does.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum Role {
+pub(crate) enum ChildRole {
     /// Run a hub that takes commands on standard input
     Hub {
         /// QUIC listen address
@@ -72,29 +72,33 @@ pub(crate) enum Role {
 }
 
 /// Runs a child process in its role.
-pub(crate) fn run(role: Role) -> anyhow::Result<()> {
+pub(crate) fn run(role: ChildRole) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     match role {
-        Role::Hub { listen, dir } => runtime.block_on(hub(listen, &dir)),
-        Role::Quic { dir } => runtime.block_on(parts::accept(&dir)),
-        Role::Tls { count, dir } => runtime.block_on(answer(parts::handshakes(count, &dir)?)),
-        Role::Look { key, dir } => runtime.block_on(answer(serde_json::to_value(soak::look(&dir, key)?)?)),
-        Role::Scan { dir } => runtime.block_on(answer(serde_json::to_value(embedded::memory::scan(&dir)?)?)),
-        Role::Consume { dir } => {
-            runtime.block_on(answer(serde_json::to_value(embedded::memory::consume(&dir)?)?))
+        ChildRole::Hub { listen, dir } => runtime.block_on(hub(listen, &dir)),
+        ChildRole::Quic { dir } => runtime.block_on(parts::accept(&dir)),
+        ChildRole::Tls { count, dir } => runtime.block_on(print_reply(parts::handshakes(count, &dir)?)),
+        ChildRole::Look { key, dir } => {
+            runtime.block_on(print_reply(serde_json::to_value(soak::inspect(&dir, key)?)?))
         }
-        Role::Reopen { dir } => runtime.block_on(answer(reopen::open(&dir)?)),
+        ChildRole::Scan { dir } => {
+            runtime.block_on(print_reply(serde_json::to_value(embedded::memory::scan(&dir)?)?))
+        }
+        ChildRole::Consume { dir } => {
+            runtime.block_on(print_reply(serde_json::to_value(embedded::memory::consume(&dir)?)?))
+        }
+        ChildRole::Reopen { dir } => runtime.block_on(print_reply(reopen::open(&dir)?)),
     }
 }
 
 async fn hub(listen: SocketAddr, dir: &Path) -> anyhow::Result<()> {
     let options = HubOptions { name: Some("hub-1".to_owned()), listen, api: ANY, ..HubOptions::new(dir) };
     let daemon = Arc::new(start_hub(options).await?);
-    answer(json!({"quic": daemon.quic_address().to_string()})).await?;
+    print_reply(json!({"quic": daemon.quic_address().to_string()})).await?;
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
-        let reply = obey(&daemon, &serde_json::from_str(&line)?).await?;
-        answer(reply).await?;
+        let reply = execute(&daemon, &serde_json::from_str(&line)?).await?;
+        print_reply(reply).await?;
     }
     stop(daemon).await
 }
@@ -105,19 +109,19 @@ async fn stop(daemon: Arc<Daemon>) -> anyhow::Result<()> {
 }
 
 /// Executes one JSON command from the parent process, and returns the reply.
-async fn obey(hub: &Arc<Daemon>, order: &Value) -> anyhow::Result<Value> {
-    let number = |name: &str| order[name].as_u64().with_context(|| format!("{name} in {order}"));
-    match order["do"].as_str() {
+async fn execute(hub: &Arc<Daemon>, command: &Value) -> anyhow::Result<Value> {
+    let number = |name: &str| command[name].as_u64().with_context(|| format!("{name} in {command}"));
+    match command["do"].as_str() {
         Some("token") => {
-            let request = json!({"role": "edge", "site": order["site"]});
+            let request = json!({"role": "edge", "site": command["site"]});
             let minted =
-                hub.runtime().operate(Operation::TokenCreate { request, by: "bench".to_owned() }).await;
+                hub.runtime().operate(NodeOperation::TokenCreate { request, by: "bench".to_owned() }).await;
             minted.map_err(|error| anyhow::anyhow!("no token: {error:?}"))
         }
         Some("tokens") => {
             let request = json!({"role": "edge", "newSites": SITES, "uses": number("uses")?});
             let minted =
-                hub.runtime().operate(Operation::TokenCreate { request, by: "bench".to_owned() }).await;
+                hub.runtime().operate(NodeOperation::TokenCreate { request, by: "bench".to_owned() }).await;
             minted.map_err(|error| anyhow::anyhow!("no token: {error:?}"))
         }
         Some("make") => {
@@ -136,11 +140,11 @@ async fn obey(hub: &Arc<Daemon>, order: &Value) -> anyhow::Result<Value> {
         Some("burst") => burst(hub, number("changes")?, number("profiles")?, number("writers")?).await,
         Some("events") => events(hub).await,
         Some("synced") => synced(hub).await,
-        _ => bail!("unknown order {order}"),
+        _ => bail!("unknown order {command}"),
     }
 }
 
-async fn write(hub: &Daemon, write: driftless_core::replica::Write) -> anyhow::Result<()> {
+async fn write(hub: &Daemon, write: driftless_core::replica::DocumentWrite) -> anyhow::Result<()> {
     let written = hub.runtime().owner.write_async(move |node| node.replica.write(write).map(|_| ())).await?;
     Ok(written?)
 }

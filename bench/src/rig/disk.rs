@@ -49,14 +49,14 @@ pub(crate) fn syncs(dir: &Path, files: usize, rounds: u64, pause: Duration) -> a
 /// groups the calls.
 pub(crate) fn appends(dir: &Path, writers: usize, duration: Duration) -> anyhow::Result<f64> {
     let file = appended(dir, "appended")?;
-    race(writers, duration, |_| {
+    throughput(writers, duration, |_| {
         (&file).write_all(&[0x5a; RECORD_BYTES])?;
         Ok(file.sync_data()?)
     })
 }
 
 /// Calls `commit` in a loop from `writers` threads for `duration`, and returns the calls per second.
-pub(crate) fn race(
+pub(crate) fn throughput(
     writers: usize,
     duration: Duration,
     commit: impl Fn(u64) -> anyhow::Result<()> + Sync,

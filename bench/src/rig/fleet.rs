@@ -13,21 +13,21 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
-use super::ask::{ANY, edge_options};
-use super::operator::Operator;
+use super::common::{ANY, edge_options};
+use super::operator::AdminClient;
 
 /// Timeout for a child process to reply or exit, and for edges to sync.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A child process that takes lines on standard input and replies with JSON lines.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub(crate) struct JsonLinesChild {
     child: Child,
     stdin: ChildStdin,
     replies: Lines<BufReader<ChildStdout>>,
 }
 
-impl Process {
+impl JsonLinesChild {
     /// Starts this program in a child role. The child inherits standard error.
     pub(crate) fn start(arguments: &[&str], dir: &Path) -> anyhow::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
@@ -44,15 +44,16 @@ impl Process {
     }
 
     /// Writes a line to the child.
-    pub(crate) async fn say(&mut self, line: &str) -> anyhow::Result<()> {
+    pub(crate) async fn send_line(&mut self, line: &str) -> anyhow::Result<()> {
         self.stdin.write_all(format!("{line}\n").as_bytes()).await?;
         Ok(self.stdin.flush().await?)
     }
 
     /// Reads the child's next JSON reply.
     pub(crate) async fn reply(&mut self) -> anyhow::Result<Value> {
-        let line =
-            timeout(PATIENCE, self.replies.next_line()).await.context("a child that does not answer")??;
+        let line = timeout(WAIT_TIMEOUT, self.replies.next_line())
+            .await
+            .context("a child that does not answer")??;
         Ok(serde_json::from_str(&line.context("the child process exited before it replied")?)?)
     }
 
@@ -64,7 +65,8 @@ impl Process {
     /// Closes the child's standard input and waits for it to exit.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         drop(self.stdin);
-        let status = timeout(PATIENCE, self.child.wait()).await.context("a child that does not end")??;
+        let status =
+            timeout(WAIT_TIMEOUT, self.child.wait()).await.context("a child that does not end")??;
         ensure!(status.success(), "a child failed: {status}");
         Ok(())
     }
@@ -72,12 +74,12 @@ impl Process {
 
 /// A hub or edge running as a child process of the real `driftless` binary. Dropping it sends SIGKILL.
 #[derive(Debug)]
-pub(crate) struct Program {
+pub(crate) struct DaemonProcess {
     child: Child,
     stdin: ChildStdin,
 }
 
-impl Program {
+impl DaemonProcess {
     /// Starts a hub or an edge on an existing data directory, and waits until it serves. It logs only warnings and
     /// errors.
     pub(crate) async fn start(
@@ -104,7 +106,7 @@ impl Program {
             }
             anyhow::bail!("driftless {role} ended before it was ready")
         };
-        timeout(PATIENCE, ready).await.context("a daemon that does not get ready")??;
+        timeout(WAIT_TIMEOUT, ready).await.context("a daemon that does not get ready")??;
         tokio::spawn(async move {
             while let Ok(Some(line)) = log.next_line().await {
                 eprintln!("{line}");
@@ -121,7 +123,8 @@ impl Program {
     /// Closes the daemon's standard input and waits for it to exit.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         drop(self.stdin);
-        let status = timeout(PATIENCE, self.child.wait()).await.context("a daemon that does not end")??;
+        let status =
+            timeout(WAIT_TIMEOUT, self.child.wait()).await.context("a daemon that does not end")??;
         ensure!(status.success(), "a daemon failed: {status}");
         Ok(())
     }
@@ -129,8 +132,8 @@ impl Program {
 
 /// A hub running as the real binary, with an admin client. Dropping it sends SIGKILL.
 pub(crate) struct HubProgram {
-    pub(crate) program: Program,
-    pub(crate) operator: Operator,
+    pub(crate) program: DaemonProcess,
+    pub(crate) operator: AdminClient,
     pub(crate) quic: String,
 }
 
@@ -147,8 +150,8 @@ impl HubProgram {
         let options =
             HubOptions { name: Some(name.to_owned()), listen: quic, api: ANY, join, ..HubOptions::new(&dir) };
         start_hub(options).await?.stop().await?;
-        let program = Program::start(program, "hub", &dir, quic).await?;
-        Ok(Self { program, operator: Operator::at(&dir)?, quic: quic.to_string() })
+        let program = DaemonProcess::start(program, "hub", &dir, quic).await?;
+        Ok(Self { program, operator: AdminClient::at(&dir)?, quic: quic.to_string() })
     }
 }
 
@@ -168,17 +171,17 @@ pub(crate) async fn wait_in_sync(program: &Path, hub_dir: &Path, peers: usize) -
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
-    timeout(PATIENCE, in_sync).await.context("edges that do not get in sync")?
+    timeout(WAIT_TIMEOUT, in_sync).await.context("edges that do not get in sync")?
 }
 
 /// A hub in a child process of this program, controlled by JSON commands that bypass the HTTP API.
 #[derive(Debug)]
-pub(crate) struct Hub {
-    process: Process,
+pub(crate) struct BenchHub {
+    process: JsonLinesChild,
     quic: SocketAddr,
 }
 
-impl Hub {
+impl BenchHub {
     /// Starts a hub in `dir` on a free port. In an empty directory it creates a new fleet.
     pub(crate) async fn start(dir: &Path) -> anyhow::Result<Self> {
         Self::start_at(dir, ANY).await
@@ -186,7 +189,7 @@ impl Hub {
 
     /// Starts a hub that listens for QUIC at an address.
     pub(crate) async fn start_at(dir: &Path, quic: SocketAddr) -> anyhow::Result<Self> {
-        let mut process = Process::start(&["hub", &quic.to_string()], dir)?;
+        let mut process = JsonLinesChild::start(&["hub", &quic.to_string()], dir)?;
         let ready = process.reply().await?;
         let quic = ready["quic"].as_str().context("an address")?.parse()?;
         Ok(Self { process, quic })
@@ -204,30 +207,30 @@ impl Hub {
 
     /// Returns a join token for an edge of `site`.
     pub(crate) async fn token(&mut self, site: &str) -> anyhow::Result<String> {
-        let minted = self.order(json!({"do": "token", "site": site})).await?;
+        let minted = self.command(json!({"do": "token", "site": site})).await?;
         Ok(minted["token"].as_str().context("a token")?.to_owned())
     }
 
     /// Returns a join token that `uses` edges of new sites can use.
     pub(crate) async fn token_for_many(&mut self, uses: usize) -> anyhow::Result<String> {
-        let minted = self.order(json!({"do": "tokens", "uses": uses})).await?;
+        let minted = self.command(json!({"do": "tokens", "uses": uses})).await?;
         Ok(minted["token"].as_str().context("a token")?.to_owned())
     }
 
     /// Creates profiles, and returns the total number of profile events.
-    pub(crate) async fn make(&mut self, profiles: usize) -> anyhow::Result<u64> {
-        let made = self.order(json!({"do": "make", "profiles": profiles})).await?;
+    pub(crate) async fn create_profiles(&mut self, profiles: usize) -> anyhow::Result<u64> {
+        let made = self.command(json!({"do": "make", "profiles": profiles})).await?;
         made["events"].as_u64().context("a number of events")
     }
 
     /// Creates documents of several kinds that every site replicates, and returns their event counts and size.
     pub(crate) async fn fill(&mut self, documents: usize) -> anyhow::Result<Value> {
-        self.order(json!({"do": "fill", "documents": documents})).await
+        self.command(json!({"do": "fill", "documents": documents})).await
     }
 
     /// Changes a field of a profile, and waits until the change is durable.
     pub(crate) async fn change(&mut self, profile: usize, value: u64) -> anyhow::Result<()> {
-        self.order(json!({"do": "change", "profile": profile, "value": value})).await.map(drop)
+        self.command(json!({"do": "change", "profile": profile, "value": value})).await.map(drop)
     }
 
     /// Makes `changes` changes to profiles, round-robin, from concurrent writers. Returns the total number of profile
@@ -239,24 +242,24 @@ impl Hub {
         writers: u64,
     ) -> anyhow::Result<(u64, f64)> {
         let order = json!({"do": "burst", "changes": changes, "profiles": profiles, "writers": writers});
-        let done = self.order(order).await?;
+        let done = self.command(order).await?;
         Ok((done["events"].as_u64().context("events")?, done["seconds"].as_f64().context("seconds")?))
     }
 
     /// Returns the number of profile events that the hub stores.
     pub(crate) async fn events(&mut self) -> anyhow::Result<u64> {
-        self.order(json!({"do": "events"})).await?["events"].as_u64().context("a number of events")
+        self.command(json!({"do": "events"})).await?["events"].as_u64().context("a number of events")
     }
 
     /// Waits until at least `peers` peers have no replication lag.
     pub(crate) async fn wait_synced(&mut self, peers: u64) -> anyhow::Result<()> {
         let synced = async {
-            while self.order(json!({"do": "synced"})).await?["peers"].as_u64() < Some(peers) {
+            while self.command(json!({"do": "synced"})).await?["peers"].as_u64() < Some(peers) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             anyhow::Ok(())
         };
-        timeout(PATIENCE, synced).await.context("edges that do not get in sync")?
+        timeout(WAIT_TIMEOUT, synced).await.context("edges that do not get in sync")?
     }
 
     /// Sends SIGKILL to the hub and waits for it to exit.
@@ -269,8 +272,8 @@ impl Hub {
         self.process.stop().await
     }
 
-    async fn order(&mut self, order: Value) -> anyhow::Result<Value> {
-        self.process.say(&order.to_string()).await?;
+    async fn command(&mut self, order: Value) -> anyhow::Result<Value> {
+        self.process.send_line(&order.to_string()).await?;
         self.process.reply().await
     }
 }
@@ -282,7 +285,7 @@ pub(crate) fn site(number: usize) -> String {
 
 /// Starts an in-process edge for site `number`, enrolled with a token from `hub`.
 pub(crate) async fn join_edge(
-    hub: &mut Hub,
+    hub: &mut BenchHub,
     number: usize,
     dir: &Path,
     hubs: Vec<String>,
@@ -297,13 +300,13 @@ pub(crate) async fn wait_events(edge: &Daemon, events: u64) -> anyhow::Result<()
     let arrived = async {
         loop {
             let scope = Scope::profiles("default");
-            let held =
+            let stored =
                 edge.runtime().owner.read_async(move |node| node.replica.vector(&scope).events()).await?;
-            if held >= events {
+            if stored >= events {
                 return anyhow::Ok(());
             }
             positions.changed().await?;
         }
     };
-    timeout(PATIENCE, arrived).await.context("events that do not arrive")?
+    timeout(WAIT_TIMEOUT, arrived).await.context("events that do not arrive")?
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use driftless::cli::client::{Ask, Client};
+use driftless::cli::client::{ClientRequest, NodeClient};
 use driftless::identity::{ADMIN_KUBECONFIG, read_kubeconfig};
 use serde_json::{Value, json};
 
@@ -11,24 +11,24 @@ use serde_json::{Value, json};
 pub(crate) const RESOURCES: &str = "/apis/driftless.dev/v1/namespaces/default";
 
 /// An API client with admin rights. Resource paths are relative to [`RESOURCES`].
-pub(crate) struct Operator {
-    pub(crate) client: Client,
+pub(crate) struct AdminClient {
+    pub(crate) client: NodeClient,
 }
 
-impl Operator {
+impl AdminClient {
     /// Creates a client from the admin kubeconfig in a node's data directory.
     pub(crate) fn at(hub_dir: &Path) -> anyhow::Result<Self> {
-        Ok(Self { client: Client::new(&read_kubeconfig(&hub_dir.join(ADMIN_KUBECONFIG), None)?)? })
+        Ok(Self { client: NodeClient::new(&read_kubeconfig(&hub_dir.join(ADMIN_KUBECONFIG), None)?)? })
     }
 
     /// Creates a token as described by `request`, and returns it.
     pub(crate) async fn token(&self, request: Value) -> anyhow::Result<String> {
-        let minted = self.client.json(Ask::send("POST".parse()?, "/v1/tokens", &request)).await?;
+        let minted = self.client.json(ClientRequest::send("POST".parse()?, "/v1/tokens", &request)).await?;
         Ok(minted["token"].as_str().context("a token")?.to_owned())
     }
 
     pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
-        Ok(self.client.json(Ask::get(&format!("{RESOURCES}/{path}"))).await?)
+        Ok(self.client.json(ClientRequest::get(&format!("{RESOURCES}/{path}"))).await?)
     }
 
     pub(crate) async fn create(&self, plural: &str, name: &str, spec: Value) -> anyhow::Result<Value> {
@@ -37,15 +37,17 @@ impl Operator {
 
     pub(crate) async fn post(&self, plural: &str, resource: Value) -> anyhow::Result<Value> {
         // Avoid `json`, which would print a warning for each of the many workload profiles that select no site.
-        let created =
-            self.client.text(Ask::send("POST".parse()?, &format!("{RESOURCES}/{plural}"), &resource)).await?;
+        let created = self
+            .client
+            .text(ClientRequest::send("POST".parse()?, &format!("{RESOURCES}/{plural}"), &resource))
+            .await?;
         Ok(serde_json::from_str(&created)?)
     }
 
     /// Sends a merge patch, and reads the response without parsing it.
     pub(crate) async fn patch(&self, path: &str, patch: &Value) -> anyhow::Result<()> {
         let path = format!("{RESOURCES}/{path}");
-        let ask = Ask::send_as("PATCH".parse()?, &path, "application/merge-patch+json", patch);
+        let ask = ClientRequest::send_as("PATCH".parse()?, &path, "application/merge-patch+json", patch);
         Ok(self.client.text(ask).await.map(drop)?)
     }
 }

@@ -9,7 +9,7 @@ use driftless_core::replica::Replica;
 use driftless_core::store::MemoryStore;
 use driftless_core::testing;
 use driftless_sync::proto::{
-    Class, Engine, EngineConfig, Input, Interest, Output, PeerInfo, PeerKind, SessionId,
+    Class, EngineConfig, EngineInput, Interest, Output, PeerInfo, PeerKind, SessionId, SyncEngine,
 };
 
 use super::process::thread_cpu_seconds;
@@ -21,7 +21,7 @@ pub(crate) const NAMESPACE: &str = "default";
 pub(crate) const SITE: &str = "store-0001";
 const SESSION: SessionId = SessionId(1);
 /// Upper bound on message flights, to catch an exchange that does not terminate.
-const TURNS_MAX: u32 = 100_000;
+const FLIGHTS_MAX: u32 = 100_000;
 /// Virtual time at which all frames are exchanged.
 const NOW_MS: u64 = 1;
 /// A later virtual time, by which the engines have sent everything that they delay.
@@ -29,7 +29,7 @@ const LATER_MS: u64 = NOW_MS + 1_000;
 
 /// Role of the second side of a pair, which dials. The first side is always a hub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Other {
+pub(crate) enum DiallerRole {
     /// An edge of one site.
     Edge,
     /// Another hub.
@@ -37,14 +37,14 @@ pub(crate) enum Other {
 }
 
 /// Two in-memory replicas to sync: a hub, and an edge or another hub.
-pub(crate) struct Pair {
+pub(crate) struct ReplicaPair {
     pub(crate) replicas: [Replica<MemoryStore>; 2],
-    other: Other,
+    other: DiallerRole,
 }
 
 /// Traffic sent and CPU time used by one side of a sync exchange.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(crate) struct Said {
+pub(crate) struct SideStats {
     pub(crate) frames: u64,
     pub(crate) bytes: u64,
     /// Bytes in frames that carry events.
@@ -52,35 +52,35 @@ pub(crate) struct Said {
     /// CPU seconds of this side, excluding the merging of received events.
     pub(crate) cpu: f64,
     /// Number of flights, by either side, before this side first sent events.
-    pub(crate) turns_before_events: Option<u32>,
+    pub(crate) flights_before_events: Option<u32>,
 }
 
 /// Statistics of one completed sync exchange between a pair of replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(crate) struct Exchange {
+pub(crate) struct ExchangeStats {
     /// Statistics of the first and the second side.
-    pub(crate) said: [Said; 2],
+    pub(crate) sides: [SideStats; 2],
     /// Total number of one-way message flights.
-    pub(crate) turns: u32,
+    pub(crate) flights: u32,
 }
 
-impl Exchange {
+impl ExchangeStats {
     /// Returns the number of flights before every side that has events starts sending them, or all flights if no events
     /// were sent.
-    pub(crate) fn turns_before_events(&self) -> u32 {
-        let before = self.said.iter().filter_map(|said| said.turns_before_events).max();
-        before.unwrap_or(self.turns)
+    pub(crate) fn flights_before_events(&self) -> u32 {
+        let before = self.sides.iter().filter_map(|stats| stats.flights_before_events).max();
+        before.unwrap_or(self.flights)
     }
 }
 
-impl Pair {
+impl ReplicaPair {
     /// Creates a hub and a second side, both enrolled and with no events of their own.
-    pub(crate) fn enrolled(other: Other) -> Self {
+    pub(crate) fn enrolled(other: DiallerRole) -> Self {
         let enrolled = match other {
-            Other::Edge => testing::enrolled(&HUBS[..1], &[(NAMESPACE, SITE, KEYS[1])]),
-            Other::Hub => testing::enrolled(&HUBS, &[]),
+            DiallerRole::Edge => testing::enrolled(&HUBS[..1], &[(NAMESPACE, SITE, KEYS[1])]),
+            DiallerRole::Hub => testing::enrolled(&HUBS, &[]),
         };
-        Self::holding(&enrolled, other)
+        Self::from_enrolment(&enrolled, other)
     }
 
     /// Creates two hubs with no events of their own, and `others` further enrolled hubs to write with.
@@ -90,7 +90,7 @@ impl Pair {
         let others = names.iter().map(String::as_str).zip(keys.clone());
         let enrolled = testing::enrolled(&HUBS.into_iter().chain(others).collect::<Vec<_>>(), &[]);
         let writers = keys.map(|key| opened(&enrolled, key)).collect();
-        (Self::holding(&enrolled, Other::Hub), writers)
+        (Self::from_enrolment(&enrolled, DiallerRole::Hub), writers)
     }
 
     /// Creates two hubs of a fleet with `sites` sites, each of which is a scope.
@@ -98,22 +98,22 @@ impl Pair {
         let names: Vec<String> = (0..sites).map(crate::rig::fleet::site).collect();
         let members: Vec<_> =
             names.iter().zip(KEYS[1] + 1..).map(|(site, key)| (NAMESPACE, site.as_str(), key)).collect();
-        Self::holding(&testing::enrolled(&HUBS, &members), Other::Hub)
+        Self::from_enrolment(&testing::enrolled(&HUBS, &members), DiallerRole::Hub)
     }
 
-    fn holding(enrolled: &Replica<MemoryStore>, other: Other) -> Self {
+    fn from_enrolment(enrolled: &Replica<MemoryStore>, other: DiallerRole) -> Self {
         Self { replicas: KEYS.map(|key| opened(enrolled, key)), other }
     }
 
     /// Copies all events between the two sides directly, bypassing the sync protocol.
-    pub(crate) fn carry(&mut self) {
+    pub(crate) fn copy_events(&mut self) {
         let [first, second] = &mut self.replicas;
         testing::carry(first, second);
         testing::carry(second, first);
     }
 
     /// Connects the two sides, and passes frames until both are in sync and have nothing more to send.
-    pub(crate) fn exchange(&mut self) -> anyhow::Result<Exchange> {
+    pub(crate) fn exchange(&mut self) -> anyhow::Result<ExchangeStats> {
         let kinds = [PeerKind::Hub { name: "hub-1".to_owned(), region: "eu".to_owned() }, self.other.kind()];
         let interests = [Interest::All, self.other.interest()];
         let info = |side: usize, dialled| PeerInfo {
@@ -122,18 +122,18 @@ impl Pair {
             dialled,
         };
         let mut engines =
-            [0, 1].map(|side| Engine::new(EngineConfig::new(info(side, false), interests[side].clone())));
-        let mut exchange = Exchange::default();
+            [0, 1].map(|side| SyncEngine::new(EngineConfig::new(info(side, false), interests[side].clone())));
+        let mut exchange = ExchangeStats::default();
         let mut outs = [vec![], vec![]];
         // The second side dials.
         for (side, dialled) in [(0, false), (1, true)] {
-            let input = Input::Connected { session: SESSION, peer: info(1 - side, dialled) };
+            let input = EngineInput::Connected { session: SESSION, peer: info(1 - side, dialled) };
             let cpu = thread_cpu_seconds();
             engines[side].handle(NOW_MS, input, &mut self.replicas[side], &mut outs[side])?;
-            exchange.said[side].cpu += thread_cpu_seconds() - cpu;
+            exchange.sides[side].cpu += thread_cpu_seconds() - cpu;
         }
-        let in_sync = |engine: &Engine| engine.peers().iter().all(|peer| peer.lag_events == 0);
-        let mut turns = 0;
+        let in_sync = |engine: &SyncEngine| engine.peers().iter().all(|peer| peer.lag_events == 0);
+        let mut flights = 0;
         let mut side = 1;
         loop {
             if outs.iter().all(Vec::is_empty) {
@@ -142,29 +142,34 @@ impl Pair {
                 }
                 // Hubs delay some data for each other. A later tick makes them send it.
                 for side in [0, 1] {
-                    engines[side].handle(LATER_MS, Input::Tick, &mut self.replicas[side], &mut outs[side])?;
+                    engines[side].handle(
+                        LATER_MS,
+                        EngineInput::Tick,
+                        &mut self.replicas[side],
+                        &mut outs[side],
+                    )?;
                 }
                 ensure!(
                     outs.iter().any(|out| !out.is_empty()),
                     "the engines are not in sync but have nothing to send"
                 );
             }
-            ensure!(turns < TURNS_MAX, "the exchange did not terminate");
+            ensure!(flights < FLIGHTS_MAX, "the exchange did not terminate");
             let sent = std::mem::take(&mut outs[side]);
             if !sent.is_empty() {
                 let other = 1 - side;
-                let said = &mut exchange.said;
-                let carrying = Carrying {
+                let stats = &mut exchange.sides;
+                let carrying = ReceivingSide {
                     engine: &mut engines[other],
                     replica: &mut self.replicas[other],
                     out: &mut outs[other],
                 };
-                carrying.carry(sent, side, turns, said)?;
-                turns += 1;
+                carrying.receive(sent, side, flights, stats)?;
+                flights += 1;
             }
             side = 1 - side;
         }
-        exchange.turns = turns;
+        exchange.flights = flights;
         let [first, second] = &self.replicas;
         let shared = first.scopes().filter(|scope| interests[1].contains(scope));
         for scope in shared {
@@ -181,45 +186,56 @@ fn opened(enrolled: &Replica<MemoryStore>, key: u16) -> Replica<MemoryStore> {
 }
 
 /// The engine, replica and output queue of the side that receives a flight of frames.
-struct Carrying<'a> {
-    engine: &'a mut Engine,
+struct ReceivingSide<'a> {
+    engine: &'a mut SyncEngine,
     replica: &'a mut Replica<MemoryStore>,
     out: &'a mut Vec<Output>,
 }
 
-impl Carrying<'_> {
-    fn carry(self, sent: Vec<Output>, from: usize, turn: u32, said: &mut [Said; 2]) -> anyhow::Result<()> {
+impl ReceivingSide<'_> {
+    fn receive(
+        self,
+        sent: Vec<Output>,
+        from: usize,
+        turn: u32,
+        stats: &mut [SideStats; 2],
+    ) -> anyhow::Result<()> {
         for output in sent {
             let Output::Send { bytes, class, .. } = output else {
                 anyhow::bail!("an exchange between honest sides goes on: {output:?}")
             };
             let events = class != Class::Control;
             let length = bytes.len() as u64;
-            let speaker = &mut said[from];
+            let speaker = &mut stats[from];
             speaker.frames += 1;
             speaker.bytes += length;
             if events {
                 speaker.event_bytes += length;
-                speaker.turns_before_events.get_or_insert(turn);
+                speaker.flights_before_events.get_or_insert(turn);
             }
             let cpu = thread_cpu_seconds();
-            self.engine.handle(NOW_MS, Input::Frame { session: SESSION, bytes }, self.replica, self.out)?;
+            self.engine.handle(
+                NOW_MS,
+                EngineInput::Frame { session: SESSION, bytes },
+                self.replica,
+                self.out,
+            )?;
             if !events {
-                said[1 - from].cpu += thread_cpu_seconds() - cpu;
+                stats[1 - from].cpu += thread_cpu_seconds() - cpu;
             }
         }
         if self.engine.wants_commit() {
             let changed = self.replica.commit()?.scopes.into_iter().collect();
-            self.engine.handle(NOW_MS, Input::Committed { changed }, self.replica, self.out)?;
+            self.engine.handle(NOW_MS, EngineInput::Committed { changed }, self.replica, self.out)?;
         }
         if self.engine.next_timeout().is_some_and(|at| at <= NOW_MS) {
-            self.engine.handle(NOW_MS, Input::Tick, self.replica, self.out)?;
+            self.engine.handle(NOW_MS, EngineInput::Tick, self.replica, self.out)?;
         }
         Ok(())
     }
 }
 
-impl Other {
+impl DiallerRole {
     fn kind(self) -> PeerKind {
         match self {
             Self::Edge => PeerKind::Site {
@@ -251,29 +267,32 @@ mod tests {
     use crate::rig::workload;
 
     #[test]
-    fn an_exchange_brings_what_is_missing_and_counts_it() {
-        for other in [Other::Edge, Other::Hub] {
-            let mut pair = Pair::enrolled(other);
+    fn exchange_transfers_and_counts_missing_events() {
+        for other in [DiallerRole::Edge, DiallerRole::Hub] {
+            let mut pair = ReplicaPair::enrolled(other);
             for profile in 0..20 {
                 pair.replicas[0].write(workload::make(profile)).expect("a hub writes profiles");
             }
             pair.replicas[0].commit().expect("memory does not fail");
             let exchange = pair.exchange().expect("an exchange");
-            let [hub, other] = exchange.said;
+            let [hub, other] = exchange.sides;
             assert!(hub.event_bytes > 0 && hub.event_bytes < hub.bytes, "{exchange:?}");
             assert!(other.event_bytes == 0 && other.bytes > 0, "only the hub had something: {exchange:?}");
-            assert!(exchange.turns_before_events() < exchange.turns, "{exchange:?}");
+            assert!(exchange.flights_before_events() < exchange.flights, "{exchange:?}");
         }
     }
 
     #[test]
-    fn two_that_are_in_sync_send_no_events() {
-        let mut pair = Pair::enrolled(Other::Edge);
+    fn replicas_in_sync_send_no_events() {
+        let mut pair = ReplicaPair::enrolled(DiallerRole::Edge);
         pair.replicas[0].write(workload::make(1)).expect("a hub writes profiles");
         pair.replicas[0].commit().expect("memory does not fail");
-        pair.carry();
+        pair.copy_events();
         let exchange = pair.exchange().expect("an exchange");
-        assert!(exchange.said.iter().all(|said| said.event_bytes == 0 && said.frames > 0), "{exchange:?}");
-        assert_eq!(exchange.turns_before_events(), exchange.turns);
+        assert!(
+            exchange.sides.iter().all(|stats| stats.event_bytes == 0 && stats.frames > 0),
+            "{exchange:?}"
+        );
+        assert_eq!(exchange.flights_before_events(), exchange.flights);
     }
 }

@@ -8,7 +8,7 @@ pub(crate) struct Resident {
     /// All resident memory, including program text and shared libraries (`VmRSS`).
     pub(crate) total: u64,
     /// Anonymous resident memory: heap and stacks (`RssAnon`).
-    pub(crate) own: u64,
+    pub(crate) anonymous: u64,
     /// Peak of total resident memory (`VmHWM`).
     pub(crate) peak: u64,
 }
@@ -25,34 +25,34 @@ pub(crate) fn resident(pid: u32) -> anyhow::Result<Resident> {
         let kib: u64 = line.trim().trim_end_matches(" kB").parse()?;
         anyhow::Ok(kib * 1024)
     };
-    Ok(Resident { total: field("VmRSS:")?, own: field("RssAnon:")?, peak: field("VmHWM:")? })
+    Ok(Resident { total: field("VmRSS:")?, anonymous: field("RssAnon:")?, peak: field("VmHWM:")? })
 }
 
 /// Cumulative bytes written by a process, from `/proc/PID/io`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Written {
+pub(crate) struct BytesWritten {
     /// Bytes passed to write system calls, for any kind of file (`wchar`).
-    pub(crate) given: u64,
+    pub(crate) syscall_bytes: u64,
     /// Bytes of page cache dirtied for block devices (`write_bytes`). Always zero on tmpfs.
     pub(crate) pages: u64,
 }
 
-impl Written {
+impl BytesWritten {
     /// Returns the bytes written since the earlier reading `before`.
     pub(crate) fn since(self, before: Self) -> Self {
-        Self { given: self.given - before.given, pages: self.pages - before.pages }
+        Self { syscall_bytes: self.syscall_bytes - before.syscall_bytes, pages: self.pages - before.pages }
     }
 }
 
 /// Returns the bytes that a process has written so far.
-pub(crate) fn written(pid: u32) -> anyhow::Result<Written> {
+pub(crate) fn written(pid: u32) -> anyhow::Result<BytesWritten> {
     let path = format!("/proc/{pid}/io");
     let text = std::fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
     let field = |name: &str| {
         let value = text.lines().find_map(|line| line.strip_prefix(name));
         anyhow::Ok(value.with_context(|| format!("{name} in {path}"))?.trim().parse()?)
     };
-    Ok(Written { given: field("wchar:")?, pages: field("write_bytes:")? })
+    Ok(BytesWritten { syscall_bytes: field("wchar:")?, pages: field("write_bytes:")? })
 }
 
 /// Returns the CPU time of the calling thread in seconds. Other load on the machine does not count.

@@ -4,19 +4,19 @@ use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 /// Minimum interval between messages, on a terminal and otherwise.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
+const MESSAGE_INTERVALS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
 /// Rate-limited progress indicator for one phase of a run.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub(crate) struct ProgressReporter {
     what: String,
     of: u64,
     started: Instant,
-    said: Instant,
+    last_printed: Instant,
     terminal: bool,
 }
 
-impl Progress {
+impl ProgressReporter {
     /// Starts a phase with `of` steps, and prints its first message.
     pub(crate) fn new(what: impl Into<String>, of: u64) -> Self {
         let now = Instant::now();
@@ -24,23 +24,23 @@ impl Progress {
             what: what.into(),
             of,
             started: now,
-            said: now,
+            last_printed: now,
             terminal: std::io::stderr().is_terminal(),
         };
-        progress.say(0);
+        progress.print(0);
         progress
     }
 
     /// Prints the number of completed steps, unless the last message was too recent.
     pub(crate) fn at(&mut self, done: u64) {
-        let pause = if self.terminal { PAUSES.0 } else { PAUSES.1 };
-        if self.said.elapsed() >= pause {
-            self.said = Instant::now();
-            self.say(done);
+        let pause = if self.terminal { MESSAGE_INTERVALS.0 } else { MESSAGE_INTERVALS.1 };
+        if self.last_printed.elapsed() >= pause {
+            self.last_printed = Instant::now();
+            self.print(done);
         }
     }
 
-    fn say(&self, done: u64) {
+    fn print(&self, done: u64) {
         let Self { what, of, started, .. } = self;
         let seconds = started.elapsed().as_secs();
         if self.terminal {
@@ -53,7 +53,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressReporter {
     fn drop(&mut self) {
         if self.terminal {
             eprint!("\r\x1b[K");

@@ -12,18 +12,18 @@ use driftless_core::testing::random::Random;
 /// Size of the IPv4 and UDP headers, counted for every datagram.
 const HEADER_BYTES: u64 = 28;
 /// Maximum queueing delay. Datagrams that would wait longer are dropped, as by a modem with a full buffer.
-const BUFFER: Duration = Duration::from_secs(1);
+const QUEUE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Bandwidth and one-way latency of a simulated link, the same in both directions.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Link {
+pub(crate) struct LinkShape {
     pub(crate) kbit_per_second: u64,
     pub(crate) latency: Duration,
 }
 
 /// Traffic that has passed through the relay.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Passed {
+pub(crate) struct RelayTraffic {
     /// Bytes to the hub, including headers.
     pub(crate) up: u64,
     /// Bytes to the edge, including headers.
@@ -34,7 +34,7 @@ pub(crate) struct Passed {
     pub(crate) dropped: u64,
 }
 
-impl Passed {
+impl RelayTraffic {
     /// Returns the traffic since `earlier`.
     pub(crate) fn since(self, earlier: Self) -> Self {
         Self {
@@ -60,11 +60,11 @@ impl Passed {
 #[derive(Debug)]
 pub(crate) struct Relay {
     address: SocketAddr,
-    counters: Arc<Counters>,
+    counters: Arc<RelayCounters>,
 }
 
 #[derive(Debug, Default)]
-struct Counters {
+struct RelayCounters {
     up: AtomicU64,
     down: AtomicU64,
     datagrams: AtomicU64,
@@ -74,7 +74,7 @@ struct Counters {
     edge: Mutex<Option<(SocketAddr, Instant)>>,
 }
 
-impl Counters {
+impl RelayCounters {
     fn edge(&self) -> Option<(SocketAddr, Instant)> {
         *self.edge.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -94,17 +94,17 @@ impl Relay {
     }
 
     /// Opens a relay to `hub` that simulates `link`, if one is given.
-    pub(crate) fn over(hub: SocketAddr, link: Option<Link>) -> anyhow::Result<Self> {
+    pub(crate) fn over(hub: SocketAddr, link: Option<LinkShape>) -> anyhow::Result<Self> {
         let to_edge = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         let to_hub = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         to_hub.connect(hub)?;
         let address = to_edge.local_addr()?;
-        let counters = Arc::new(Counters::default());
-        let up = Way { from: to_edge.try_clone()?, to: to_hub.try_clone()?, is_up: true };
-        let down = Way { from: to_hub, to: to_edge, is_up: false };
+        let counters = Arc::new(RelayCounters::default());
+        let up = RelayDirection { from: to_edge.try_clone()?, to: to_hub.try_clone()?, is_up: true };
+        let down = RelayDirection { from: to_hub, to: to_edge, is_up: false };
         for (name, way) in [("relay-up", up), ("relay-down", down)] {
             let counters = Arc::clone(&counters);
-            thread::Builder::new().name(name.to_owned()).spawn(move || way.carry(link, &counters))?;
+            thread::Builder::new().name(name.to_owned()).spawn(move || way.forward(link, &counters))?;
         }
         Ok(Self { address, counters })
     }
@@ -115,7 +115,7 @@ impl Relay {
     }
 
     /// Sets the random packet loss in each direction, per 1,000 datagrams. Lost datagrams are still counted as traffic.
-    pub(crate) fn lose(&self, per_mille: u64) {
+    pub(crate) fn set_loss(&self, per_mille: u64) {
         self.counters.loss_per_mille.store(per_mille, Ordering::Relaxed);
     }
 
@@ -125,24 +125,24 @@ impl Relay {
     }
 
     /// Returns the traffic since the relay was opened.
-    pub(crate) fn passed(&self) -> Passed {
+    pub(crate) fn traffic(&self) -> RelayTraffic {
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let Counters { up, down, datagrams, dropped, .. } = &*self.counters;
-        Passed { up: of(up), down: of(down), datagrams: of(datagrams), dropped: of(dropped) }
+        let RelayCounters { up, down, datagrams, dropped, .. } = &*self.counters;
+        RelayTraffic { up: of(up), down: of(down), datagrams: of(datagrams), dropped: of(dropped) }
     }
 }
 
 /// The sockets for one direction of a relay.
-struct Way {
+struct RelayDirection {
     from: UdpSocket,
     to: UdpSocket,
     is_up: bool,
 }
 
-impl Way {
+impl RelayDirection {
     /// Forwards datagrams until the process exits. A simulated link serialises them at its rate, and delivers each
     /// after its latency.
-    fn carry(self, link: Option<Link>, counters: &Arc<Counters>) {
+    fn forward(self, link: Option<LinkShape>, counters: &Arc<RelayCounters>) {
         let mut buffer = vec![0; 65_536];
         let delayed = link.map(|_| self.delayed(Arc::clone(counters)));
         let mut free_at = Instant::now();
@@ -155,7 +155,7 @@ impl Way {
             let on_wire = bytes as u64 + HEADER_BYTES;
             let now = Instant::now();
             free_at = free_at.max(now);
-            if free_at - now > BUFFER {
+            if free_at - now > QUEUE_DELAY_MAX {
                 counters.dropped.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
@@ -174,7 +174,7 @@ impl Way {
     }
 
     /// Starts a thread that sends each datagram at its due time.
-    fn delayed(&self, counters: Arc<Counters>) -> mpsc::Sender<(Instant, Vec<u8>)> {
+    fn delayed(&self, counters: Arc<RelayCounters>) -> mpsc::Sender<(Instant, Vec<u8>)> {
         let (queue, queued) = mpsc::channel::<(Instant, Vec<u8>)>();
         let to = self.to.try_clone().expect("a socket can be cloned");
         let is_up = self.is_up;
@@ -189,7 +189,7 @@ impl Way {
 }
 
 /// Sends a datagram, ignoring errors: it is then lost as on any link, and QUIC retransmits.
-fn send(to: &UdpSocket, is_up: bool, datagram: &[u8], counters: &Counters) {
+fn send(to: &UdpSocket, is_up: bool, datagram: &[u8], counters: &RelayCounters) {
     let _ = match (is_up, counters.edge()) {
         (true, _) => to.send(datagram),
         (false, Some((edge, _))) => to.send_to(datagram, edge),

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
 use serde_json::{Value, json};
 
 /// Timestamp of all events. No measurement depends on it.
@@ -20,13 +20,13 @@ pub(crate) fn profile(number: usize) -> Document {
 
 /// Returns a write that creates a profile of about 1 KB. It selects no site, so that only replication is measured and
 /// edges apply no configuration.
-pub(crate) fn make(number: usize) -> Write {
-    Write::new(profile(number), ChangeRequest::Put(resource(number)), BY, TIME_MS)
+pub(crate) fn make(number: usize) -> DocumentWrite {
+    DocumentWrite::new(profile(number), ChangeRequest::Put(resource(number)), BY, TIME_MS)
 }
 
 /// Returns a write that changes one field of a profile.
-pub(crate) fn change(number: usize, value: u64) -> Write {
-    Write::new(profile(number), ChangeRequest::MergePatch(patch(value)), BY, TIME_MS)
+pub(crate) fn change(number: usize, value: u64) -> DocumentWrite {
+    DocumentWrite::new(profile(number), ChangeRequest::MergePatch(patch(value)), BY, TIME_MS)
 }
 
 /// Returns the merge patch of [`change`].

@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use driftless_sync::sim::{Faults, Link, Links, Outage, Rate, Scenario, Work};
+use driftless_sync::sim::{
+    LinkProperties, Outage, Rate, Scenario, ScenarioFaults, ScenarioLinks, ScenarioWorkload,
+};
 use serde::Deserialize;
 
 use super::recordings::{self, RecordingFile};
@@ -23,7 +25,7 @@ const MS_PER_HOUR: f64 = 3_600_000.0;
 /// A scenario as written in its TOML file.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct File {
+pub(super) struct ScenarioFile {
     #[serde(skip)]
     pub(super) name: String,
     pub(super) about: String,
@@ -123,7 +125,7 @@ impl Default for LinksFile {
     }
 }
 
-impl File {
+impl ScenarioFile {
     /// Reads a scenario from a file.
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
         let about = || {
@@ -168,8 +170,8 @@ impl File {
 }
 
 impl LinksFile {
-    fn links(&self) -> anyhow::Result<Links> {
-        Ok(Links {
+    fn links(&self) -> anyhow::Result<ScenarioLinks> {
+        Ok(ScenarioLinks {
             within_region: self.within_region.link()?,
             between_regions: self.between_regions.link()?,
             edges: self.edges.link()?,
@@ -179,34 +181,34 @@ impl LinksFile {
 }
 
 impl LinkFile {
-    fn link(&self) -> anyhow::Result<Link> {
+    fn link(&self) -> anyhow::Result<LinkProperties> {
         let rate = match (self.kbit_per_second, self.recordings.is_empty()) {
             (Some(kbit), true) => Rate::Constant(kbit * 1_000 / 8),
             (None, false) => Rate::Recorded(recordings::read(&self.recordings)?),
             _ => anyhow::bail!("a link has either kbit_per_second or recordings"),
         };
         let [from_ms, to_ms] = self.latency_ms;
-        Ok(Link { latency_ms: from_ms..to_ms.max(from_ms) + 1, jitter_ms: self.jitter_ms, rate })
+        Ok(LinkProperties { latency_ms: from_ms..to_ms.max(from_ms) + 1, jitter_ms: self.jitter_ms, rate })
     }
 }
 
 impl WorkFile {
-    fn work(&self, machines: usize) -> Work {
-        Work {
+    fn work(&self, machines: usize) -> ScenarioWorkload {
+        ScenarioWorkload {
             operator_every_ms: every_ms(self.operator_changes_per_hour),
             burst_max: 1,
             machine_every_ms: every_ms(self.machine_changes_per_hour * machines as f64),
             machines_per_followed: self.followed_one_in,
             policies_ms: self.policies_at_seconds.iter().copied().map(ms).collect(),
             until_ms: self.until_seconds.map(ms),
-            ..Work::default()
+            ..ScenarioWorkload::default()
         }
     }
 }
 
 impl FaultsFile {
-    fn faults(&self) -> Faults {
-        Faults {
+    fn faults(&self) -> ScenarioFaults {
+        ScenarioFaults {
             break_every_ms: ms(self.break_every_seconds),
             partition_every_ms: ms(self.partition_every_seconds),
             region_partition_every_ms: ms(self.region_partition_every_seconds),
@@ -219,7 +221,7 @@ impl FaultsFile {
                 down_ms: ms(outage.down_seconds),
                 return_ms: ms(outage.return_seconds),
             }),
-            ..Faults::default()
+            ..ScenarioFaults::default()
         }
     }
 }

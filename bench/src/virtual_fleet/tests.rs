@@ -1,30 +1,30 @@
 #![allow(clippy::unwrap_used)]
 
 use driftless_core::testing::skipped;
-use driftless_sync::sim::{Report, run};
+use driftless_sync::sim::{SimulationReport, run};
 
 use super::recordings::{rates, shared_data, tar};
 use super::*;
 
-fn built_in(name: &str) -> File {
+fn built_in(name: &str) -> ScenarioFile {
     let (name, text) = file::BUILT_IN.into_iter().find(|(built_in, _)| *built_in == name).unwrap();
-    File::parse(name, text).unwrap()
+    ScenarioFile::parse(name, text).unwrap()
 }
 
-fn passes(file: &File) -> Report {
+fn passes(file: &ScenarioFile) -> SimulationReport {
     run(&file.scenario().unwrap(), file.seed).unwrap_or_else(|failure| panic!("{failure}"))
 }
 
 /// Returns the `federation` scenario with fewer and smaller sites, and a normal day's faults compressed into its hour.
-fn small_federation() -> File {
+fn small_federation() -> ScenarioFile {
     let (name, text) = file::BUILT_IN.into_iter().find(|(name, _)| *name == "federation").unwrap();
     let text = text
         .replace("region_partition_every_seconds = 7200", "region_partition_every_seconds = 400")
         .replace("partition_seconds = 900", "partition_seconds = 120")
         .replace("hub_failure_every_seconds = 3600", "hub_failure_every_seconds = 300")
         .replace("hub_failure_seconds = 300", "hub_failure_seconds = 60");
-    let file = File::parse(name, &text).unwrap();
-    File { sites: 25, machines_per_site: 20, busy_seconds: 3_600, ..file }
+    let file = ScenarioFile::parse(name, &text).unwrap();
+    ScenarioFile { sites: 25, machines_per_site: 20, busy_seconds: 3_600, ..file }
 }
 
 #[test]
@@ -41,20 +41,20 @@ fn a_federation_loses_nothing_and_receives_each_event_about_once() {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let file = File { busy_seconds: 600, ..small_federation() };
+    let file = ScenarioFile { busy_seconds: 600, ..small_federation() };
     let first = passes(&file);
     let second = passes(&file);
     assert_eq!(first, second);
-    assert_ne!(first.trace, passes(&File { seed: 2, ..file }).trace);
+    assert_ne!(first.trace, passes(&ScenarioFile { seed: 2, ..file }).trace);
 }
 
 /// The hubs' cost for a reconnecting edge depends on the events that it missed, not on the size of the log.
 #[test]
 #[ignore = "second tier: large"]
-fn returning_costs_the_same_whatever_the_size_of_the_log() {
-    let file = File { sites: 100, ..built_in("outage") };
+fn reconnect_cost_is_independent_of_log_size() {
+    let file = ScenarioFile { sites: 100, ..built_in("outage") };
     let small = passes(&file);
-    let large = passes(&File { history_per_site: 40, ..file });
+    let large = passes(&ScenarioFile { history_per_site: 40, ..file });
     assert!(large.events > 2 * small.events, "{} and {}", small.events, large.events);
     let small = small.returned.unwrap();
     let large = large.returned.unwrap();
@@ -75,7 +75,7 @@ fn a_policy_reaches_sites_on_recorded_links() {
     if !shared_data().exists() {
         return skipped("data", &format!("{} is not there", shared_data().display()));
     }
-    let report = passes(&File { sites: 100, ..built_in("policy") });
+    let report = passes(&ScenarioFile { sites: 100, ..built_in("policy") });
     // Each of the three changes reaches every node except its writer.
     assert_eq!((report.policy_ms.len(), report.not_arrived), (3 * (report.nodes - 1), 0));
     let p99 = report.policy_ms.iter().map(|ms| *ms as f64).collect::<Samples>().percentile(99.0).unwrap();
@@ -83,7 +83,7 @@ fn a_policy_reaches_sites_on_recorded_links() {
 }
 
 #[test]
-fn flags_win_over_the_file() {
+fn flags_override_scenario_file() {
     let flags = VirtualFleet { sites: Some(7), seed: Some(9), busy: Some(3), ..VirtualFleet::default() };
     let file = flags.file(true).unwrap();
     assert_eq!((file.sites, file.seed, file.busy_seconds, file.regions), (7, 9, 3, 2));
@@ -92,8 +92,8 @@ fn flags_win_over_the_file() {
 }
 
 #[test]
-fn a_scenario_that_says_nothing_sensible_is_refused() {
-    let parse = |text: &str| File::parse("mine", text);
+fn invalid_scenario_is_rejected() {
+    let parse = |text: &str| ScenarioFile::parse("mine", text);
     let head =
         "about = ''\nregions = 1\nhubs_per_region = 1\nsites = 1\nmachines_per_site = 1\nbusy_seconds = 1\n";
     assert!(parse(head).unwrap().scenario().is_ok());
@@ -108,7 +108,7 @@ fn a_scenario_that_says_nothing_sensible_is_refused() {
         let error = parse(&format!("{head}{wrong}")).unwrap().scenario().unwrap_err();
         assert!(format!("{error:#}").contains(why), "{error:#}");
     }
-    assert!(File { sites: 70_000, ..parse(head).unwrap() }.scenario().is_err());
+    assert!(ScenarioFile { sites: 70_000, ..parse(head).unwrap() }.scenario().is_err());
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Verification of revocation proofs, which consist only of events signed by the fleet authority.
 
-use super::{Authority, Claim};
-use crate::event::record::Record;
-use crate::event::record::group::Group;
+use super::{Authority, KeyClaim};
+use crate::event::record::LogRecord;
+use crate::event::record::group::EventGroup;
 use crate::ids::{Author, FleetId};
 use crate::name::Scope;
 
@@ -17,21 +17,21 @@ pub const PROOF_RECORDS_MAX: usize = 1_024;
 pub fn proves_revocation(fleet: FleetId, key: &Author, records: &[impl AsRef<[u8]>]) -> bool {
     let mut authority = Authority::new(fleet);
     let are_sound = records.len() <= PROOF_RECORDS_MAX
-        && records.iter().all(|bytes| match Record::decode(fleet, bytes.as_ref()) {
-            Ok(Record::Group(group)) => learn(&mut authority, key, &group),
-            Ok(Record::Gap(_) | Record::Fork(_) | Record::Closing(_)) | Err(_) => false,
+        && records.iter().all(|bytes| match LogRecord::decode(fleet, bytes.as_ref()) {
+            Ok(LogRecord::Group(group)) => add_revocation_group(&mut authority, key, &group),
+            Ok(LogRecord::Gap(_) | LogRecord::Fork(_) | LogRecord::Closing(_)) | Err(_) => false,
         });
     are_sound && authority.is_revoked(key)
 }
 
 /// Verifies a group and adds its revocations of `key` to `authority`. Returns false if it contains anything else.
-fn learn(authority: &mut Authority, key: &Author, group: &Group) -> bool {
+fn add_revocation_group(authority: &mut Authority, key: &Author, group: &EventGroup) -> bool {
     // `statements` yields revocations only for events of the fleet authority.
     *group.scope() == Scope::fleet()
         && group.verify().is_ok()
         && group.events().all(|event| match &authority.statements(event)[..] {
-            [said] if said.key == *key && matches!(said.claim, Claim::Revoked(_)) => {
-                authority.add(said);
+            [statement] if statement.key == *key && matches!(statement.claim, KeyClaim::Revoked(_)) => {
+                authority.add(statement);
                 true
             }
             _ => false,

@@ -14,12 +14,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Claim, Enrolment, Revoked, Statement};
+use super::{Enrolment, KeyClaim, KeyStatement, Revoked};
 use crate::document::DELETED_PATH;
-use crate::event::codec::{DecodeError, Reader, Writer};
-use crate::event::version_vector::Vector;
-use crate::event::{EXTENSION_BYTES_MAX, EXTENSION_DECOMMISSION, Event, Operation};
-use crate::ids::{Author, Boot};
+use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use crate::event::version_vector::VersionVector;
+use crate::event::{EXTENSION_BYTES_MAX, EXTENSION_DECOMMISSION, Event, RegisterOperation};
+use crate::ids::{Author, WriterEpoch};
 use crate::name::{Kind, NAME_BYTES_MAX, Scope, ScopeKind};
 
 /// Maximum number of chains in a tombstone's version vector. Only the longest are listed, leaving space for the keys.
@@ -35,14 +35,14 @@ const ERA_END: usize = TAG_BYTES + size_of::<u16>();
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Decommission {
     /// The version vector of the scope on the decommissioning node.
-    pub held: Vector,
+    pub held: VersionVector,
     /// All keys that nodes of the site ever had, with the names of the nodes. The tombstone revokes them.
     pub keys: BTreeMap<Author, String>,
 }
 
 impl Decommission {
     /// Creates a tombstone for a scope with this version vector and these keys of its nodes.
-    pub fn new(held: &Vector, keys: BTreeMap<Author, String>) -> Self {
+    pub fn new(held: &VersionVector, keys: BTreeMap<Author, String>) -> Self {
         let mut heads: Vec<_> = held.iter().collect();
         heads.sort_unstable_by_key(|(_, head)| std::cmp::Reverse(head.seq));
         heads.truncate(HEADS_MAX);
@@ -65,25 +65,32 @@ impl Decommission {
     }
 
     /// Returns an enrolment and a revocation for each node key. The revocation invalidates all of the key's events.
-    pub fn statements(&self, event: &Event) -> Vec<Statement> {
+    pub fn statements(&self, event: &Event) -> Vec<KeyStatement> {
         let header = event.header();
         let namespace = header.document.namespace();
         let site = header.document.name();
-        let statement =
-            |key: &Author, claim| Statement { key: *key, claim, chain: header.chain, seq: header.author_seq };
+        let statement = |key: &Author, claim| KeyStatement {
+            key: *key,
+            claim,
+            chain: header.chain,
+            seq: header.author_seq,
+        };
         let both = self.keys.iter().flat_map(|(key, node)| {
             let namespace = namespace.to_owned();
             let site = site.to_owned();
             let node = node.clone();
             let enrolment = Enrolment::Site { namespace, site, node };
-            [statement(key, Claim::Enrolled(enrolment)), statement(key, Claim::Revoked(Revoked::default()))]
+            [
+                statement(key, KeyClaim::Enrolled(enrolment)),
+                statement(key, KeyClaim::Revoked(Revoked::default())),
+            ]
         });
         both.collect()
     }
 
     /// Encodes the tombstone as the value of its event's header extension.
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer::default();
+        let mut writer = BinaryWriter::default();
         self.held.encode(&mut writer);
         writer.varint(self.keys.len() as u64);
         for (key, node) in &self.keys {
@@ -94,8 +101,8 @@ impl Decommission {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
-        let held = Vector::decode(&mut reader)?;
+        let mut reader = BinaryReader::new(bytes);
+        let held = VersionVector::decode(&mut reader)?;
         let mut keys = BTreeMap::new();
         for _ in 0..reader.count(KEYS_MAX, "decommissioned keys")? {
             let key = Author(reader.fixed("decommissioned key")?);
@@ -107,33 +114,33 @@ impl Decommission {
 }
 
 /// Returns the single operation of a tombstone.
-pub(crate) fn deletion() -> Operation {
-    Operation::Put { path: DELETED_PATH.to_owned(), value: "true".into() }
+pub(crate) fn deletion() -> RegisterOperation {
+    RegisterOperation::Put { path: DELETED_PATH.to_owned(), value: "true".into() }
 }
 
 /// Returns the latest era in a version vector of a scope. Only scopes of sites have more than one.
-pub fn era(scope: &Scope, vector: &Vector) -> u16 {
+pub fn era(scope: &Scope, vector: &VersionVector) -> u16 {
     let Some(tag) = tag(scope) else { return 0 };
     vector.iter().map(|(chain, _)| marked(&tag, &chain.boot)).max().unwrap_or(0)
 }
 
 /// Returns the era number encoded in a writer epoch, or 0 if it has no era prefix for this scope.
-pub(crate) fn marked_era(scope: &Scope, boot: &Boot) -> u16 {
+pub(crate) fn marked_era(scope: &Scope, boot: &WriterEpoch) -> u16 {
     tag(scope).map_or(0, |tag| marked(&tag, boot))
 }
 
-fn marked(tag: &[u8; TAG_BYTES], boot: &Boot) -> u16 {
+fn marked(tag: &[u8; TAG_BYTES], boot: &WriterEpoch) -> u16 {
     if boot.0.starts_with(tag) { u16::from_be_bytes([boot.0[TAG_BYTES], boot.0[TAG_BYTES + 1]]) } else { 0 }
 }
 
 /// Derives the writer epoch that a hub or the authority uses in an era of a scope. In era 0 it is unchanged.
-pub(crate) fn boot_in(scope: &Scope, era: u16, boot: &Boot) -> Boot {
+pub(crate) fn epoch_in_era(scope: &Scope, era: u16, boot: &WriterEpoch) -> WriterEpoch {
     let Some(tag) = tag(scope).filter(|_| era > 0) else { return *boot };
     let hash = blake3::derive_key("driftless boot of a later era v1", &boot.0);
-    let mut marked = Boot::default();
+    let mut marked = WriterEpoch::default();
     marked.0[..TAG_BYTES].copy_from_slice(&tag);
     marked.0[TAG_BYTES..ERA_END].copy_from_slice(&era.to_be_bytes());
-    marked.0[ERA_END..].copy_from_slice(&hash[..Boot::BYTES - ERA_END]);
+    marked.0[ERA_END..].copy_from_slice(&hash[..WriterEpoch::BYTES - ERA_END]);
     marked
 }
 
@@ -151,32 +158,32 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::event::ChainId;
-    use crate::event::version_vector::Head;
+    use crate::event::version_vector::ChainHead;
     use crate::ids::EventId;
 
-    fn vector(boots: &[Boot]) -> Vector {
-        let head = Head { seq: 3, id: EventId([1; 32]) };
+    fn vector(boots: &[WriterEpoch]) -> VersionVector {
+        let head = ChainHead { seq: 3, id: EventId([1; 32]) };
         boots.iter().map(|boot| (ChainId { author: Author([7; 32]), boot: *boot }, head)).collect()
     }
 
     #[test]
-    fn vectors_tell_their_era() {
+    fn era_is_derived_from_version_vector() {
         let scope = Scope::site("acme", "store-17");
         let other = Scope::site("acme", "store-18");
-        let drawn = [Boot([0x11; 16]), Boot([0x22; 16])];
+        let drawn = [WriterEpoch([0x11; 16]), WriterEpoch([0x22; 16])];
         assert_eq!(era(&scope, &vector(&drawn)), 0);
-        assert_eq!(boot_in(&scope, 0, &drawn[0]), drawn[0]);
-        let later = drawn.map(|boot| boot_in(&scope, 258, &boot));
+        assert_eq!(epoch_in_era(&scope, 0, &drawn[0]), drawn[0]);
+        let later = drawn.map(|boot| epoch_in_era(&scope, 258, &boot));
         assert_ne!(later[0], later[1]);
         assert_eq!(era(&scope, &vector(&[later[0], drawn[1]])), 258);
         assert_eq!(era(&other, &vector(&later)), 0, "another site's");
-        assert_eq!(boot_in(&Scope::fleet(), 1, &drawn[0]), drawn[0], "only sites go");
+        assert_eq!(epoch_in_era(&Scope::fleet(), 1, &drawn[0]), drawn[0], "only sites go");
     }
 
     #[test]
     fn records_round_trip() {
         let keys = [(Author([1; 32]), "pos-1".to_owned()), (Author([2; 32]), "pos-2".to_owned())];
-        let record = Decommission::new(&vector(&[Boot([3; 16])]), keys.into());
+        let record = Decommission::new(&vector(&[WriterEpoch([3; 16])]), keys.into());
         let bytes = record.encode();
         assert_eq!(Decommission::decode(&bytes).unwrap(), record);
         for cut in 0..bytes.len() {

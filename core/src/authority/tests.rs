@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 use crate::event::tests::{put, sample_header};
 use crate::event::{EVENT_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::ids::{Boot, EventId};
+use crate::ids::{EventId, WriterEpoch};
 
 const HUB: Author = Author([2; 32]);
 const EDGE: Author = Author([3; 32]);
@@ -21,7 +21,7 @@ fn authority() -> Authority {
 }
 
 #[test]
-fn each_kind_has_its_writers() {
+fn write_permissions_depend_on_kind_and_role() {
     use Kind::*;
     let authority = authority();
     let table = [
@@ -63,7 +63,7 @@ fn each_kind_has_its_writers() {
 }
 
 #[test]
-fn a_revocation_leaves_what_stands() {
+fn revocation_keeps_events_before_cutoff_valid() {
     let mut authority = authority();
     let mut header = sample_header();
     header.document = Document::new(Kind::Machine, "acme", "store-17.m1").unwrap();
@@ -83,14 +83,14 @@ fn a_revocation_leaves_what_stands() {
     assert_eq!(authority.effect(&header), Effect::Withdrawn);
     header.author_seq = 4;
     assert_eq!(authority.effect(&header), Effect::Effective);
-    header.chain.boot = Boot([9; 16]);
+    header.chain.boot = WriterEpoch([9; 16]);
     assert_eq!(authority.effect(&header), Effect::Withdrawn, "a boot that is not listed does not stand");
 }
 
 #[test]
-fn a_list_of_ten_thousand_sites_comes_in_parts_that_count_together() {
-    let boots = [Boot([1; 16]), Boot([2; 16])];
-    let mut stands = Standing::default();
+fn large_revocation_takes_effect_only_with_all_parts() {
+    let boots = [WriterEpoch([1; 16]), WriterEpoch([2; 16])];
+    let mut stands = RevocationCutoffs::default();
     let site = |number: u64| Scope::site("default", &format!("store-{number:05}"));
     for number in 0..10_000 {
         stands.let_stand(&site(number), boots[(number % 2) as usize], 2 + number % 3);
@@ -108,7 +108,7 @@ fn a_list_of_ten_thousand_sites_comes_in_parts_that_count_together() {
             (ChainId { author: HUB, boot: boots[(number % 2) as usize] }, seq);
         header
     };
-    let said: Vec<Statement> = events.iter().map(|event| authority.statement(event).unwrap()).collect();
+    let said: Vec<KeyStatement> = events.iter().map(|event| authority.statement(event).unwrap()).collect();
     for (held, statement) in said.iter().rev().enumerate() {
         assert!(!authority.is_revoked(&HUB), "{held} parts are no revocation");
         assert_eq!(authority.effect(&hub_wrote(9_999, 99)), Effect::Effective);
@@ -126,11 +126,11 @@ fn a_list_of_ten_thousand_sites_comes_in_parts_that_count_together() {
 }
 
 #[test]
-fn a_part_has_room_for_the_names_of_all_that_it_lists() {
+fn revocation_part_fits_ids_of_all_listed_heads() {
     let scope = |number: u64, name: &str| Scope::site(name, &format!("{name}{number:04}"));
     let boot = |number: u64| crate::testing::boot(number);
-    let standing = |heads: &mut dyn Iterator<Item = (Scope, Boot, u64)>| {
-        let mut stands = Standing::default();
+    let standing = |heads: &mut dyn Iterator<Item = (Scope, WriterEpoch, u64)>| {
+        let mut stands = RevocationCutoffs::default();
         heads.for_each(|(scope, boot, last)| stands.let_stand(&scope, boot, last));
         stands
     };
@@ -145,17 +145,17 @@ fn a_part_has_room_for_the_names_of_all_that_it_lists() {
             assert!(event.encoded_operations().len() <= EVENT_BYTES_MAX - 1_024);
             assert!(Event::decode(event.header().clone(), &event.encoded_operations()).is_ok());
             let scopes: usize = list.stands.values().flatten().map(|(_, scopes)| scopes.len()).sum();
-            assert_eq!(named_in(&event).len(), scopes);
+            assert_eq!(pinned_heads(&event).len(), scopes);
         }
     }
 }
 
 #[test]
-fn a_fork_of_the_authority_before_one_part_takes_the_revocation_back() {
+fn authority_fork_before_one_part_cancels_revocation() {
     let mut authority = authority();
-    let mut stands = Standing::default();
+    let mut stands = RevocationCutoffs::default();
     let scopes = [Scope::fleet(), Scope::profiles("acme"), Scope::site("acme", "store-17")];
-    scopes.iter().for_each(|scope| stands.let_stand(scope, Boot([1; 16]), 7));
+    scopes.iter().for_each(|scope| stands.let_stand(scope, WriterEpoch([1; 16]), 7));
     let lists = stands.lists_within(1);
     assert_eq!(lists.len(), 3);
     for (list, seq) in lists.iter().zip(1..) {
@@ -169,11 +169,11 @@ fn a_fork_of_the_authority_before_one_part_takes_the_revocation_back() {
 }
 
 /// Builds an authority event at `seq` that revokes `key`, keeping the events in `list` valid.
-fn revocation_of(key: Author, list: &List, seq: u64) -> Event {
+fn revocation_of(key: Author, list: &RevocationList, seq: u64) -> Event {
     revocation_naming(key, list, &Heads::new(), seq)
 }
 
-fn revocation_naming(key: Author, list: &List, heads: &Heads, seq: u64) -> Event {
+fn revocation_naming(key: Author, list: &RevocationList, heads: &Heads, seq: u64) -> Event {
     let mut header = sample_header();
     header.document = Document::new(Kind::Revocation, "", &format!("r1.{seq}")).unwrap();
     (header.chain.author, header.author_seq) = (Author([1; 32]), seq);
@@ -189,7 +189,7 @@ fn revocation_naming(key: Author, list: &List, heads: &Heads, seq: u64) -> Event
             operations.push(put(&format!("/spec/stands/{boot}/{last}"), &json!(scopes).to_string()));
         }
     }
-    if let Some(Part { list, number, of }) = &list.part {
+    if let Some(RevocationPart { list, number, of }) = &list.part {
         operations.push(put("/spec/part/list", &json!(list).to_string()));
         operations.extend(
             [("number", number), ("of", of)]

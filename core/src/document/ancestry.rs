@@ -5,10 +5,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::automerge::Standing;
-use super::causal_order::{History, Step};
-use super::{Role, Stamped};
-use crate::event::Operation;
+use super::automerge::MergedRegisters;
+use super::causal_order::{CausalHistory, CausalStep};
+use super::{EventRole, Stamped};
+use crate::event::RegisterOperation;
 
 /// Maximum number of lanes (vector clock components). A history needs about one per concurrent branch.
 pub(super) const LANES_MAX: usize = 64;
@@ -16,14 +16,17 @@ pub(super) const LANES_MAX: usize = 64;
 /// Returns each register's writes that no later write supersedes, considering only steps that pass `is_visible`.
 ///
 /// Returns `None` for a history with a checkpoint or too many branches. Costs O(steps × lanes).
-pub(super) fn standing(history: &History<'_>, is_shown: impl Fn(&Step<'_>) -> bool) -> Option<Standing> {
-    let mut clocks = Clocks::default();
-    let mut unseen: BTreeMap<&str, Vec<(usize, &Operation)>> = BTreeMap::new();
+pub(super) fn surviving_writes(
+    history: &CausalHistory<'_>,
+    is_visible: impl Fn(&CausalStep<'_>) -> bool,
+) -> Option<MergedRegisters> {
+    let mut clocks = LaneClocks::default();
+    let mut unseen: BTreeMap<&str, Vec<(usize, &RegisterOperation)>> = BTreeMap::new();
     for (index, step) in history.steps.iter().enumerate() {
         clocks.add(&step.dependencies, LANES_MAX)?;
         match step.role {
-            _ if !is_shown(step) => continue,
-            Role::Checkpoint(_) => return None,
+            _ if !is_visible(step) => continue,
+            EventRole::Checkpoint(_) => return None,
             _ => {}
         }
         for operation in step.role.operations(step.event) {
@@ -32,16 +35,16 @@ pub(super) fn standing(history: &History<'_>, is_shown: impl Fn(&Step<'_>) -> bo
             writes.push((index, operation));
         }
     }
-    let mut standing = Standing::default();
+    let mut standing = MergedRegisters::default();
     for (path, mut writes) in unseen {
         writes.sort_unstable_by_key(|(index, _)| Reverse(history.steps[*index].stamp));
         let (mut values, mut removals) = (vec![], vec![]);
         for (index, operation) in writes {
             let stamp = history.steps[index].stamp;
             match operation {
-                Operation::Put { value, .. } => values.push(Stamped { value: value.clone(), stamp }),
-                Operation::Delete { .. } => removals.push(stamp),
-                Operation::Unknown { .. } => {}
+                RegisterOperation::Put { value, .. } => values.push(Stamped { value: value.clone(), stamp }),
+                RegisterOperation::Delete { .. } => removals.push(stamp),
+                RegisterOperation::Unknown { .. } => {}
             }
         }
         if values.is_empty() {
@@ -57,14 +60,14 @@ pub(super) fn standing(history: &History<'_>, is_shown: impl Fn(&Step<'_>) -> bo
 
 /// Vector clocks for the steps of a history, which is partitioned into lanes: causally ordered sequences of steps.
 #[derive(Debug, Default)]
-pub(super) struct Clocks {
+pub(super) struct LaneClocks {
     /// The number of steps in each lane.
     lengths: Vec<usize>,
     /// For each step: its lane, and how many steps of each lane it has seen, itself included.
     steps: Vec<(usize, Vec<usize>)>,
 }
 
-impl Clocks {
+impl LaneClocks {
     /// Appends the next step to the first lane whose steps all precede it. Returns `None` if it would exceed
     /// `lanes_max`.
     pub(super) fn add(&mut self, dependencies: &[usize], lanes_max: usize) -> Option<()> {

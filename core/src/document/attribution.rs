@@ -20,7 +20,7 @@ impl DocumentState {
     }
 
     /// Returns the state with event ids replaced according to `names`. No further events may be applied to the result.
-    pub(crate) fn renamed(mut self, names: &BTreeMap<EventId, EventId>) -> Self {
+    pub(crate) fn with_mapped_ids(mut self, names: &BTreeMap<EventId, EventId>) -> Self {
         if names.is_empty() {
             return self;
         }

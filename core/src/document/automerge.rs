@@ -20,14 +20,14 @@ use super::{Stamp, Stamped};
 use crate::ids::EventId;
 
 /// One register write (put or delete) within an automerge change.
-pub(super) enum Write<'a> {
+pub(super) enum AutomergeWrite<'a> {
     Put { path: &'a str, value: &'a str, stamp: Stamp },
     Delete { path: &'a str, stamp: Stamp },
 }
 
 /// The result of a merge: for each register, the values and removals that no later write supersedes.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct MergedRegisters {
     /// Values by path, winner first. No list is empty.
     pub(super) values: BTreeMap<Arc<str>, Vec<Stamped>>,
     /// Removals that are concurrent with a surviving value, by path, greatest stamp first. No list is empty.
@@ -38,19 +38,19 @@ pub(super) struct Standing {
 ///
 /// Changes are applied in batches, one per linear run: a sequence of changes that each depend only on the previous one.
 /// A change sees the state at the start of its run, plus the run's earlier writes.
-pub(super) struct Engine {
+pub(super) struct AutomergeMerger {
     document: Automerge,
-    changes: Vec<Placed>,
+    changes: Vec<AddedChange>,
     /// Number of changes of each actor.
     actors: BTreeMap<[u8; ACTOR_BYTES], u64>,
     /// Changes that have been built but not yet applied to `document`.
     pending: Vec<Change>,
-    run: Run,
+    run: LinearRun,
 }
 
 /// The linear run of changes that is currently being extended.
 #[derive(Default)]
-struct Run {
+struct LinearRun {
     /// Dependencies of the run's first change. All of them have been applied to the automerge document.
     base: Vec<ChangeHash>,
     /// The registers that the run wrote, each with its latest operation.
@@ -58,7 +58,7 @@ struct Run {
 }
 
 /// The hash and operation counter of an automerge change that has been added.
-struct Placed {
+struct AddedChange {
     hash: ChangeHash,
     /// Greatest operation counter among this change and its ancestors.
     counter: u64,
@@ -70,14 +70,14 @@ const STAMP_BYTES: usize = 8 + EventId::BYTES;
 /// The value that encodes a removal, so that losing removals can be reported. No JSON text is empty.
 const REMOVED: &str = "";
 
-impl Engine {
+impl AutomergeMerger {
     pub(super) fn new() -> Self {
         Self {
             document: Automerge::new(),
             changes: Vec::new(),
             actors: BTreeMap::new(),
             pending: Vec::new(),
-            run: Run::default(),
+            run: LinearRun::default(),
         }
     }
 
@@ -89,7 +89,7 @@ impl Engine {
         &mut self,
         actor: [u8; ACTOR_BYTES],
         dependencies: &[usize],
-        writes: &[Write<'_>],
+        writes: &[AutomergeWrite<'_>],
     ) -> Result<usize, AutomergeError> {
         let index = self.changes.len();
         let continues = index > 0 && dependencies == [index - 1];
@@ -100,7 +100,7 @@ impl Engine {
             if !hashes.is_empty() {
                 self.flush()?;
             }
-            self.run = Run { base: hashes.clone(), written: BTreeMap::new() };
+            self.run = LinearRun { base: hashes.clone(), written: BTreeMap::new() };
         }
         let seen = dependencies.iter().map(|index| self.changes[*index].counter).max().unwrap_or(0);
         let actor_id = ActorId::from(actor);
@@ -120,19 +120,19 @@ impl Engine {
             extra_bytes: Vec::new(),
             author: None,
         });
-        self.changes.push(Placed { hash: change.hash(), counter });
+        self.changes.push(AddedChange { hash: change.hash(), counter });
         self.pending.push(change);
         Ok(index)
     }
 
     /// Returns the contents of every register with at least one value. Registers with only removals are
     /// absent.
-    pub(super) fn standing(&mut self) -> Result<Standing, AutomergeError> {
+    pub(super) fn merged_registers(&mut self) -> Result<MergedRegisters, AutomergeError> {
         self.flush()?;
-        let mut standing = Standing::default();
+        let mut standing = MergedRegisters::default();
         for path in self.document.keys(automerge::ROOT) {
             let found = self.document.get_all(automerge::ROOT, path.as_str())?;
-            let found = found.iter().map(|(value, _)| read_value(value));
+            let found = found.iter().map(|(value, _)| decode_value(value));
             let (removals, mut values): (Vec<Stamped>, Vec<Stamped>) =
                 found.partition(|stamped| *stamped.value == *REMOVED);
             if values.is_empty() {
@@ -161,19 +161,19 @@ impl Engine {
     /// Builds the automerge operations of the next change in the current run, with counters starting after `seen`.
     fn operations(
         &mut self,
-        writes: &[Write<'_>],
+        writes: &[AutomergeWrite<'_>],
         seen: u64,
         actor: &ActorId,
     ) -> Result<Vec<Op>, AutomergeError> {
         let mut operations = Vec::with_capacity(writes.len());
         for write in writes {
             let (path, value, stamp) = match write {
-                Write::Put { path, value, stamp } => (*path, *value, stamp),
-                Write::Delete { path, stamp } => (*path, REMOVED, stamp),
+                AutomergeWrite::Put { path, value, stamp } => (*path, *value, stamp),
+                AutomergeWrite::Delete { path, stamp } => (*path, REMOVED, stamp),
             };
             // The write supersedes every value of this register that its author saw.
             let pred = self.visible(path)?.into();
-            let action = OpType::Put(written_value(value, stamp));
+            let action = OpType::Put(encode_value(value, stamp));
             operations.push(Op {
                 action,
                 obj: ObjectId::Root,
@@ -210,7 +210,7 @@ fn op_id(id: ObjId) -> Option<OpId> {
 }
 
 /// Encodes a value: its stamp, followed by the JSON text. Every value thus carries its provenance.
-fn written_value(value: &str, stamp: &Stamp) -> ScalarValue {
+fn encode_value(value: &str, stamp: &Stamp) -> ScalarValue {
     let mut bytes = Vec::with_capacity(STAMP_BYTES + value.len());
     bytes.extend_from_slice(&stamp.lamport.to_be_bytes());
     bytes.extend_from_slice(&stamp.id.0);
@@ -218,7 +218,7 @@ fn written_value(value: &str, stamp: &Stamp) -> ScalarValue {
     ScalarValue::Bytes(bytes)
 }
 
-fn read_value(value: &Value<'_>) -> Stamped {
+fn decode_value(value: &Value<'_>) -> Stamped {
     let parts = value.as_bytes().and_then(|bytes| {
         let (lamport, rest) = bytes.split_first_chunk::<8>()?;
         let (id, text) = rest.split_first_chunk::<{ EventId::BYTES }>()?;

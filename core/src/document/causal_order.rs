@@ -3,14 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use super::{Chains, Effect, Past, RebuildError, Role, Stamp};
+use super::{ChainSeqs, Effect, EventRole, HistoryCompleteness, RebuildError, Stamp};
 use crate::event::Event;
 use crate::ids::EventId;
 
 /// One event of a causally sorted history, with its dependencies resolved to indices.
-pub(super) struct Step<'a> {
+pub(super) struct CausalStep<'a> {
     pub(super) event: &'a Event,
-    pub(super) role: Role,
+    pub(super) role: EventRole,
     pub(super) stamp: Stamp,
     /// Indices of the steps that this event directly depends on. Each is lower than the step's own index.
     ///
@@ -19,30 +19,31 @@ pub(super) struct Step<'a> {
 }
 
 /// The uncompacted events of one document in topological order, with ties broken by ascending stamp.
-pub(super) struct History<'a> {
-    pub(super) steps: Vec<Step<'a>>,
+pub(super) struct CausalHistory<'a> {
+    pub(super) steps: Vec<CausalStep<'a>>,
     /// For each chain, the sequence number up to which the checkpoints in the set compact its events.
-    pub(super) covered: Chains,
+    pub(super) compacted: ChainSeqs,
 }
 
-impl<'a> History<'a> {
+impl<'a> CausalHistory<'a> {
     pub(super) fn new(
         events: impl IntoIterator<Item = (&'a Event, Effect)>,
-        past: Past,
+        past: HistoryCompleteness,
     ) -> Result<Self, RebuildError> {
         let mut members: BTreeMap<EventId, (&'a Event, Effect)> = BTreeMap::new();
         for (event, effect) in events {
             members.entry(event.id()).or_insert((event, effect));
         }
-        leave_out_forked(&mut members);
-        let roles = members.into_iter().map(|(id, (event, effect))| (id, (event, Role::of(event, effect))));
-        let mut members: BTreeMap<EventId, (&'a Event, Role)> = roles.collect();
-        let covered = covered_by(&members);
+        drop_forked_events(&mut members);
+        let roles =
+            members.into_iter().map(|(id, (event, effect))| (id, (event, EventRole::of(event, effect))));
+        let mut members: BTreeMap<EventId, (&'a Event, EventRole)> = roles.collect();
+        let covered = compacted_by(&members);
         members.retain(|_, (event, _)| !covered.reaches(&event.header().chain, event.header().author_seq));
-        if covered.entries().is_empty() && past == Past::Whole {
+        if covered.entries().is_empty() && past == HistoryCompleteness::Whole {
             require_dependencies(&members)?;
         }
-        Ok(Self { steps: sort(members), covered })
+        Ok(Self { steps: sort(members), compacted: covered })
     }
 
     /// Returns the events without dependents.
@@ -98,7 +99,7 @@ impl<'a> History<'a> {
 }
 
 /// Removes the events at or after a fork of their chain, unless an unforked event depends on them.
-fn leave_out_forked(members: &mut BTreeMap<EventId, (&Event, Effect)>) {
+fn drop_forked_events(members: &mut BTreeMap<EventId, (&Event, Effect)>) {
     if members.values().all(|(_, effect)| *effect != Effect::Forked) {
         return;
     }
@@ -118,19 +119,19 @@ fn leave_out_forked(members: &mut BTreeMap<EventId, (&Event, Effect)>) {
 /// Returns the union of what the checkpoints compact, including checkpoints that are themselves compacted.
 ///
 /// Replicas prune all of these events, so none may take effect, whatever happens to the checkpoint itself.
-fn covered_by(members: &BTreeMap<EventId, (&Event, Role)>) -> Chains {
+fn compacted_by(members: &BTreeMap<EventId, (&Event, EventRole)>) -> ChainSeqs {
     let checkpoints = members.values().filter_map(|(_, role)| match role {
-        Role::Checkpoint(checkpoint) | Role::Covering(checkpoint) => Some(checkpoint),
+        EventRole::Checkpoint(checkpoint) | EventRole::WithdrawnCheckpoint(checkpoint) => Some(checkpoint),
         _ => None,
     });
-    let mut covered = Chains::default();
+    let mut covered = ChainSeqs::default();
     for checkpoint in checkpoints {
         checkpoint.covered().iter().for_each(|(chain, seq)| covered.raise(*chain, *seq));
     }
     covered
 }
 
-fn require_dependencies(members: &BTreeMap<EventId, (&Event, Role)>) -> Result<(), RebuildError> {
+fn require_dependencies(members: &BTreeMap<EventId, (&Event, EventRole)>) -> Result<(), RebuildError> {
     for (event, _) in members.values() {
         for dependency in &event.header().dependencies {
             if !members.contains_key(dependency) {
@@ -141,7 +142,7 @@ fn require_dependencies(members: &BTreeMap<EventId, (&Event, Role)>) -> Result<(
     Ok(())
 }
 
-fn sort<'a>(members: BTreeMap<EventId, (&'a Event, Role)>) -> Vec<Step<'a>> {
+fn sort<'a>(members: BTreeMap<EventId, (&'a Event, EventRole)>) -> Vec<CausalStep<'a>> {
     let mut dependents: BTreeMap<EventId, Vec<EventId>> = BTreeMap::new();
     let mut waiting: BTreeMap<EventId, usize> = BTreeMap::new();
     let mut ready: BinaryHeap<Reverse<Stamp>> = BinaryHeap::new();
@@ -165,7 +166,7 @@ fn sort<'a>(members: BTreeMap<EventId, (&'a Event, Role)>) -> Vec<Step<'a>> {
         dependencies.sort_unstable();
         dependencies.dedup();
         indices.insert(stamp.id, steps.len());
-        steps.push(Step { event, role, stamp, dependencies });
+        steps.push(CausalStep { event, role, stamp, dependencies });
         for dependent in dependents.remove(&stamp.id).unwrap_or_default() {
             let left = waiting.get_mut(&dependent).expect("a dependent waits for each of its dependencies");
             *left -= 1;

@@ -12,14 +12,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Chains, DocumentState, Origin, Stamp, Stamped};
-use crate::event::codec::{DecodeError, Reader, Writer};
-use crate::event::version_vector::Vector;
+use super::{ChainSeqs, DocumentState, Origin, Stamp, Stamped};
+use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use crate::event::version_vector::VersionVector;
 use crate::event::{
     self, ChainId, EXTENSION_BYTES_MAX, EXTENSION_CHECKPOINT, Event, NOTE_BYTES_MAX, PATH_BYTES_MAX,
     VALUE_BYTES_MAX,
 };
-use crate::ids::{Author, Boot, EventId};
+use crate::ids::{Author, EventId, WriterEpoch};
 
 /// Why a checkpoint of a document cannot be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum CheckpointError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
     pub(crate) incarnation: u32,
-    pub(crate) covered: Chains,
+    pub(crate) covered: ChainSeqs,
     /// Stamp of the event that created the incarnation.
     pub(crate) first: Stamp,
     pub(crate) spec_changes: u64,
@@ -66,7 +66,7 @@ impl Checkpoint {
     }
 
     /// Adds the epoch fences in a replica's version vector, so that the checkpoint need not list the fenced epochs.
-    pub fn knowing(mut self, vector: &Vector) -> Self {
+    pub fn knowing(mut self, vector: &VersionVector) -> Self {
         let closings = vector.iter().filter(|(chain, _)| chain.is_closing());
         closings.for_each(|(chain, head)| self.covered.raise(chain, head.seq));
         self
@@ -96,7 +96,7 @@ impl Checkpoint {
     }
 
     /// Returns the chains of fenced writer epochs that origins refer to, in ascending order.
-    fn closed(&self) -> Vec<ChainId> {
+    fn fenced_chains(&self) -> Vec<ChainId> {
         let is_listed = |chain: &ChainId| self.covered().binary_search_by_key(chain, |row| row.0).is_ok();
         let closed = self.origins.values().map(|origin| origin.chain).filter(|chain| !is_listed(chain));
         closed.collect::<BTreeSet<ChainId>>().into_iter().collect()
@@ -104,7 +104,7 @@ impl Checkpoint {
 
     /// Encodes the checkpoint as the value of its event's header extension.
     pub fn encode(&self) -> Result<Vec<u8>, CheckpointError> {
-        let mut writer = Writer::default();
+        let mut writer = BinaryWriter::default();
         writer.varint(u64::from(self.incarnation));
         writer.varint(self.covered().len() as u64);
         for (chain, seq) in self.covered() {
@@ -112,8 +112,8 @@ impl Checkpoint {
             writer.fixed(&chain.boot.0);
             writer.varint(*seq);
         }
-        let closed = self.closed();
-        if lists_closed(self.covered()) {
+        let closed = self.fenced_chains();
+        if has_epoch_fence(self.covered()) {
             writer.varint(closed.len() as u64);
             for chain in &closed {
                 writer.fixed(&chain.author.0);
@@ -135,7 +135,7 @@ impl Checkpoint {
 
     /// Decodes a checkpoint from a header extension. Any encoding but the canonical one is an error.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = BinaryReader::new(bytes);
         if bytes.len() > EXTENSION_BYTES_MAX {
             return Err(reader.fault("checkpoint: over 64 KiB"));
         }
@@ -143,7 +143,7 @@ impl Checkpoint {
         let incarnation = u32::try_from(incarnation).map_err(|_| reader.fault("checkpoint incarnation"))?;
         let covered = decode_covered(&mut reader)?;
         let mut chains = covered.entries().to_vec();
-        chains.extend(decode_closed(&mut reader, &covered)?);
+        chains.extend(decode_fenced_chains(&mut reader, &covered)?);
         let notes = decode_notes(&mut reader)?;
         let origins = decode_origins(&mut reader, &chains, &notes)?;
         let first = decode_stamp(&mut reader, &origins)?;
@@ -152,7 +152,7 @@ impl Checkpoint {
         reader.end("checkpoint: trailing bytes")?;
         let origins = origins.into_iter().collect();
         let checkpoint = Self { incarnation, covered, first, spec_changes, registers, origins };
-        let is_tight = checkpoint.is_tight(chains.len(), notes.len());
+        let is_tight = checkpoint.has_no_unused_entries(chains.len(), notes.len());
         if incarnation > 0 && is_tight {
             Ok(checkpoint)
         } else {
@@ -161,11 +161,11 @@ impl Checkpoint {
     }
 
     /// Returns whether every decoded origin, fenced chain and note is referenced, as the canonical encoding requires.
-    fn is_tight(&self, chains: usize, notes: usize) -> bool {
+    fn has_no_unused_entries(&self, chains: usize, notes: usize) -> bool {
         let stamps = self.registers.values().flatten().map(|stamped| stamped.stamp.id);
         let referred: BTreeSet<EventId> = stamps.chain([self.first.id]).collect();
         referred.len() == self.origins.len()
-            && self.covered().len() + self.closed().len() == chains
+            && self.covered().len() + self.fenced_chains().len() == chains
             && self.notes().len() == notes
     }
 
@@ -179,7 +179,7 @@ impl Checkpoint {
         self.origins.range(..id).count() as u64
     }
 
-    fn encode_origins(&self, writer: &mut Writer, closed: &[ChainId], notes: &[&str]) {
+    fn encode_origins(&self, writer: &mut BinaryWriter, closed: &[ChainId], notes: &[&str]) {
         let place = |found: Result<usize, usize>| found.unwrap_or_else(|place| place) as u64;
         let place_of = |chain: &ChainId| match self.covered().binary_search_by_key(chain, |row| row.0) {
             Ok(place) => place as u64,
@@ -197,7 +197,7 @@ impl Checkpoint {
         }
     }
 
-    fn encode_registers(&self, writer: &mut Writer) {
+    fn encode_registers(&self, writer: &mut BinaryWriter) {
         let indices: BTreeMap<&EventId, u64> = self.origins.keys().zip(0..).collect();
         writer.varint(self.registers.len() as u64);
         for (path, values) in &self.registers {
@@ -211,11 +211,11 @@ impl Checkpoint {
     }
 }
 
-fn decode_covered(reader: &mut Reader<'_>) -> Result<Chains, DecodeError> {
+fn decode_covered(reader: &mut BinaryReader<'_>) -> Result<ChainSeqs, DecodeError> {
     let mut covered: Vec<(ChainId, u64)> = Vec::new();
     for _ in 0..reader.count(EXTENSION_BYTES_MAX, "covered count")? {
         let author = Author(reader.fixed("covered author")?);
-        let chain = ChainId { author, boot: Boot(reader.fixed("covered boot")?) };
+        let chain = ChainId { author, boot: WriterEpoch(reader.fixed("covered boot")?) };
         let seq = reader.varint("covered seq")?;
         if seq == 0 || covered.last().is_some_and(|(last, _)| *last >= chain) {
             return Err(reader.fault("covered order"));
@@ -223,7 +223,7 @@ fn decode_covered(reader: &mut Reader<'_>) -> Result<Chains, DecodeError> {
         covered.push((chain, seq));
     }
     let listed = covered.len();
-    let covered: Chains = covered.into_iter().collect();
+    let covered: ChainSeqs = covered.into_iter().collect();
     if covered.entries().len() == listed {
         Ok(covered)
     } else {
@@ -232,19 +232,22 @@ fn decode_covered(reader: &mut Reader<'_>) -> Result<Chains, DecodeError> {
 }
 
 /// Returns whether `covered` includes an epoch fence. Only then does the encoding contain a list of fenced chains.
-fn lists_closed(covered: &[(ChainId, u64)]) -> bool {
+fn has_epoch_fence(covered: &[(ChainId, u64)]) -> bool {
     covered.iter().any(|(chain, _)| chain.is_closing())
 }
 
 /// Decodes the chains of fenced writer epochs that origins refer to. Each is compacted in full.
-fn decode_closed(reader: &mut Reader<'_>, covered: &Chains) -> Result<Vec<(ChainId, u64)>, DecodeError> {
+fn decode_fenced_chains(
+    reader: &mut BinaryReader<'_>,
+    covered: &ChainSeqs,
+) -> Result<Vec<(ChainId, u64)>, DecodeError> {
     let mut closed: Vec<(ChainId, u64)> = Vec::new();
-    if !lists_closed(covered.entries()) {
+    if !has_epoch_fence(covered.entries()) {
         return Ok(closed);
     }
     for _ in 0..reader.count(EXTENSION_BYTES_MAX, "closed count")? {
         let author = Author(reader.fixed("closed author")?);
-        let chain = ChainId { author, boot: Boot(reader.fixed("closed boot")?) };
+        let chain = ChainId { author, boot: WriterEpoch(reader.fixed("closed boot")?) };
         let ascending = closed.last().is_none_or(|(last, _)| *last < chain);
         if !ascending || covered.seq(&chain) != u64::MAX {
             return Err(reader.fault("closed chain"));
@@ -254,7 +257,7 @@ fn decode_closed(reader: &mut Reader<'_>, covered: &Chains) -> Result<Vec<(Chain
     Ok(closed)
 }
 
-fn decode_notes(reader: &mut Reader<'_>) -> Result<Vec<Arc<str>>, DecodeError> {
+fn decode_notes(reader: &mut BinaryReader<'_>) -> Result<Vec<Arc<str>>, DecodeError> {
     let mut notes: Vec<Arc<str>> = Vec::new();
     for _ in 0..reader.count(EXTENSION_BYTES_MAX, "note count")? {
         let note = reader.text(NOTE_BYTES_MAX, "note")?;
@@ -267,7 +270,7 @@ fn decode_notes(reader: &mut Reader<'_>) -> Result<Vec<Arc<str>>, DecodeError> {
 }
 
 fn decode_origins(
-    reader: &mut Reader<'_>,
+    reader: &mut BinaryReader<'_>,
     covered: &[(ChainId, u64)],
     notes: &[Arc<str>],
 ) -> Result<Vec<(EventId, Origin)>, DecodeError> {
@@ -289,13 +292,13 @@ fn decode_origins(
     Ok(origins)
 }
 
-fn decode_stamp(reader: &mut Reader<'_>, origins: &[(EventId, Origin)]) -> Result<Stamp, DecodeError> {
+fn decode_stamp(reader: &mut BinaryReader<'_>, origins: &[(EventId, Origin)]) -> Result<Stamp, DecodeError> {
     let (id, origin) = indexed(reader, origins, "origin index")?;
     Ok(Stamp { lamport: origin.lamport, id: *id })
 }
 
 fn decode_registers(
-    reader: &mut Reader<'_>,
+    reader: &mut BinaryReader<'_>,
     origins: &[(EventId, Origin)],
 ) -> Result<BTreeMap<Arc<str>, Vec<Stamped>>, DecodeError> {
     let mut registers: BTreeMap<Arc<str>, Vec<Stamped>> = BTreeMap::new();
@@ -324,7 +327,11 @@ fn decode_registers(
 }
 
 /// Reads an index and returns the table's entry.
-fn indexed<'t, T>(reader: &mut Reader<'_>, table: &'t [T], what: &'static str) -> Result<&'t T, DecodeError> {
+fn indexed<'t, T>(
+    reader: &mut BinaryReader<'_>,
+    table: &'t [T],
+    what: &'static str,
+) -> Result<&'t T, DecodeError> {
     let index = reader.varint(what)?;
     usize::try_from(index).ok().and_then(|index| table.get(index)).ok_or_else(|| reader.fault(what))
 }

@@ -10,17 +10,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Chains, DocumentState, Kept, Origin, Referred, Stamp, Stamped};
-use crate::event::codec::{DecodeError, Reader, Writer};
+use super::{ChainSeqs, DocumentState, HistorySize, Origin, RefCountedOrigin, Stamp, Stamped};
+use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
 use crate::event::{ChainId, OPERATIONS_MAX, PATH_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::ids::{Author, Boot, EventId};
+use crate::ids::{Author, EventId, WriterEpoch};
 
 /// Maximum number of entries in an encoded list. Each takes at least a byte, so the input length bounds memory use.
 const ENTRIES_MAX: usize = u32::MAX as usize;
 
 impl DocumentState {
     /// Appends the packed form of the state.
-    pub(crate) fn pack(&self, writer: &mut Writer) {
+    pub(crate) fn pack(&self, writer: &mut BinaryWriter) {
         self.pack_with(writer, &mut |writer, chain| {
             writer.fixed(&chain.author.0);
             writer.fixed(&chain.boot.0);
@@ -28,16 +28,20 @@ impl DocumentState {
     }
 
     /// Appends the packed form of the state, using `write_chain` to encode chain ids.
-    pub(crate) fn pack_with(&self, writer: &mut Writer, write_chain: &mut dyn FnMut(&mut Writer, &ChainId)) {
-        let tables = Tables::of(self);
+    pub(crate) fn pack_with(
+        &self,
+        writer: &mut BinaryWriter,
+        write_chain: &mut dyn FnMut(&mut BinaryWriter, &ChainId),
+    ) {
+        let tables = PackDictionaries::of(self);
         tables.write(writer, write_chain);
         writer.varint(self.lamport);
-        writer.varint(self.kept.events);
-        writer.varint(self.kept.bytes);
+        writer.varint(self.retained.events);
+        writer.varint(self.retained.bytes);
         writer.varint(self.needs_version.map_or(0, |version| u64::from(version) + 1));
         writer.varint(u64::from(self.incarnation));
         writer.varint(self.spec_changes);
-        for chains in [&self.seen, &self.covered] {
+        for chains in [&self.seen, &self.compacted] {
             writer.varint(chains.entries().len() as u64);
             for (chain, seq) in chains.entries() {
                 writer.varint(tables.chains[chain]);
@@ -58,22 +62,22 @@ impl DocumentState {
     }
 
     /// Decodes the packed form, up to the end of the reader.
-    pub(crate) fn unpack(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(crate) fn unpack(reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
         Self::unpack_with(reader, &|reader| {
-            Ok(ChainId { author: Author(reader.fixed("author")?), boot: Boot(reader.fixed("boot")?) })
+            Ok(ChainId { author: Author(reader.fixed("author")?), boot: WriterEpoch(reader.fixed("boot")?) })
         })
     }
 
     /// Decodes the output of [`Self::pack_with`], using `read_chain` to decode chain ids.
     pub(crate) fn unpack_with(
-        reader: &mut Reader<'_>,
-        read_chain: &dyn Fn(&mut Reader<'_>) -> Result<ChainId, DecodeError>,
+        reader: &mut BinaryReader<'_>,
+        read_chain: &dyn Fn(&mut BinaryReader<'_>) -> Result<ChainId, DecodeError>,
     ) -> Result<Self, DecodeError> {
         let chains = read_list(reader, "chains", read_chain)?;
         let notes = read_list(reader, "notes", |reader| Ok(Arc::from(reader.text(ENTRIES_MAX, "note")?)))?;
         let mut events = read_list(reader, "events", |reader| read_event(reader, &chains, &notes))?;
         let lamport = reader.varint("lamport")?;
-        let kept = Kept { events: reader.varint("events kept")?, bytes: reader.varint("bytes kept")? };
+        let kept = HistorySize { events: reader.varint("events kept")?, bytes: reader.varint("bytes kept")? };
         let needs_version = match reader.varint("version needed")?.checked_sub(1) {
             Some(version) => Some(u32::try_from(version).map_err(|_| reader.fault("version needed"))?),
             None => None,
@@ -82,23 +86,23 @@ impl DocumentState {
         let incarnation = u32::try_from(incarnation).map_err(|_| reader.fault("incarnation"))?;
         let spec_changes = reader.varint("changes of the spec")?;
         let mut read_chains = || {
-            let entry = |reader: &mut Reader<'_>| {
+            let entry = |reader: &mut BinaryReader<'_>| {
                 Ok((*indexed(reader, &chains, "chain")?, reader.varint("place in a chain")?))
             };
-            read_list(reader, "chains", entry).map(Chains::of)
+            read_list(reader, "chains", entry).map(ChainSeqs::of)
         };
         let seen = read_chains()?;
         let covered = read_chains()?;
         let heads = read_list(reader, "heads", |reader| read_head(reader, &events))?;
         let mut read_end = || match reader.varint("first or last event")? {
             0 => Ok(None),
-            place => event_at(reader, &events, place - 1).map(|at| Some(stamp_of(&events[at]))),
+            index => event_at(reader, &events, index - 1).map(|at| Some(stamp_of(&events[at]))),
         };
         let first = read_end()?;
         let last = read_end()?;
-        let mut refer = |reader: &mut Reader<'_>| {
-            let place = reader.varint("event")?;
-            let at = event_at(reader, &events, place)?;
+        let mut refer = |reader: &mut BinaryReader<'_>| {
+            let index = reader.varint("event")?;
+            let at = event_at(reader, &events, index)?;
             events[at].1.values += 1;
             Ok(stamp_of(&events[at]))
         };
@@ -112,8 +116,8 @@ impl DocumentState {
             heads,
             lamport,
             seen,
-            covered,
-            kept,
+            compacted: covered,
+            retained: kept,
             needs_version,
             incarnation,
             first,
@@ -130,27 +134,27 @@ impl DocumentState {
 }
 
 /// Dictionaries of the chains, notes and events in a state, which the packed form refers to by index.
-struct Tables<'s> {
+struct PackDictionaries<'s> {
     chains: BTreeMap<ChainId, u64>,
     notes: BTreeMap<&'s str, u64>,
     events: BTreeMap<EventId, u64>,
-    origins: &'s BTreeMap<EventId, Box<Referred>>,
+    origins: &'s BTreeMap<EventId, Box<RefCountedOrigin>>,
 }
 
-impl<'s> Tables<'s> {
+impl<'s> PackDictionaries<'s> {
     fn of(state: &'s DocumentState) -> Self {
         let origins = || state.origins.values().map(|referred| &referred.origin);
-        let listed = state.seen.entries().iter().chain(state.covered.entries()).map(|(chain, _)| *chain);
+        let listed = state.seen.entries().iter().chain(state.compacted.entries()).map(|(chain, _)| *chain);
         let notes = origins().flat_map(|origin| [&*origin.by, &*origin.reason]);
         Self {
-            chains: places(listed.chain(origins().map(|origin| origin.chain))),
-            notes: places(notes),
+            chains: sorted_indices(listed.chain(origins().map(|origin| origin.chain))),
+            notes: sorted_indices(notes),
             events: state.origins.keys().copied().zip(0..).collect(),
             origins: &state.origins,
         }
     }
 
-    fn write(&self, writer: &mut Writer, write_chain: &mut dyn FnMut(&mut Writer, &ChainId)) {
+    fn write(&self, writer: &mut BinaryWriter, write_chain: &mut dyn FnMut(&mut BinaryWriter, &ChainId)) {
         writer.varint(self.chains.len() as u64);
         self.chains.keys().for_each(|chain| write_chain(writer, chain));
         writer.varint(self.notes.len() as u64);
@@ -169,9 +173,9 @@ impl<'s> Tables<'s> {
     }
 
     /// Encodes a head as an index into the event table, or as a full id if it is not in that table.
-    fn write_head(&self, writer: &mut Writer, id: &EventId) {
+    fn write_head(&self, writer: &mut BinaryWriter, id: &EventId) {
         match self.events.get(id) {
-            Some(place) => writer.varint(place + 1),
+            Some(index) => writer.varint(index + 1),
             None => {
                 writer.varint(0);
                 writer.fixed(&id.0);
@@ -180,15 +184,15 @@ impl<'s> Tables<'s> {
     }
 }
 
-fn places<T: Ord>(items: impl Iterator<Item = T>) -> BTreeMap<T, u64> {
+fn sorted_indices<T: Ord>(items: impl Iterator<Item = T>) -> BTreeMap<T, u64> {
     items.collect::<BTreeSet<T>>().into_iter().zip(0..).collect()
 }
 
 /// Encodes lists by ascending path, prefix-compressing each path against the previous one.
 fn write_by_path<T>(
-    writer: &mut Writer,
+    writer: &mut BinaryWriter,
     lists: &BTreeMap<Arc<str>, Vec<T>>,
-    mut write: impl FnMut(&mut Writer, &T),
+    mut write: impl FnMut(&mut BinaryWriter, &T),
 ) {
     writer.varint(lists.len() as u64);
     let mut before: &[u8] = &[];
@@ -204,8 +208,8 @@ fn write_by_path<T>(
 }
 
 fn read_by_path<T>(
-    reader: &mut Reader<'_>,
-    mut read: impl FnMut(&mut Reader<'_>) -> Result<T, DecodeError>,
+    reader: &mut BinaryReader<'_>,
+    mut read: impl FnMut(&mut BinaryReader<'_>) -> Result<T, DecodeError>,
 ) -> Result<BTreeMap<Arc<str>, Vec<T>>, DecodeError> {
     let mut path = Vec::new();
     let lists = read_list(reader, "paths", |reader| {
@@ -223,9 +227,9 @@ fn read_by_path<T>(
 
 /// Reads a count and that many entries. Each entry takes at least one byte.
 fn read_list<T>(
-    reader: &mut Reader<'_>,
+    reader: &mut BinaryReader<'_>,
     what: &'static str,
-    mut read: impl FnMut(&mut Reader<'_>) -> Result<T, DecodeError>,
+    mut read: impl FnMut(&mut BinaryReader<'_>) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
     let count = reader.count(ENTRIES_MAX, what)?;
     let mut list = Vec::with_capacity(count.min(OPERATIONS_MAX));
@@ -236,10 +240,10 @@ fn read_list<T>(
 }
 
 fn read_event(
-    reader: &mut Reader<'_>,
+    reader: &mut BinaryReader<'_>,
     chains: &[ChainId],
     notes: &[Arc<str>],
-) -> Result<(EventId, Box<Referred>), DecodeError> {
+) -> Result<(EventId, Box<RefCountedOrigin>), DecodeError> {
     let id = EventId(reader.fixed("event id")?);
     let origin = Origin {
         chain: *indexed(reader, chains, "chain")?,
@@ -249,30 +253,37 @@ fn read_event(
         reason: indexed(reader, notes, "note")?.clone(),
         lamport: reader.varint("lamport")?,
     };
-    Ok((id, Box::new(Referred { origin, values: 0, mark: None })))
+    Ok((id, Box::new(RefCountedOrigin { origin, values: 0, mark: None })))
 }
 
-fn read_head(reader: &mut Reader<'_>, events: &[(EventId, Box<Referred>)]) -> Result<EventId, DecodeError> {
+fn read_head(
+    reader: &mut BinaryReader<'_>,
+    events: &[(EventId, Box<RefCountedOrigin>)],
+) -> Result<EventId, DecodeError> {
     match reader.varint("head")? {
         0 => Ok(EventId(reader.fixed("head")?)),
-        place => event_at(reader, events, place - 1).map(|at| events[at].0),
+        index => event_at(reader, events, index - 1).map(|at| events[at].0),
     }
 }
 
 fn event_at(
-    reader: &Reader<'_>,
-    events: &[(EventId, Box<Referred>)],
-    place: u64,
+    reader: &BinaryReader<'_>,
+    events: &[(EventId, Box<RefCountedOrigin>)],
+    index: u64,
 ) -> Result<usize, DecodeError> {
-    let at = usize::try_from(place).ok().filter(|at| *at < events.len());
+    let at = usize::try_from(index).ok().filter(|at| *at < events.len());
     at.ok_or_else(|| reader.fault("event that is not listed"))
 }
 
-fn stamp_of((id, referred): &(EventId, Box<Referred>)) -> Stamp {
+fn stamp_of((id, referred): &(EventId, Box<RefCountedOrigin>)) -> Stamp {
     Stamp { lamport: referred.origin.lamport, id: *id }
 }
 
-fn indexed<'t, T>(reader: &mut Reader<'_>, table: &'t [T], what: &'static str) -> Result<&'t T, DecodeError> {
+fn indexed<'t, T>(
+    reader: &mut BinaryReader<'_>,
+    table: &'t [T],
+    what: &'static str,
+) -> Result<&'t T, DecodeError> {
     let index = reader.varint(what)?;
     usize::try_from(index).ok().and_then(|index| table.get(index)).ok_or_else(|| reader.fault(what))
 }
@@ -281,11 +292,11 @@ fn indexed<'t, T>(reader: &mut Reader<'_>, table: &'t [T], what: &'static str) -
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::document::tests::Story;
+    use crate::document::tests::HistoryBuilder;
     use crate::event::tests::put;
 
     fn packed(state: &DocumentState) -> Vec<u8> {
-        let mut writer = Writer::default();
+        let mut writer = BinaryWriter::default();
         state.pack(&mut writer);
         writer.bytes
     }
@@ -295,7 +306,7 @@ mod tests {
             (format!("/spec/values/settings/setting-{setting:02}"), format!("\"value of {setting:02}\""))
         });
         let settings: Vec<_> = settings.collect();
-        let mut story = Story::default();
+        let mut story = HistoryBuilder::default();
         story.write("eu", &[], settings.iter().map(|(path, value)| put(path, value)).collect());
         let nested_bytes = |(path, value): &(String, String)| {
             path.trim_start_matches("/spec/values/settings/").len() + value.len() + "\"\":,".len()
@@ -304,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_takes_no_more_than_its_json_and_who_wrote_it() {
+    fn packed_size_is_at_most_json_plus_provenance() {
         const WRITER_BYTES_MAX: usize = 160;
         let (state, json_bytes) = profile();
         let bytes = packed(&state).len();
@@ -315,12 +326,12 @@ mod tests {
     fn damaged_bytes_never_cause_a_panic() {
         let bytes = packed(&profile().0);
         for length in 0..bytes.len() {
-            assert!(DocumentState::unpack(&mut Reader::new(&bytes[..length])).is_err(), "{length}");
+            assert!(DocumentState::unpack(&mut BinaryReader::new(&bytes[..length])).is_err(), "{length}");
         }
-        for place in 0..bytes.len() {
+        for index in 0..bytes.len() {
             let mut changed = bytes.clone();
-            changed[place] ^= 0xff;
-            let _ = DocumentState::unpack(&mut Reader::new(&changed));
+            changed[index] ^= 0xff;
+            let _ = DocumentState::unpack(&mut BinaryReader::new(&changed));
         }
     }
 }

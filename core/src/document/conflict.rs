@@ -9,7 +9,7 @@ use crate::json::pointer::unescape;
 pub const NODE_ANNOTATIONS: &str = "meta.driftless.dev/";
 
 /// Returns whether a register path is an internal annotation, which only nodes read and write.
-pub fn is_of_nodes(path: &str) -> bool {
+pub fn is_node_annotation(path: &str) -> bool {
     let annotation = path.strip_prefix("/metadata/annotations/");
     annotation.is_some_and(|annotation| unescape(annotation).starts_with(NODE_ANNOTATIONS))
 }
@@ -27,7 +27,7 @@ pub enum ConflictKind {
 
 /// A conflict in one register: the values or removals that lost, and the value that won.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Conflict {
+pub struct RegisterConflict {
     /// Path of the losers' register.
     pub path: String,
     /// The winner: a value of this register or of a deeper one, or the deletion.
@@ -44,11 +44,11 @@ impl DocumentState {
     /// Returns the conflicts by ascending path, one for each register with losing writes.
     ///
     /// Concurrent writes of equal values are not a conflict, and internal annotations are skipped.
-    pub fn conflicts(&self) -> Vec<Conflict> {
+    pub fn conflicts(&self) -> Vec<RegisterConflict> {
         let deletion = self.values(DELETED_PATH).first();
         let conflict_at = |(path, values): (&str, &[Stamped])| match deletion {
             Some(_) if path == DELETED_PATH => None,
-            Some(deletion) => Some(Conflict {
+            Some(deletion) => Some(RegisterConflict {
                 path: path.to_owned(),
                 winner: deletion.clone(),
                 losers: values.to_vec(),
@@ -65,12 +65,12 @@ impl DocumentState {
         };
         self.registers()
             .filter(may_lose)
-            .filter(|(path, _)| !is_of_nodes(path))
+            .filter(|(path, _)| !is_node_annotation(path))
             .filter_map(conflict_at)
             .collect()
     }
 
-    fn conflict_at(&self, path: &str, values: &[Stamped]) -> Option<Conflict> {
+    fn conflict_at(&self, path: &str, values: &[Stamped]) -> Option<RegisterConflict> {
         let (winner, kind) = match self.winner_below(path) {
             Some(below) => (below.clone(), ConflictKind::Shadowed),
             None => (values[0].clone(), ConflictKind::Concurrent),
@@ -85,7 +85,7 @@ impl DocumentState {
             ConflictKind::Shadowed | ConflictKind::DeletedUnder => Vec::new(),
         };
         let lost = !losers.is_empty() || !removals.is_empty();
-        lost.then(|| Conflict { path: path.to_owned(), winner, losers, removals, kind })
+        lost.then(|| RegisterConflict { path: path.to_owned(), winner, losers, removals, kind })
     }
 
     /// Returns whether there are registers below `path`.

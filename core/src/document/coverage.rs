@@ -3,16 +3,16 @@
 use serde::{Deserialize, Serialize};
 
 use crate::event::ChainId;
-use crate::event::version_vector::drop_closed;
+use crate::event::version_vector::drop_fenced;
 
 /// A small version vector without event ids: one sequence number per chain, sorted by chain.
 ///
 /// As in [`crate::event::version_vector::VersionVector`], the chains of fenced writer epochs are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Chains(Vec<(ChainId, u64)>);
+pub(crate) struct ChainSeqs(Vec<(ChainId, u64)>);
 
-impl Chains {
-    /// Restores a value from the output of [`Chains::entries`].
+impl ChainSeqs {
+    /// Restores a value from the output of [`ChainSeqs::entries`].
     pub(super) fn of(entries: Vec<(ChainId, u64)>) -> Self {
         Self(entries)
     }
@@ -28,7 +28,7 @@ impl Chains {
             Err(place) => self.0.insert(place, (chain, seq)),
         }
         if chain.is_closing() {
-            drop_closed(&mut self.0, |seq| *seq);
+            drop_fenced(&mut self.0, |seq| *seq);
         }
     }
 
@@ -53,7 +53,7 @@ impl Chains {
     }
 }
 
-impl FromIterator<(ChainId, u64)> for Chains {
+impl FromIterator<(ChainId, u64)> for ChainSeqs {
     fn from_iter<I: IntoIterator<Item = (ChainId, u64)>>(entries: I) -> Self {
         let mut chains = Self::default();
         entries.into_iter().for_each(|(chain, seq)| chains.raise(chain, seq));

@@ -12,20 +12,20 @@ mod window;
 
 use std::cmp::Reverse;
 
-use super::role::{Role, writes_spec};
-use super::{DocumentState, Effect, NeedsHistory, Referred, Stamp, Stamped};
-use crate::event::{Event, Operation};
+use super::role::{EventRole, writes_spec};
+use super::{DocumentState, Effect, NeedsHistory, RefCountedOrigin, Stamp, Stamped};
+use crate::event::{Event, RegisterOperation};
 
 pub(crate) use snapshot::SNAPSHOT_BYTES_MAX;
-pub(crate) use trimmed::Replay;
-pub(crate) use window::{MergeBase, Window};
+pub(crate) use trimmed::TrimmedReplay;
+pub(crate) use window::{CausalWindow, MergeBase};
 
 /// The stamp and origin of a removal.
-type Removal = (Stamp, Box<Referred>);
+type RemovalWithOrigin = (Stamp, Box<RefCountedOrigin>);
 
 impl DocumentState {
     /// Returns whether two states have the same visible values and conflicts.
-    pub(crate) fn shows_same(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_content(&self, other: &Self) -> bool {
         self.is_live() == other.is_live()
             && self.registers == other.registers
             && self.removals == other.removals
@@ -38,28 +38,28 @@ impl DocumentState {
         let header = event.header();
         let precedes_first = self.first.is_some_and(|first| Stamp::of(event) < first);
         effect == Effect::Forked
-            || self.has_executed(&header.chain, header.author_seq)
-            || (precedes_first && self.competes(event, &Role::of(event, effect)))
+            || self.has_applied(&header.chain, header.author_seq)
+            || (precedes_first && self.writes_current_incarnation(event, &EventRole::of(event, effect)))
     }
 
     /// Applies a concurrent event if the state alone determines which writes it supersedes. On error the state is
     /// unchanged.
     pub(crate) fn apply_concurrent(&mut self, event: &Event, effect: Effect) -> Result<(), NeedsHistory> {
         let header = event.header();
-        let role = Role::of(event, effect);
+        let role = EventRole::of(event, effect);
         let has_seen = |stamp: &Stamp| header.dependencies.contains(&stamp.id);
-        let is_decided = |operation: &Operation| {
+        let is_decided = |operation: &RegisterOperation| {
             let values = self.values(operation.path());
             let stamps = values.iter().map(|stamped| &stamped.stamp);
             let mut stamps = stamps.chain(self.removals(operation.path()));
             // An empty register does not retain its removals, which a new concurrent value would have to list.
-            (!values.is_empty() || matches!(operation, Operation::Delete { .. }))
+            (!values.is_empty() || matches!(operation, RegisterOperation::Delete { .. }))
                 && stamps.all(|stamp| stamp.lamport >= header.lamport || has_seen(stamp))
         };
-        if self.competes(event, &role) && !event.operations().iter().all(is_decided) {
+        if self.writes_current_incarnation(event, &role) && !event.operations().iter().all(is_decided) {
             return Err(NeedsHistory);
         }
-        self.join(event, &role, &has_seen, &|_| vec![]);
+        self.merge_concurrent(event, &role, &has_seen, &|_| vec![]);
         Ok(())
     }
 
@@ -69,57 +69,59 @@ impl DocumentState {
     /// discarded.
     pub(crate) fn apply_within(
         &mut self,
-        window: &mut Window,
+        window: &mut CausalWindow,
         event: &Event,
         effect: Effect,
     ) -> Result<(), NeedsHistory> {
         let step = window.add(event, effect).ok_or(NeedsHistory)?;
         let has_seen = |stamp: &Stamp| window.has_seen(step, &stamp.id);
-        self.join(event, &Role::of(event, effect), &has_seen, &|path| window.removals(path, step));
+        self.merge_concurrent(event, &EventRole::of(event, effect), &has_seen, &|path| {
+            window.removals(path, step)
+        });
         Ok(())
     }
 
     /// Returns whether an event's operations apply to the current incarnation.
-    fn competes(&self, event: &Event, role: &Role) -> bool {
-        role.is_executed() && event.header().incarnation == self.incarnation
+    fn writes_current_incarnation(&self, event: &Event, role: &EventRole) -> bool {
+        role.is_applied() && event.header().incarnation == self.incarnation
     }
 
     /// Merges a concurrent event into the state, keeping the heads that it does not depend on.
     ///
     /// `hidden` returns the concurrent removals of an empty register, which the state does not retain.
-    fn join(
+    fn merge_concurrent(
         &mut self,
         event: &Event,
-        role: &Role,
+        role: &EventRole,
         has_seen: &dyn Fn(&Stamp) -> bool,
-        hidden: &dyn Fn(&str) -> Vec<Removal>,
+        hidden: &dyn Fn(&str) -> Vec<RemovalWithOrigin>,
     ) {
         let stamp = Stamp::of(event);
         let mut heads = std::mem::take(&mut self.heads);
         heads.retain(|head| !event.header().dependencies.contains(head));
-        self.enter(event, role);
+        self.advance_head(event, role);
         self.heads.extend(heads);
         self.heads.sort_unstable();
-        if !self.competes(event, role) {
+        if !self.writes_current_incarnation(event, role) {
             // The event changes nothing, or it is the only one of a higher incarnation.
-            self.execute(event, role, stamp);
+            self.apply_operations(event, role, stamp);
             return;
         }
         self.spec_changes += u64::from(writes_spec(event));
-        self.origins.insert(stamp.id, Referred::of(event));
+        self.origins.insert(stamp.id, RefCountedOrigin::of(event));
         for operation in event.operations() {
-            self.write_beside(operation, stamp, has_seen, hidden);
+            self.merge_operation(operation, stamp, has_seen, hidden);
         }
         self.advance_last(stamp);
     }
 
     /// Applies one operation to its register, replacing the writes that it has seen and keeping the concurrent ones.
-    fn write_beside(
+    fn merge_operation(
         &mut self,
-        operation: &Operation,
+        operation: &RegisterOperation,
         stamp: Stamp,
         has_seen: &dyn Fn(&Stamp) -> bool,
-        hidden: &dyn Fn(&str) -> Vec<Removal>,
+        hidden: &dyn Fn(&str) -> Vec<RemovalWithOrigin>,
     ) {
         let path = operation.path();
         let old_values = self.registers.remove(path).unwrap_or_default();
@@ -128,8 +130,8 @@ impl DocumentState {
             old_values.iter().filter(|old| !has_seen(&old.stamp)).cloned().collect();
         let mut removals: Vec<Stamp> = old_removals.iter().filter(|old| !has_seen(old)).copied().collect();
         match operation {
-            Operation::Put { value, .. } => values.push(Stamped { value: value.clone(), stamp }),
-            Operation::Delete { .. } | Operation::Unknown { .. } => removals.push(stamp),
+            RegisterOperation::Put { value, .. } => values.push(Stamped { value: value.clone(), stamp }),
+            RegisterOperation::Delete { .. } | RegisterOperation::Unknown { .. } => removals.push(stamp),
         }
         if !values.is_empty() {
             for (removal, referred) in if old_values.is_empty() { hidden(path) } else { vec![] } {

@@ -3,7 +3,7 @@
 //! A join is not reported as a conflict: lower-ranked values remain only in the history. It applies only to concurrent
 //! writes, so a later write may set any value, even a lower one.
 
-use super::automerge::Standing;
+use super::automerge::MergedRegisters;
 use crate::name::Kind;
 
 /// Joined registers by kind, each with its values in ascending rank. Other values, and absence, rank lowest.
@@ -15,7 +15,7 @@ const JOINS: [(Kind, &str, &[&str]); 2] = [
 ];
 
 /// Keeps only the values of the highest rank in each joined register.
-pub(super) fn settle(kind: Kind, standing: &mut Standing) {
+pub(super) fn apply_joins(kind: Kind, standing: &mut MergedRegisters) {
     for (_, path, ranks) in JOINS.iter().filter(|(joined, ..)| *joined == kind) {
         let Some(values) = standing.values.get_mut(*path) else { continue };
         let rank = |value: &str| ranks.iter().position(|ranked| *ranked == value.trim());

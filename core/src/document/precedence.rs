@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use super::{DocumentState, Stamp};
 use crate::event::ChainId;
-use crate::event::codec::{DecodeError, Reader, Writer};
+use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
 use crate::event::transaction::TransactionMark;
 use crate::ids::EventId;
 
@@ -30,7 +30,7 @@ impl DocumentState {
     }
 
     /// Appends the transaction marks of all origins to the packed form, or nothing if no origin has one.
-    pub(super) fn pack_marks(&self, writer: &mut Writer) {
+    pub(super) fn pack_marks(&self, writer: &mut BinaryWriter) {
         if self.origins.values().any(|referred| referred.mark.is_some()) {
             let unranked = TransactionMark { index: 0, rank: 0 };
             self.origins.values().for_each(|referred| referred.mark.unwrap_or(unranked).encode(writer));
@@ -38,7 +38,7 @@ impl DocumentState {
     }
 
     /// Decodes the optional transaction marks that [`Self::pack_marks`] wrote.
-    pub(super) fn unpack_marks(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+    pub(super) fn unpack_marks(&mut self, reader: &mut BinaryReader<'_>) -> Result<(), DecodeError> {
         if reader.remaining() > 0 {
             for referred in self.origins.values_mut() {
                 let mark = TransactionMark::decode(reader).ok_or_else(|| reader.fault("transaction mark"))?;

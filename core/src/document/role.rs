@@ -2,18 +2,18 @@
 
 use super::Effect;
 use super::checkpoint::Checkpoint;
-use crate::event::{Event, Operation};
+use crate::event::{Event, RegisterOperation};
 
 /// What applying an event does to its document.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum EventRole {
     /// The event's operations are applied.
     Operations,
     /// The event is a checkpoint, which replaces the events that it compacts.
     Checkpoint(Box<Checkpoint>),
     /// The event is an invalidated checkpoint. It sets no values, but replicas may have pruned the events that it
     /// compacts.
-    Covering(Box<Checkpoint>),
+    WithdrawnCheckpoint(Box<Checkpoint>),
     /// The event is a snapshot of an entry. It changes nothing while the events before it are present.
     Snapshot,
     /// The event needs a newer release, and changes nothing until this node is upgraded.
@@ -22,7 +22,7 @@ pub(super) enum Role {
     Void,
 }
 
-impl Role {
+impl EventRole {
     pub(super) fn of(event: &Event, effect: Effect) -> Self {
         let checkpoint = || Checkpoint::in_event(event);
         if event.header().incarnation == 0 {
@@ -31,7 +31,8 @@ impl Role {
         match effect {
             Effect::Effective => {}
             Effect::Withdrawn => {
-                return checkpoint().map_or(Self::Void, |checkpoint| Self::Covering(Box::new(checkpoint)));
+                return checkpoint()
+                    .map_or(Self::Void, |checkpoint| Self::WithdrawnCheckpoint(Box::new(checkpoint)));
             }
             Effect::Void | Effect::Forked => return Self::Void,
         }
@@ -47,16 +48,18 @@ impl Role {
         }
     }
 
-    pub(super) fn is_executed(&self) -> bool {
+    pub(super) fn is_applied(&self) -> bool {
         matches!(self, Self::Operations | Self::Checkpoint(_))
     }
 
-    pub(super) fn operations<'e>(&self, event: &'e Event) -> &'e [Operation] {
+    pub(super) fn operations<'e>(&self, event: &'e Event) -> &'e [RegisterOperation] {
         match self {
             Self::Operations => event.operations(),
-            Self::Checkpoint(_) | Self::Covering(_) | Self::Snapshot | Self::Unknown { .. } | Self::Void => {
-                &[]
-            }
+            Self::Checkpoint(_)
+            | Self::WithdrawnCheckpoint(_)
+            | Self::Snapshot
+            | Self::Unknown { .. }
+            | Self::Void => &[],
         }
     }
 }

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::event::Header;
 use crate::event::tests::{put, sample_header};
-use crate::ids::{Author, Boot};
+use crate::ids::{Author, WriterEpoch};
 
 #[test]
-fn two_partitioned_hubs_both_keep_their_work() {
-    let mut story = Story::default();
+fn concurrent_writes_of_partitioned_hubs_are_both_kept() {
+    let mut story = HistoryBuilder::default();
     let base = story.write("eu", &[], vec![put("/spec/replicas", "1")]);
     let eu = story.write("eu", &[base], vec![put("/spec/replicas", "2"), put("/spec/eu", "true")]);
     let us = story.write("us", &[base], vec![put("/spec/replicas", "3"), put("/spec/us", "true")]);
@@ -34,8 +34,8 @@ fn two_partitioned_hubs_both_keep_their_work() {
 }
 
 #[test]
-fn an_event_that_has_not_seen_everything_needs_history() {
-    let mut story = Story::default();
+fn concurrent_event_requires_rebuild() {
+    let mut story = HistoryBuilder::default();
     let base = story.write("eu", &[], vec![put("/spec/a", "1")]);
     let eu = story.write("eu", &[base], vec![put("/spec/a", "2")]);
     let us = story.write("us", &[base], vec![put("/spec/a", "3")]);
@@ -48,10 +48,10 @@ fn an_event_that_has_not_seen_everything_needs_history() {
 }
 
 #[test]
-fn a_deletion_wins_over_what_was_written_meanwhile_and_lists_it() {
-    let mut story = Story::default();
+fn deletion_wins_over_concurrent_writes_and_reports_them() {
+    let mut story = HistoryBuilder::default();
     let base = story.write("eu", &[], vec![put("/spec/a", "1"), put("/spec/b", "1")]);
-    let delete = |path: &str| Operation::Delete { path: path.into() };
+    let delete = |path: &str| RegisterOperation::Delete { path: path.into() };
     let gone = story.write("eu", &[base], vec![put("", "true"), delete("/spec/a"), delete("/spec/b")]);
     let kept = story.write("us", &[base], vec![put("/spec/a", "2")]);
     let state = story.rebuild();
@@ -73,8 +73,8 @@ fn a_deletion_wins_over_what_was_written_meanwhile_and_lists_it() {
 }
 
 #[test]
-fn concurrent_creations_are_one_document() {
-    let mut story = Story::default();
+fn concurrent_creations_merge_into_one_document() {
+    let mut story = HistoryBuilder::default();
     story.write("eu", &[], vec![put("/spec/eu", "1")]);
     story.write("us", &[], vec![put("/spec/us", "1")]);
     let state = story.rebuild();
@@ -85,7 +85,7 @@ fn concurrent_creations_are_one_document() {
 #[test]
 fn more_branches_than_lanes_merge_too() {
     for branches in [63, 64, 65, 200] {
-        let mut story = Story::default();
+        let mut story = HistoryBuilder::default();
         let base = story.write("eu", &[], vec![put("/spec/a", "0")]);
         for branch in 0..branches {
             story.write("us", &[base], vec![put("/spec/a", &branch.to_string())]);
@@ -95,8 +95,8 @@ fn more_branches_than_lanes_merge_too() {
 }
 
 #[test]
-fn void_events_are_causes_and_change_nothing() {
-    let mut story = Story::default();
+fn void_events_are_dependencies_without_effect() {
+    let mut story = HistoryBuilder::default();
     let base = story.write("eu", &[], vec![put("/spec/a", "1")]);
     let void = story.write("eve", &[base], vec![put("/spec/a", "6"), put("", "true")]);
     story.events.entry(void).and_modify(|(_, effect)| *effect = Effect::Void);
@@ -109,8 +109,8 @@ fn void_events_are_causes_and_change_nothing() {
 }
 
 #[test]
-fn newer_events_are_held_and_not_executed() {
-    let mut story = Story::default();
+fn events_of_newer_version_are_stored_but_not_applied() {
+    let mut story = HistoryBuilder::default();
     let base = story.write("eu", &[], vec![put("/spec/a", "1")]);
     let newer = story.add("eu", &[base], vec![put("/spec/a", "2")], |header| header.schema = 3);
     let state = story.rebuild();
@@ -121,7 +121,7 @@ fn newer_events_are_held_and_not_executed() {
 
 #[test]
 fn deeper_paths_shadow_a_value_but_not_an_empty_map() {
-    let mut story = Story::default();
+    let mut story = HistoryBuilder::default();
     let base = story.write("eu", &[], vec![put("/spec/a", "{}"), put("/spec/b", "5")]);
     let deeper = story.write("us", &[base], vec![put("/spec/a/x", "1"), put("/spec/b/x", "1")]);
     let conflicts = story.rebuild().conflicts();
@@ -131,8 +131,8 @@ fn deeper_paths_shadow_a_value_but_not_an_empty_map() {
 }
 
 #[test]
-fn equal_values_written_apart_are_no_conflict() {
-    let mut story = Story::default();
+fn concurrent_equal_values_do_not_conflict() {
+    let mut story = HistoryBuilder::default();
     story.write("eu", &[], vec![put("/spec/a", "[1, 2]")]);
     story.write("us", &[], vec![put("/spec/a", "[1,2]")]);
     let state = story.rebuild();
@@ -141,12 +141,12 @@ fn equal_values_written_apart_are_no_conflict() {
 }
 
 #[test]
-fn a_release_that_one_side_yanked_is_yanked_in_any_order() {
+fn concurrent_yank_wins_in_any_order() {
     let release = |header: &mut Header| {
         header.document = crate::name::Document::new(crate::name::Kind::Release, "acme", "pos.1").unwrap();
     };
     for (eu, us) in [("true", "false"), ("false", "true")] {
-        let mut story = Story::default();
+        let mut story = HistoryBuilder::default();
         let base =
             story.add("eu", &[], vec![put("/spec/yanked", "false"), put("/spec/version", "1")], release);
         story.add("eu", &[base], vec![put("/spec/yanked", eu), put("/spec/version", "2")], release);
@@ -164,8 +164,8 @@ fn a_release_that_one_side_yanked_is_yanked_in_any_order() {
 }
 
 #[test]
-fn a_set_with_a_hole_is_refused() {
-    let mut story = Story::default();
+fn rebuild_rejects_missing_dependency() {
+    let mut story = HistoryBuilder::default();
     let base = story.write("eu", &[], vec![]);
     let next = story.write("eu", &[base], vec![]);
     let error = DocumentState::rebuild([(story.event(&next), Effect::Effective)]).unwrap_err();
@@ -182,13 +182,18 @@ pub(crate) fn sorted(ids: &[EventId]) -> Vec<EventId> {
 
 /// Test builder for a document's history, from explicit authors and dependencies.
 #[derive(Default)]
-pub(crate) struct Story {
+pub(crate) struct HistoryBuilder {
     pub(crate) events: BTreeMap<EventId, (Event, Effect)>,
     pub(crate) seqs: BTreeMap<ChainId, u64>,
 }
 
-impl Story {
-    pub(crate) fn write(&mut self, who: &str, after: &[EventId], operations: Vec<Operation>) -> EventId {
+impl HistoryBuilder {
+    pub(crate) fn write(
+        &mut self,
+        who: &str,
+        after: &[EventId],
+        operations: Vec<RegisterOperation>,
+    ) -> EventId {
         self.add(who, after, operations, |_| {})
     }
 
@@ -196,10 +201,11 @@ impl Story {
         &mut self,
         who: &str,
         after: &[EventId],
-        operations: Vec<Operation>,
+        operations: Vec<RegisterOperation>,
         change: impl FnOnce(&mut Header),
     ) -> EventId {
-        let chain = ChainId { author: Author(*blake3::hash(who.as_bytes()).as_bytes()), boot: Boot([1; 16]) };
+        let chain =
+            ChainId { author: Author(*blake3::hash(who.as_bytes()).as_bytes()), boot: WriterEpoch([1; 16]) };
         let seq = self.seqs.entry(chain).or_default();
         *seq += 1;
         let lamports = after.iter().map(|id| self.events[id].0.header().lamport);

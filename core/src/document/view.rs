@@ -14,7 +14,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use super::{DOCUMENT_BYTES_MAX, DOCUMENT_VALUES_MAX, DocumentState, Stamped, is_empty_map, same_value};
-use crate::event::{DEPTH_MAX, Operation, PATH_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::event::{DEPTH_MAX, PATH_BYTES_MAX, RegisterOperation, VALUE_BYTES_MAX};
 use crate::ids::EventId;
 use crate::json::pointer::{below, unescape};
 use crate::name::Document;
@@ -99,8 +99,8 @@ fn winner<'a>((path, values): (&'a str, &[Stamped])) -> (&'a str, Value) {
 pub fn nested<'a>(registers: impl IntoIterator<Item = (&'a str, Value)>) -> Map<String, Value> {
     // Pointers below one map are adjacent, so each map opens once. `open` holds the maps around the last
     // value, each with its key in the map before it.
-    let mut open: Vec<(&str, Entries)> = vec![];
-    let mut root = Entries::new();
+    let mut open: Vec<(&str, PendingObject)> = vec![];
+    let mut root = PendingObject::new();
     let mut last_above = "";
     for (pointer, value) in registers {
         let Some(slash) = pointer.bytes().rposition(|byte| byte == b'/') else { continue };
@@ -109,7 +109,7 @@ pub fn nested<'a>(registers: impl IntoIterator<Item = (&'a str, Value)>) -> Map<
             let mut above = above.split('/').skip(1).peekable();
             let shared = open.iter().take_while(|(key, _)| above.next_if_eq(key).is_some()).count();
             close(&mut root, &mut open, shared);
-            open.extend(above.map(|key| (key, Entries::new())));
+            open.extend(above.map(|key| (key, PendingObject::new())));
         }
         open.last_mut().map_or(&mut root, |(_, map)| map).push((unescape(key).into_owned(), value));
     }
@@ -118,10 +118,10 @@ pub fn nested<'a>(registers: impl IntoIterator<Item = (&'a str, Value)>) -> Map<
 }
 
 /// The entries of a JSON object under construction. For a duplicate key, the later entry wins.
-type Entries = Vec<(String, Value)>;
+type PendingObject = Vec<(String, Value)>;
 
 /// Closes all open maps except the first `leave`, and adds each to its parent.
-fn close(root: &mut Entries, open: &mut Vec<(&str, Entries)>, leave: usize) {
+fn close(root: &mut PendingObject, open: &mut Vec<(&str, PendingObject)>, leave: usize) {
     while open.len() > leave {
         let Some((key, entries)) = open.pop() else { return };
         let around = open.last_mut().map_or(&mut *root, |(_, map)| map);
@@ -134,17 +134,17 @@ fn close(root: &mut Entries, open: &mut Vec<(&str, Entries)>, leave: usize) {
 /// Non-empty maps are split, and lists stay whole. The result omits implied and derived fields. Errors name
 /// the exceeded limit.
 pub fn flatten(resource: &Value) -> Result<BTreeMap<String, Arc<str>>, FlattenError> {
-    let mut flat = Flat { registers: Vec::new(), bytes: 0, text: Vec::new() };
+    let mut flat = Flattener { registers: Vec::new(), bytes: 0, text: Vec::new() };
     let root = resource.as_object().ok_or_else(|| FlattenError::NotAMap(String::new()))?;
     for (key, value) in root.iter().filter(|(key, _)| !IMPLIED.contains(&key.as_str())) {
         let path = below("", key);
         if key != "metadata" {
-            flat.take(path, value, 1)?;
+            flat.split(path, value, 1)?;
             continue;
         }
         let metadata = value.as_object().ok_or_else(|| FlattenError::NotAMap(path.clone()))?;
         for (key, value) in metadata.iter().filter(|(key, _)| !IMPLIED_METADATA.contains(&key.as_str())) {
-            flat.take(below(&path, key), value, 2)?;
+            flat.split(below(&path, key), value, 2)?;
         }
     }
     Ok(flat.registers.into_iter().collect())
@@ -154,9 +154,11 @@ pub fn flatten(resource: &Value) -> Result<BTreeMap<String, Arc<str>>, FlattenEr
 ///
 /// An unchanged value is rewritten only to resolve a conflict. For a deleted or absent document every value is written,
 /// because the event starts a new incarnation.
-pub fn difference(state: &DocumentState, wanted: &BTreeMap<String, Arc<str>>) -> Vec<Operation> {
-    let put =
-        |(path, value): (&String, &Arc<str>)| Operation::Put { path: path.clone(), value: value.clone() };
+pub fn difference(state: &DocumentState, wanted: &BTreeMap<String, Arc<str>>) -> Vec<RegisterOperation> {
+    let put = |(path, value): (&String, &Arc<str>)| RegisterOperation::Put {
+        path: path.clone(),
+        value: value.clone(),
+    };
     if !state.is_live() {
         return wanted.iter().map(put).collect();
     }
@@ -171,13 +173,13 @@ pub fn difference(state: &DocumentState, wanted: &BTreeMap<String, Arc<str>>) ->
         match rest.next_if(|(same, _)| *same == path) {
             Some(same) => {
                 let may_be_hidden = registers.peek().is_some_and(|(next, _)| next.starts_with(path));
-                let is_settled = state.removals(path).is_empty()
+                let is_up_to_date = state.removals(path).is_empty()
                     && values.iter().all(|own| same_value(&own.value, same.1))
                     && !(may_be_hidden && is_shadowed(state, path, values));
-                operations.extend((!is_settled).then(|| put(same)));
+                operations.extend((!is_up_to_date).then(|| put(same)));
             }
             None if all_empty_maps(values) && has_below(wanted, path) => {}
-            None => operations.push(Operation::Delete { path: path.to_owned() }),
+            None => operations.push(RegisterOperation::Delete { path: path.to_owned() }),
         }
     }
     operations.extend(rest.map(put));
@@ -185,16 +187,16 @@ pub fn difference(state: &DocumentState, wanted: &BTreeMap<String, Arc<str>>) ->
 }
 
 /// Accumulates the registers of a resource while enforcing the size limits.
-struct Flat {
+struct Flattener {
     registers: Vec<(String, Arc<str>)>,
     bytes: usize,
     /// Reusable buffer for the JSON text of one value.
     text: Vec<u8>,
 }
 
-impl Flat {
+impl Flattener {
     /// Splits the value at `path`, which lies `depth` maps below the root.
-    fn take(&mut self, path: String, value: &Value, depth: usize) -> Result<(), FlattenError> {
+    fn split(&mut self, path: String, value: &Value, depth: usize) -> Result<(), FlattenError> {
         if path.len() > PATH_BYTES_MAX {
             return Err(FlattenError::PathTooLong(path.chars().take(80).collect()));
         }
@@ -203,13 +205,13 @@ impl Flat {
         }
         match value.as_object().filter(|map| !map.is_empty()) {
             Some(map) => {
-                map.iter().try_for_each(|(key, value)| self.take(below(&path, key), value, depth + 1))
+                map.iter().try_for_each(|(key, value)| self.split(below(&path, key), value, depth + 1))
             }
-            None => self.keep(path, value),
+            None => self.add_register(path, value),
         }
     }
 
-    fn keep(&mut self, path: String, value: &Value) -> Result<(), FlattenError> {
+    fn add_register(&mut self, path: String, value: &Value) -> Result<(), FlattenError> {
         if !nests_within(value, DEPTH_MAX) {
             return Err(FlattenError::TooDeep(path));
         }

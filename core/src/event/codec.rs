@@ -3,6 +3,9 @@
 //! All hashed and signed data uses this encoding and never a serialisation library, so its bytes stay stable.
 //! A reader checks every length against the remaining bytes before it allocates.
 
+#[doc(hidden)]
+pub use crate::compat::event_codec::*;
+
 /// A decoding failure, with the field that was malformed and its byte offset.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {what} at byte {at}")]
@@ -15,12 +18,12 @@ pub struct DecodeError {
 
 /// Appends encoded values to a buffer.
 #[derive(Debug, Default)]
-pub struct Writer {
+pub struct BinaryWriter {
     /// The bytes written so far.
     pub bytes: Vec<u8>,
 }
 
-impl Writer {
+impl BinaryWriter {
     /// Appends an unsigned LEB128 integer, one to ten bytes.
     pub fn varint(&mut self, mut value: u64) {
         while value >= 0x80 {
@@ -69,12 +72,12 @@ pub(crate) fn varint_bytes(value: u64) -> usize {
 
 /// Reads encoded values from a slice, front to back.
 #[derive(Debug, Clone)]
-pub struct Reader<'a> {
+pub struct BinaryReader<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> BinaryReader<'a> {
     /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, at: 0 }
@@ -180,24 +183,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_round_trip_in_one_form_only() {
+    fn varints_round_trip_and_are_canonical() {
         for value in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX] {
-            let mut writer = Writer::default();
+            let mut writer = BinaryWriter::default();
             writer.varint(value);
-            assert_eq!(Reader::new(&writer.bytes).varint("x").unwrap(), value);
+            assert_eq!(BinaryReader::new(&writer.bytes).varint("x").unwrap(), value);
         }
         for value in [0, -1, 1, i64::MIN, i64::MAX] {
-            let mut writer = Writer::default();
+            let mut writer = BinaryWriter::default();
             writer.signed(value);
-            assert_eq!(Reader::new(&writer.bytes).signed("x").unwrap(), value);
+            assert_eq!(BinaryReader::new(&writer.bytes).signed("x").unwrap(), value);
         }
-        assert!(Reader::new(&[0x80, 0x00]).varint("overlong").is_err());
-        assert!(Reader::new(&[0xff; 10]).varint("too large").is_err());
-        assert!(Reader::new(&[0xff; 3]).varint("cut").is_err());
+        assert!(BinaryReader::new(&[0x80, 0x00]).varint("overlong").is_err());
+        assert!(BinaryReader::new(&[0xff; 10]).varint("too large").is_err());
+        assert!(BinaryReader::new(&[0xff; 3]).varint("cut").is_err());
     }
 
     #[test]
     fn lengths_are_checked_before_allocation() {
-        assert!(Reader::new(&[0xff, 0xff, 0xff, 0x7f, 1]).blob(usize::MAX, "x").is_err());
+        assert!(BinaryReader::new(&[0xff, 0xff, 0xff, 0x7f, 1]).blob(usize::MAX, "x").is_err());
     }
 }

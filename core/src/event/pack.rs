@@ -19,13 +19,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::codec::{DecodeError, Reader, Writer};
+use super::codec::{BinaryReader, BinaryWriter, DecodeError};
 use super::record::group::{DEPENDENCY_ID, GROUP_EVENTS_MAX, ITEM_EVENT, ITEM_MISSING};
-use super::record::{GROUP_BYTES_MAX, Record, TYPE_CLOSING, TYPE_FORK, TYPE_GAP, TYPE_GROUP};
-use super::version_vector::Head;
+use super::record::{GROUP_BYTES_MAX, LogRecord, TYPE_EPOCH_FENCE, TYPE_FORK, TYPE_GAP, TYPE_GROUP};
+use super::version_vector::ChainHead;
 use super::{ChainId, DEPENDENCIES_MAX, EVENT_BYTES_MAX, EXTENSION_BYTES_MAX, NOTE_BYTES_MAX};
-use crate::ids::{Author, Boot, FleetId};
-use crate::log::Entry;
+use crate::ids::{Author, FleetId, WriterEpoch};
+use crate::log::LogEntry;
 use crate::name::{NAME_BYTES_MAX, NAME_LABEL_BYTES_MAX, Scope};
 
 /// Maximum number of header extensions in one event.
@@ -43,10 +43,10 @@ pub struct Pack {
 /// A decoded record of a pack, with its stored encoding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unpacked {
-    /// The encoding of the record: see [`Record::encode`].
+    /// The encoding of the record: see [`LogRecord::encode`].
     pub bytes: Arc<[u8]>,
     /// The record.
-    pub record: Record,
+    pub record: LogRecord,
 }
 
 impl Pack {
@@ -54,9 +54,9 @@ impl Pack {
     ///
     /// # Panics
     /// If an entry's bytes are not a valid record. The log validates the entries that it reads.
-    pub fn of<'a>(entries: impl Iterator<Item = (&'a Scope, &'a Entry)>) -> Self {
+    pub fn of<'a>(entries: impl Iterator<Item = (&'a Scope, &'a LogEntry)>) -> Self {
         let mut chains: BTreeMap<(&Scope, ChainId), (u64, u64)> = BTreeMap::new();
-        let mut split = Split::default();
+        let mut split = Packer::default();
         for (scope, entry) in entries {
             let count = chains.len() as u64;
             let known = chains.get(&(scope, entry.chain)).copied();
@@ -65,8 +65,8 @@ impl Pack {
                 && known.is_some_and(|(_, last_seq)| last_seq + 1 == entry.first_seq);
             let number = known.map_or(count + 1, |(number, _)| number);
             chains.insert((scope, entry.chain), (number, entry.last_seq));
-            let place = 2 * known.map_or(0, |(number, _)| number) + u64::from(follows);
-            split.record(&entry.bytes, place).expect("the log holds records");
+            let link = 2 * known.map_or(0, |(number, _)| number) + u64::from(follows);
+            split.record(&entry.bytes, link).expect("the log holds records");
         }
         split.pack()
     }
@@ -75,20 +75,20 @@ impl Pack {
     ///
     /// Invalid bytes give an error. Memory use is proportional to their length.
     pub fn records(&self, fleet: FleetId) -> Result<Vec<Unpacked>, DecodeError> {
-        let mut plain = Reader::new(&self.plain);
+        let mut plain = BinaryReader::new(&self.plain);
         let facts = plain.blob(self.plain.len(), "pack facts")?;
         let operations = plain.take(plain.remaining(), "pack operations")?;
-        let mut join = Join {
-            facts: Reader::new(facts),
-            operations: Reader::new(operations),
-            noise: Reader::new(&self.noise),
-            record: Writer::default(),
+        let mut join = Unpacker {
+            fields: BinaryReader::new(facts),
+            operations: BinaryReader::new(operations),
+            noise: BinaryReader::new(&self.noise),
+            record: BinaryWriter::default(),
         };
-        let (mut chains, mut records): (Vec<(ChainId, Option<Head>)>, Vec<Unpacked>) = (vec![], vec![]);
-        while join.facts.remaining() > 0 {
-            let number = join.place(&mut chains)?;
+        let (mut chains, mut records): (Vec<(ChainId, Option<ChainHead>)>, Vec<Unpacked>) = (vec![], vec![]);
+        while join.fields.remaining() > 0 {
+            let number = join.next_record(&mut chains)?;
             let bytes = std::mem::take(&mut join.record).bytes;
-            let record = Record::decode(fleet, &bytes)?;
+            let record = LogRecord::decode(fleet, &bytes)?;
             chains[number].1 = Some(record.last());
             records.push(Unpacked { bytes: bytes.into(), record });
         }
@@ -99,7 +99,7 @@ impl Pack {
 }
 
 /// A visitor over the fields of an encoded record, shared by packing and unpacking.
-trait Fields {
+trait RecordFieldVisitor {
     fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError>;
     fn varint(&mut self, what: &'static str) -> Result<u64, DecodeError>;
     fn blob(&mut self, max: usize, what: &'static str) -> Result<(), DecodeError>;
@@ -180,7 +180,7 @@ trait Fields {
             TYPE_GROUP => self.group(),
             TYPE_GAP => self.gap(),
             TYPE_FORK => self.fork(),
-            TYPE_CLOSING => self.closing(),
+            TYPE_EPOCH_FENCE => self.closing(),
             _ => Err(self.fault("record type")),
         }
     }
@@ -188,63 +188,63 @@ trait Fields {
 
 /// Splits records into the three streams of a pack: fields, operations and incompressible data.
 #[derive(Default)]
-struct Split {
-    facts: Writer,
-    operations: Writer,
-    noise: Writer,
+struct Packer {
+    fields: BinaryWriter,
+    operations: BinaryWriter,
+    noise: BinaryWriter,
 }
 
-impl Split {
-    fn record(&mut self, bytes: &[u8], place: u64) -> Result<(), DecodeError> {
-        let mut reader = Reader::new(bytes);
+impl Packer {
+    fn record(&mut self, bytes: &[u8], link: u64) -> Result<(), DecodeError> {
+        let mut reader = BinaryReader::new(bytes);
         let code = reader.byte("record type")?;
         let chain = reader.take(48, "chain")?;
         let first_seq = reader.varint("first seq")?;
         let has_previous = reader.byte("previous")?;
         let previous = reader.take(if has_previous == 1 { 32 } else { 0 }, "previous")?;
-        self.facts.varint(place);
-        self.facts.byte(code);
-        if place < 2 {
-            self.facts.fixed(chain);
+        self.fields.varint(link);
+        self.fields.byte(code);
+        if link < 2 {
+            self.fields.fixed(chain);
         }
-        if place.is_multiple_of(2) {
-            self.facts.varint(first_seq);
-            self.facts.byte(has_previous);
+        if link.is_multiple_of(2) {
+            self.fields.varint(first_seq);
+            self.fields.byte(has_previous);
             self.noise.fixed(previous);
         }
-        let mut fields = SplitFields { reader, split: self };
+        let mut fields = PackingVisitor { reader, split: self };
         fields.rest(code)?;
         fields.reader.end("record: trailing bytes")
     }
 
     fn pack(self) -> Pack {
-        let mut plain = Writer::default();
-        plain.blob(&self.facts.bytes);
+        let mut plain = BinaryWriter::default();
+        plain.blob(&self.fields.bytes);
         plain.fixed(&self.operations.bytes);
         Pack { plain: plain.bytes, noise: self.noise.bytes }
     }
 }
 
-struct SplitFields<'a, 'b> {
-    reader: Reader<'a>,
-    split: &'b mut Split,
+struct PackingVisitor<'a, 'b> {
+    reader: BinaryReader<'a>,
+    split: &'b mut Packer,
 }
 
-impl Fields for SplitFields<'_, '_> {
+impl RecordFieldVisitor for PackingVisitor<'_, '_> {
     fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError> {
         let byte = self.reader.byte(what)?;
-        self.split.facts.byte(byte);
+        self.split.fields.byte(byte);
         Ok(byte)
     }
 
     fn varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         let value = self.reader.varint(what)?;
-        self.split.facts.varint(value);
+        self.split.fields.varint(value);
         Ok(value)
     }
 
     fn blob(&mut self, max: usize, what: &'static str) -> Result<(), DecodeError> {
-        self.split.facts.blob(self.reader.blob(max, what)?);
+        self.split.fields.blob(self.reader.blob(max, what)?);
         Ok(())
     }
 
@@ -264,33 +264,33 @@ impl Fields for SplitFields<'_, '_> {
 }
 
 /// Reassembles encoded records from the three streams of a pack.
-struct Join<'a> {
-    facts: Reader<'a>,
-    operations: Reader<'a>,
-    noise: Reader<'a>,
-    record: Writer,
+struct Unpacker<'a> {
+    fields: BinaryReader<'a>,
+    operations: BinaryReader<'a>,
+    noise: BinaryReader<'a>,
+    record: BinaryWriter,
 }
 
-impl Join<'_> {
+impl Unpacker<'_> {
     /// Reassembles the next record into `self.record`, and returns the index of its chain in `chains`.
-    fn place(&mut self, chains: &mut Vec<(ChainId, Option<Head>)>) -> Result<usize, DecodeError> {
-        let place = self.facts.varint("place")?;
-        let code = self.facts.byte("record type")?;
-        let number = match place / 2 {
+    fn next_record(&mut self, chains: &mut Vec<(ChainId, Option<ChainHead>)>) -> Result<usize, DecodeError> {
+        let link = self.fields.varint("place")?;
+        let code = self.fields.byte("record type")?;
+        let number = match link / 2 {
             0 => {
-                let author = Author(self.facts.fixed("author")?);
-                chains.push((ChainId { author, boot: Boot(self.facts.fixed("boot")?) }, None));
+                let author = Author(self.fields.fixed("author")?);
+                chains.push((ChainId { author, boot: WriterEpoch(self.fields.fixed("boot")?) }, None));
                 chains.len()
             }
             number => usize::try_from(number).unwrap_or(usize::MAX),
         };
         let known = number.checked_sub(1).and_then(|index| chains.get(index));
-        let (chain, last) = *known.ok_or_else(|| self.facts.fault("chain"))?;
+        let (chain, last) = *known.ok_or_else(|| self.fields.fault("chain"))?;
         self.record.byte(code);
         self.record.fixed(&chain.author.0);
         self.record.fixed(&chain.boot.0);
-        if place % 2 == 1 {
-            let last = last.ok_or_else(|| self.facts.fault("place"))?;
+        if link % 2 == 1 {
+            let last = last.ok_or_else(|| self.fields.fault("place"))?;
             self.record.varint(last.seq.saturating_add(1));
             self.record.byte(1);
             self.record.fixed(&last.id.0);
@@ -305,21 +305,21 @@ impl Join<'_> {
     }
 }
 
-impl Fields for Join<'_> {
+impl RecordFieldVisitor for Unpacker<'_> {
     fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError> {
-        let byte = self.facts.byte(what)?;
+        let byte = self.fields.byte(what)?;
         self.record.byte(byte);
         Ok(byte)
     }
 
     fn varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
-        let value = self.facts.varint(what)?;
+        let value = self.fields.varint(what)?;
         self.record.varint(value);
         Ok(value)
     }
 
     fn blob(&mut self, max: usize, what: &'static str) -> Result<(), DecodeError> {
-        self.record.blob(self.facts.blob(max, what)?);
+        self.record.blob(self.fields.blob(max, what)?);
         Ok(())
     }
 
@@ -334,7 +334,7 @@ impl Fields for Join<'_> {
     }
 
     fn fault(&self, what: &'static str) -> DecodeError {
-        self.facts.fault(what)
+        self.fields.fault(what)
     }
 }
 

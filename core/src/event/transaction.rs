@@ -2,8 +2,8 @@
 //!
 //! Release 0.2.0 stores and relays both without interpreting them.
 
-use super::codec::{Reader, Writer};
-use super::{EXTENSION_TRANSACTION, Event, Header, Operation};
+use super::codec::{BinaryReader, BinaryWriter};
+use super::{EXTENSION_TRANSACTION, Event, Header, RegisterOperation};
 use crate::name::Kind;
 
 /// Code of the operation that appends a JSON value to a log. Its path only orders the appends of one event.
@@ -21,12 +21,12 @@ pub struct TransactionMark {
 }
 
 impl TransactionMark {
-    pub(crate) fn encode(self, writer: &mut Writer) {
+    pub(crate) fn encode(self, writer: &mut BinaryWriter) {
         writer.varint(self.index);
         writer.varint(self.rank);
     }
 
-    pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+    pub(crate) fn decode(reader: &mut BinaryReader<'_>) -> Option<Self> {
         Some(Self { index: reader.varint("transaction index").ok()?, rank: reader.varint("rank").ok()? })
     }
 }
@@ -35,11 +35,11 @@ impl Header {
     /// Returns the transaction mark of an entry's event. A commit of a single event has none.
     pub fn transaction(&self) -> Option<TransactionMark> {
         let bytes = self.extensions.get(&EXTENSION_TRANSACTION)?;
-        TransactionMark::decode(&mut Reader::new(bytes)).filter(|_| self.document.kind() == Kind::Entry)
+        TransactionMark::decode(&mut BinaryReader::new(bytes)).filter(|_| self.document.kind() == Kind::Entry)
     }
 }
 
-impl Operation {
+impl RegisterOperation {
     /// Creates the operation that appends JSON text to a log. `index` orders the appends of one commit.
     pub fn append(index: u16, json: &str) -> Self {
         Self::Unknown {

@@ -11,8 +11,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::ChainId;
-use super::codec::{DecodeError, Reader, Writer};
-use crate::ids::{Author, Boot, Digest, EventId};
+use super::codec::{BinaryReader, BinaryWriter, DecodeError};
+use crate::ids::{Author, Digest, EventId, WriterEpoch};
+
+#[doc(hidden)]
+pub use crate::compat::event_version_vector::*;
 
 /// Maximum number of chains in an encoded version vector. Further chains are omitted.
 ///
@@ -22,14 +25,14 @@ pub const CHAINS_MAX: usize = 16_384;
 
 /// Sequence number and id of the last event of a chain that a replica stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Head {
+pub struct ChainHead {
     /// Sequence number in the chain.
     pub seq: u64,
     /// The event's id.
     pub id: EventId,
 }
 
-impl Head {
+impl ChainHead {
     /// Returns the forked sequence number if this head denotes a [`crate::event::record::fork::Fork`], not an event.
     pub fn fork_place(&self) -> Option<u64> {
         (self.seq > u64::MAX / 2).then(|| u64::MAX - self.seq)
@@ -41,7 +44,7 @@ impl Head {
     }
 
     /// Estimates how many records a replica lacks if it stores the chain only up to `seq`.
-    fn beyond(&self, seq: u64) -> u64 {
+    fn records_after(&self, seq: u64) -> u64 {
         match self.fork_place() {
             Some(_) => u64::from(seq < self.seq),
             None => self.seq.saturating_sub(seq),
@@ -54,16 +57,16 @@ impl Head {
 /// It is a sorted list, because most scopes have a handful of chains and a hub keeps several vectors per edge. A lookup
 /// takes logarithmic time, and an insertion linear time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Vector(Vec<(ChainId, Head)>);
+pub struct VersionVector(Vec<(ChainId, ChainHead)>);
 
-impl Vector {
+impl VersionVector {
     /// Returns the index of a chain, or the index for its insertion.
     fn find(&self, chain: &ChainId) -> Result<usize, usize> {
         self.0.binary_search_by(|(found, _)| found.cmp(chain))
     }
 
     /// Returns the head of a chain, or `None` if the vector does not list the chain.
-    pub fn head(&self, chain: &ChainId) -> Option<Head> {
+    pub fn head(&self, chain: &ChainId) -> Option<ChainHead> {
         self.find(chain).ok().map(|at| self.0[at].1)
     }
 
@@ -83,7 +86,7 @@ impl Vector {
     }
 
     /// Moves a chain's head forward. Ignores heads that are not ahead, and chains of fenced writer epochs.
-    pub fn advance(&mut self, chain: ChainId, head: Head) {
+    pub fn advance(&mut self, chain: ChainId, head: ChainHead) {
         if self.is_closed(&chain) {
             return;
         }
@@ -102,12 +105,12 @@ impl Vector {
             }
         }
         if chain.is_closing() {
-            self.drop_closed();
+            self.drop_fenced();
         }
     }
 
     /// Resets a chain to an earlier head, or removes it.
-    pub(crate) fn withdraw(&mut self, chain: &ChainId, head: Option<Head>) {
+    pub(crate) fn rewind(&mut self, chain: &ChainId, head: Option<ChainHead>) {
         match (self.find(chain), head) {
             (Ok(at), Some(head)) => self.0[at].1 = head,
             (Ok(at), None) => drop(self.0.remove(at)),
@@ -115,8 +118,8 @@ impl Vector {
         }
     }
 
-    fn drop_closed(&mut self) {
-        drop_closed(&mut self.0, |head| head.seq);
+    fn drop_fenced(&mut self) {
+        drop_fenced(&mut self.0, |head| head.seq);
     }
 
     /// Raises this vector to the pointwise maximum of itself and `other`.
@@ -132,7 +135,7 @@ impl Vector {
             self.0.reserve_exact(added.len());
             self.0.append(&mut added);
             self.0.sort_unstable_by_key(|(chain, _)| *chain);
-            self.drop_closed();
+            self.drop_fenced();
         }
     }
 
@@ -140,7 +143,7 @@ impl Vector {
     ///
     /// A chain of `self` is also kept if `other` has fenced its writer epoch.
     pub fn meet(&self, other: &Self) -> Self {
-        let lower = |(chain, head): (ChainId, Head)| {
+        let lower = |(chain, head): (ChainId, ChainHead)| {
             if other.is_closed(&chain) {
                 return Some((chain, head));
             }
@@ -151,7 +154,7 @@ impl Vector {
     }
 
     /// Returns the heads in the order of their chains.
-    pub fn iter(&self) -> impl Iterator<Item = (ChainId, Head)> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = (ChainId, ChainHead)> + '_ {
         self.0.iter().copied()
     }
 
@@ -173,11 +176,11 @@ impl Vector {
 
     /// Returns the number of events that `self` includes and `other` does not.
     pub fn missing_in(&self, other: &Self) -> u64 {
-        let lacking = |(chain, head): (ChainId, Head)| {
+        let lacking = |(chain, head): (ChainId, ChainHead)| {
             if chain.is_closing() {
                 u64::from(!other.covers(&chain, head.seq))
             } else {
-                head.beyond(other.seq(&chain))
+                head.records_after(other.seq(&chain))
             }
         };
         self.iter().map(lacking).fold(0, u64::saturating_add)
@@ -208,8 +211,8 @@ impl Vector {
     }
 
     /// Appends the encoding of the first [`CHAINS_MAX`] chains, writing each author's key only once.
-    pub fn encode(&self, writer: &mut Writer) {
-        let mut by_author: BTreeMap<Author, Vec<(Boot, Head)>> = BTreeMap::new();
+    pub fn encode(&self, writer: &mut BinaryWriter) {
+        let mut by_author: BTreeMap<Author, Vec<(WriterEpoch, ChainHead)>> = BTreeMap::new();
         for (chain, head) in self.0.iter().take(CHAINS_MAX) {
             by_author.entry(chain.author).or_default().push((chain.boot, *head));
         }
@@ -228,25 +231,25 @@ impl Vector {
     /// Decodes the output of [`VersionVector::encode`].
     ///
     /// Rejects more than [`CHAINS_MAX`] chains, unsorted chains, fenced writer epochs, and impossible sequence numbers.
-    pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut vector: Vec<(ChainId, Head)> = vec![];
+    pub fn decode(reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
+        let mut vector: Vec<(ChainId, ChainHead)> = vec![];
         for _ in 0..reader.count(CHAINS_MAX, "vector authors")? {
             let author = Author(reader.fixed("vector author")?);
             for _ in 0..reader.count(CHAINS_MAX, "vector boots")? {
-                let chain = ChainId { author, boot: Boot(reader.fixed("vector boot")?) };
+                let chain = ChainId { author, boot: WriterEpoch(reader.fixed("vector boot")?) };
                 let seq = reader.varint("vector seq")?;
                 let id = EventId(reader.fixed("vector head")?);
                 let ascending = vector.last().is_none_or(|(last, _)| *last < chain);
-                let last = if chain.is_closing() { Boot::STARTED_MS_MAX } else { u64::MAX - 1 };
+                let last = if chain.is_closing() { WriterEpoch::STARTED_MS_MAX } else { u64::MAX - 1 };
                 let is_possible = (1..=last).contains(&seq);
                 if !is_possible || !ascending || vector.len() == CHAINS_MAX {
                     return Err(reader.fault("vector chain"));
                 }
-                vector.push((chain, Head { seq, id }));
+                vector.push((chain, ChainHead { seq, id }));
             }
         }
         let listed = vector.len();
-        drop_closed(&mut vector, |head| head.seq);
+        drop_fenced(&mut vector, |head| head.seq);
         if vector.len() < listed {
             return Err(reader.fault("version vector entry of a fenced writer epoch"));
         }
@@ -256,7 +259,7 @@ impl Vector {
 }
 
 /// Removes the chains of fenced writer epochs from rows that are sorted by chain.
-pub(crate) fn drop_closed<T>(rows: &mut Vec<(ChainId, T)>, seq: impl Fn(&T) -> u64) {
+pub(crate) fn drop_fenced<T>(rows: &mut Vec<(ChainId, T)>, seq: impl Fn(&T) -> u64) {
     let mut closed: Option<(Author, u64)> = None;
     rows.retain(|(chain, value)| {
         // An author's fence sorts before all of that author's writer epochs.
@@ -267,13 +270,13 @@ pub(crate) fn drop_closed<T>(rows: &mut Vec<(ChainId, T)>, seq: impl Fn(&T) -> u
     });
 }
 
-impl FromIterator<(ChainId, Head)> for Vector {
-    fn from_iter<I: IntoIterator<Item = (ChainId, Head)>>(heads: I) -> Self {
+impl FromIterator<(ChainId, ChainHead)> for VersionVector {
+    fn from_iter<I: IntoIterator<Item = (ChainId, ChainHead)>>(heads: I) -> Self {
         let mut vector: Vec<_> = heads.into_iter().collect();
         // The highest head of each chain sorts first, and only it stays.
         vector.sort_unstable_by_key(|(chain, head)| (*chain, std::cmp::Reverse(head.seq)));
         vector.dedup_by_key(|(chain, _)| *chain);
-        drop_closed(&mut vector, |head| head.seq);
+        drop_fenced(&mut vector, |head| head.seq);
         vector.shrink_to_fit();
         Self(vector)
     }
@@ -284,18 +287,18 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn head(seq: u64) -> Head {
-        Head { seq, id: EventId([seq as u8; 32]) }
+    fn head(seq: u64) -> ChainHead {
+        ChainHead { seq, id: EventId([seq as u8; 32]) }
     }
 
     fn chain(author: u8, boot: u8) -> ChainId {
-        ChainId { author: Author([author; 32]), boot: Boot([boot; 16]) }
+        ChainId { author: Author([author; 32]), boot: WriterEpoch([boot; 16]) }
     }
 
     #[test]
     fn joining_takes_the_greater_head_of_each_chain() {
-        let mut ours: Vector = [(chain(1, 1), head(5)), (chain(2, 1), head(1))].into_iter().collect();
-        let theirs: Vector = [(chain(1, 1), head(3)), (chain(3, 1), head(2))].into_iter().collect();
+        let mut ours: VersionVector = [(chain(1, 1), head(5)), (chain(2, 1), head(1))].into_iter().collect();
+        let theirs: VersionVector = [(chain(1, 1), head(3)), (chain(3, 1), head(2))].into_iter().collect();
         assert_eq!(ours.missing_in(&theirs), 3);
         assert_eq!(theirs.missing_in(&ours), 2);
         assert_eq!(ours.meet(&theirs), [(chain(1, 1), head(3))].into_iter().collect());
@@ -304,28 +307,29 @@ mod tests {
         assert_eq!(ours.events(), 8);
         assert!(ours.covers(&chain(1, 1), 5) && !ours.covers(&chain(1, 1), 6));
         assert_ne!(ours.digest(), theirs.digest());
-        assert_eq!(Vector::default().digest(), Digest::default());
+        assert_eq!(VersionVector::default().digest(), Digest::default());
     }
 
     #[test]
-    fn closed_boots_are_covered_and_not_listed_in_whatever_order_that_is_learnt() {
-        let boot = |started_ms| ChainId { author: Author([1; 32]), boot: Boot::of_site(started_ms, [9; 8]) };
+    fn fenced_epochs_are_included_but_not_listed_in_any_order() {
+        let boot =
+            |started_ms| ChainId { author: Author([1; 32]), boot: WriterEpoch::of_site(started_ms, [9; 8]) };
         let closing = ChainId::closing(Author([1; 32]));
         let rows = [(boot(10), head(5)), (closing, head(20)), (boot(20), head(2)), (chain(1, 1), head(3))];
-        let whole: Vector = rows.into_iter().collect();
+        let whole: VersionVector = rows.into_iter().collect();
         assert_eq!(whole.len(), 3);
         assert_eq!(whole.events(), 5);
         assert!(whole.covers(&boot(10), 99) && !whole.covers(&boot(20), 3) && !whole.covers(&boot(21), 1));
         for turn in 0..rows.len() {
             let mut turned = rows;
             turned.rotate_left(turn);
-            let mut advanced = Vector::default();
-            let mut joined = Vector::default();
+            let mut advanced = VersionVector::default();
+            let mut joined = VersionVector::default();
             turned.into_iter().for_each(|(chain, head)| advanced.advance(chain, head));
             turned.into_iter().for_each(|row| joined.join(&[row].into_iter().collect()));
             assert_eq!((&advanced, &joined), (&whole, &whole));
         }
-        let behind: Vector = [(boot(10), head(5)), (boot(20), head(2))].into_iter().collect();
+        let behind: VersionVector = [(boot(10), head(5)), (boot(20), head(2))].into_iter().collect();
         assert_eq!((whole.missing_in(&behind), behind.missing_in(&whole)), (1 + 3, 0));
         assert_eq!(whole.meet(&behind), [(boot(20), head(2))].into_iter().collect());
         assert_eq!(behind.meet(&whole), behind);
@@ -333,24 +337,24 @@ mod tests {
 
     #[test]
     fn vectors_round_trip() {
-        let vector: Vector =
+        let vector: VersionVector =
             [(chain(1, 1), head(5)), (chain(1, 2), head(1)), (chain(2, 1), head(9))].into_iter().collect();
-        let mut writer = Writer::default();
+        let mut writer = BinaryWriter::default();
         vector.encode(&mut writer);
-        assert_eq!(Vector::decode(&mut Reader::new(&writer.bytes)).unwrap(), vector);
+        assert_eq!(VersionVector::decode(&mut BinaryReader::new(&writer.bytes)).unwrap(), vector);
         for cut in 0..writer.bytes.len() {
-            assert!(Vector::decode(&mut Reader::new(&writer.bytes[..cut])).is_err());
+            assert!(VersionVector::decode(&mut BinaryReader::new(&writer.bytes[..cut])).is_err());
         }
     }
 
     #[test]
-    fn a_vector_of_too_many_chains_lists_the_first() {
+    fn oversized_vector_is_truncated_on_encoding() {
         let boots = (0..CHAINS_MAX as u64 + 9).map(crate::testing::boot);
         let chain = |boot| ChainId { author: Author([1; 32]), boot };
-        let vector: Vector = boots.map(|boot| (chain(boot), head(3))).collect();
-        let mut writer = Writer::default();
+        let vector: VersionVector = boots.map(|boot| (chain(boot), head(3))).collect();
+        let mut writer = BinaryWriter::default();
         vector.encode(&mut writer);
-        let told = Vector::decode(&mut Reader::new(&writer.bytes)).unwrap();
+        let told = VersionVector::decode(&mut BinaryReader::new(&writer.bytes)).unwrap();
         assert_eq!((told.len(), vector.missing_in(&told)), (CHAINS_MAX, 9 * 3));
     }
 }

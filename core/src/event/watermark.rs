@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use super::ChainId;
-use super::codec::{DecodeError, Reader, Writer};
-use crate::ids::{Author, Boot};
+use super::codec::{BinaryReader, BinaryWriter, DecodeError};
+use crate::ids::{Author, WriterEpoch};
 use crate::name::{Scope, ScopeKind};
 
 /// Maximum length in bytes of a scope name in an encoded watermark.
@@ -89,7 +89,7 @@ impl Watermark {
     /// watermark = count varint | chain ...
     /// chain     = author [32] | boot [16] | count varint | (scope text | seq varint) ...
     /// ```
-    pub fn encode(&self, writer: &mut Writer) {
+    pub fn encode(&self, writer: &mut BinaryWriter) {
         let mut by_chain: BTreeMap<ChainId, Vec<(&Scope, u64)>> = BTreeMap::new();
         self.iter().for_each(|(scope, chain, seq)| by_chain.entry(chain).or_default().push((scope, seq)));
         writer.varint(by_chain.len() as u64);
@@ -105,11 +105,11 @@ impl Watermark {
     }
 
     /// Decodes the output of [`Watermark::encode`]. Memory use is proportional to the input.
-    pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub fn decode(reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
         let mut watermark = Self::default();
         for _ in 0..reader.count(reader.remaining(), "watermark chains")? {
             let author = Author(reader.fixed("watermark author")?);
-            let chain = ChainId { author, boot: Boot(reader.fixed("watermark boot")?) };
+            let chain = ChainId { author, boot: WriterEpoch(reader.fixed("watermark boot")?) };
             for _ in 0..reader.count(reader.remaining(), "watermark scopes")? {
                 let name = reader.text(SCOPE_BYTES_MAX, "watermark scope")?;
                 let scope: Scope = name.parse().map_err(|_| reader.fault("watermark scope"))?;

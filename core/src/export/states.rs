@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ExportError;
-use crate::document::{DocumentState, Past, Stamp};
+use crate::document::{DocumentState, HistoryCompleteness, Stamp};
 use crate::event::{EXTENSION_CHECKPOINT, Header};
 use crate::ids::EventId;
 use crate::name::Kind;
@@ -119,6 +119,6 @@ fn is_checkpoint(entry: &HistoryEntry) -> bool {
 fn rebuild<'a>(events: impl IntoIterator<Item = &'a HistoryEntry>) -> Result<DocumentState, ExportError> {
     let mut events = events.into_iter().map(|entry| (&*entry.event, entry.effect)).peekable();
     let is_entry = events.peek().is_some_and(|(event, _)| event.header().document.kind() == Kind::Entry);
-    let past = if is_entry { Past::Trimmed } else { Past::Closed };
+    let past = if is_entry { HistoryCompleteness::Trimmed } else { HistoryCompleteness::Closed };
     DocumentState::rebuild_from(past, events).map_err(|error| ExportError::Replay(Box::new(error)))
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::states::replay_within;
 use super::*;
 use crate::document::checkpoint::Checkpoint;
-use crate::document::tests::Story;
+use crate::document::tests::HistoryBuilder;
 use crate::document::{DocumentState, Effect, view};
 use crate::event::tests::{put, sample_header};
 use crate::event::{EXTENSION_CHECKPOINT, EXTENSION_CONTINUATION};
@@ -46,14 +46,14 @@ fn automerge_shows_every_exported_value_at_its_change() {
 }
 
 #[test]
-fn a_value_that_is_no_object_is_refused() {
+fn non_object_value_is_rejected() {
     let refused = AutomergeExport::new().add(&sample_header(), Some(&json!(7)));
     assert!(matches!(refused, Err(ExportError::NotAnObject)));
 }
 
 #[test]
 fn replay_visits_whole_effective_writes() {
-    let mut story = Story::default();
+    let mut story = HistoryBuilder::default();
     let base = story.write("eu", &[], vec![put("/spec/a", "1")]);
     let first = story.write("eu", &[base], vec![put("/spec/b", "2")]);
     let second = story.add("eu", &[first], vec![put("/spec/c", "3")], |header| {
@@ -72,7 +72,7 @@ fn replay_visits_whole_effective_writes() {
 
 #[test]
 fn replay_starts_at_the_checkpoint_of_a_pruned_history() {
-    let mut story = Story::default();
+    let mut story = HistoryBuilder::default();
     let base = story.write("eu", &[], vec![put("/spec/a", "1")]);
     let covered = story.write("eu", &[base], vec![put("/spec/b", "2")]);
     let payload = Checkpoint::of(&story.rebuild()).unwrap().encode().unwrap();
@@ -90,7 +90,7 @@ fn replay_starts_at_the_checkpoint_of_a_pruned_history() {
 
 #[test]
 fn replay_joins_concurrent_writes_past_its_budget_and_ends_exactly() {
-    let mut story = Story::default();
+    let mut story = HistoryBuilder::default();
     for writer in ["eu", "us"] {
         (1..=50).fold(vec![], |heads, count| {
             vec![story.write(writer, &heads, vec![put(&format!("/spec/{writer}"), &count.to_string())])]
@@ -105,7 +105,7 @@ fn replay_joins_concurrent_writes_past_its_budget_and_ends_exactly() {
 }
 
 /// Returns the reason and the `spec` of each visit.
-fn visits(story: &Story, budget_events: usize) -> Vec<(String, Value)> {
+fn visits(story: &HistoryBuilder, budget_events: usize) -> Vec<(String, Value)> {
     let history: Vec<HistoryEntry> = story
         .members()
         .map(|(event, effect)| HistoryEntry { event: Arc::new(event.clone()), effect, position: 0 })

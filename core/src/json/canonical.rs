@@ -245,12 +245,12 @@ mod tests {
     }
 
     #[test]
-    fn integers_and_the_doubles_equal_to_them_have_one_form() {
+    fn equal_integers_and_doubles_encode_identically() {
         assert_eq!(text("[1.0, 1, -0, 0.0, 1e2]"), "[1,1,0,0,100]");
     }
 
     #[test]
-    fn integers_beyond_what_a_double_holds_are_refused() {
+    fn integers_beyond_2_pow_53_are_rejected() {
         assert_eq!(text("[9007199254740992,-9007199254740992]"), "[9007199254740992,-9007199254740992]");
         for bad in ["9007199254740993", "-9007199254740993", "18446744073709551615", "-9223372036854775808"] {
             let value: Value = serde_json::from_str(bad).unwrap();

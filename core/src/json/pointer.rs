@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_key_comes_back() {
+    fn keys_round_trip_through_pointer() {
         let all = ["", "a", "~", "/", "~1", "~0/~", "a/b~c", "ü"];
         let pointer = all.iter().fold(String::new(), |pointer, key| below(&pointer, key));
         assert_eq!(pointer, "//a/~0/~1/~01/~00~1~0/a~1b~0c/ü");

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use crate::event::ChainId;
-use crate::event::codec::{DecodeError, Reader, Writer};
-use crate::ids::{Author, Boot};
+use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use crate::ids::{Author, WriterEpoch};
 
 /// Maximum size in bytes of a record that the log decodes.
 const RECORD_BYTES_MAX: usize = 1024 * 1024;
 
 /// One encoded record in the log, with its local positions and its range of sequence numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct LogEntry {
     /// Position of its first event.
     pub first: u64,
     /// Position of its last event. It identifies the entry.
@@ -26,20 +26,20 @@ pub struct Entry {
     pub bytes: Arc<[u8]>,
 }
 
-impl Entry {
+impl LogEntry {
     /// Creates an entry that occupies `count` positions from `first`. Returns `None` if the bytes are not a record.
-    pub fn new(first: u64, places: u64, bytes: Arc<[u8]>) -> Option<Self> {
-        let mut reader = Reader::new(&bytes);
+    pub fn new(first: u64, count: u64, bytes: Arc<[u8]>) -> Option<Self> {
+        let mut reader = BinaryReader::new(&bytes);
         reader.byte("record type").ok()?;
         let author = Author(reader.fixed("author").ok()?);
-        let boot = Boot(reader.fixed("boot").ok()?);
+        let boot = WriterEpoch(reader.fixed("boot").ok()?);
         let first_seq = reader.varint("first seq").ok()?;
         Some(Self {
             first,
-            last: first.checked_add(places.checked_sub(1)?)?,
+            last: first.checked_add(count.checked_sub(1)?)?,
             chain: ChainId { author, boot },
             first_seq,
-            last_seq: first_seq.checked_add(places.checked_sub(1)?)?,
+            last_seq: first_seq.checked_add(count.checked_sub(1)?)?,
             bytes,
         })
     }
@@ -49,16 +49,16 @@ impl Entry {
         self.first + seq.saturating_sub(self.first_seq)
     }
 
-    pub(super) fn encode(&self, writer: &mut Writer) {
+    pub(super) fn encode(&self, writer: &mut BinaryWriter) {
         writer.varint(self.first);
         writer.varint(self.last - self.first + 1);
         writer.blob(&self.bytes);
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(super) fn decode(reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
         let first = reader.varint("entry position")?;
-        let places = reader.varint("entry places")?;
+        let count = reader.varint("entry places")?;
         let bytes = reader.blob(RECORD_BYTES_MAX, "entry record")?;
-        Self::new(first, places, bytes.into()).ok_or_else(|| reader.fault("entry"))
+        Self::new(first, count, bytes.into()).ok_or_else(|| reader.fault("entry"))
     }
 }

@@ -5,25 +5,25 @@
 
 use std::ops::{ControlFlow, RangeInclusive};
 
-use super::{Entry, Log};
-use crate::event::codec::{DecodeError, Reader};
-use crate::event::record::group::lacks_first;
+use super::{EventLog, LogEntry};
+use crate::event::codec::{BinaryReader, DecodeError};
+use crate::event::record::group::lacks_first_event;
 use crate::event::record::{TYPE_GAP, TYPE_GROUP};
-use crate::event::version_vector::{Head, Vector};
+use crate::event::version_vector::{ChainHead, VersionVector};
 use crate::ids::EventId;
 use crate::name::Scope;
 use crate::store::StoreError;
 
 /// An earlier state of a scope's log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Earlier {
+pub struct EarlierLogState {
     /// The version vector of that state.
-    pub vector: Vector,
+    pub vector: VersionVector,
     /// Position of that state. The log after it holds every later entry.
     pub position: u64,
 }
 
-impl Log {
+impl EventLog {
     /// Returns the latest earlier state of a scope whose version vector satisfies `is_match`.
     ///
     /// `ours` is the current vector, and `back` limits how many events ago the state may be. Costs a read of those
@@ -36,26 +36,26 @@ impl Log {
     pub fn earlier(
         &self,
         scope: &Scope,
-        ours: &Vector,
+        ours: &VersionVector,
         back: RangeInclusive<u64>,
-        is_it: &mut dyn FnMut(&Vector) -> bool,
-    ) -> Result<Option<Earlier>, StoreError> {
-        let mut then = Earlier { vector: ours.clone(), position: self.durable };
+        is_match: &mut dyn FnMut(&VersionVector) -> bool,
+    ) -> Result<Option<EarlierLogState>, StoreError> {
+        let mut then = EarlierLogState { vector: ours.clone(), position: self.durable };
         let mut passed = 0;
-        let mut found = back.contains(&0) && is_it(ours);
+        let mut found = back.contains(&0) && is_match(ours);
         if found {
             return Ok(Some(then));
         }
         self.visit_back(scope, &mut |entry| {
             let Ok(before) = head_before(&entry) else { return ControlFlow::Break(()) };
             passed += entry.last_seq - entry.first_seq + 1;
-            let is_next = then.vector.seq(&entry.chain) == entry.last_seq && !lacks_first(&entry.bytes);
+            let is_next = then.vector.seq(&entry.chain) == entry.last_seq && !lacks_first_event(&entry.bytes);
             if passed > *back.end() || !is_next {
                 return ControlFlow::Break(());
             }
-            then.vector.withdraw(&entry.chain, before);
+            then.vector.rewind(&entry.chain, before);
             then.position = entry.first - 1;
-            found = back.contains(&passed) && is_it(&then.vector);
+            found = back.contains(&passed) && is_match(&then.vector);
             if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         Ok(found.then_some(then))
@@ -63,8 +63,8 @@ impl Log {
 }
 
 /// Decodes the chain head that precedes an entry. Fails unless the record is a group or a gap.
-fn head_before(entry: &Entry) -> Result<Option<Head>, DecodeError> {
-    let mut reader = Reader::new(&entry.bytes);
+fn head_before(entry: &LogEntry) -> Result<Option<ChainHead>, DecodeError> {
+    let mut reader = BinaryReader::new(&entry.bytes);
     if !matches!(reader.byte("record type")?, TYPE_GROUP | TYPE_GAP) {
         return Err(reader.fault("record type"));
     }
@@ -75,7 +75,7 @@ fn head_before(entry: &Entry) -> Result<Option<Head>, DecodeError> {
     let _chain = (reader.fixed::<32>("author")?, reader.fixed::<16>("boot")?);
     let _first_seq = reader.varint("first seq")?;
     let _has_previous = reader.byte("previous")?;
-    Ok(Some(Head { seq: entry.first_seq - 1, id: EventId(reader.fixed("previous")?) }))
+    Ok(Some(ChainHead { seq: entry.first_seq - 1, id: EventId(reader.fixed("previous")?) }))
 }
 
 #[cfg(test)]
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_was_held_is_found_again() {
+    fn every_earlier_state_is_found_by_digest() {
         let scope = Scope::profiles("acme");
         let fleet = enrolled(&[("hub-a", 1), ("hub-b", 2)], &[]);
         let [mut a, mut b] = [1, 2].map(|number| open(MemoryStore::new(), number, u64::from(number)));
@@ -111,14 +111,15 @@ mod tests {
             a.commit().unwrap();
             if value == 20 {
                 // Earlier entries are then in segments, and later ones belong to chains of another writer epoch.
-                a.settle().unwrap();
+                a.flush_to_segments().unwrap();
                 a.flush_store().unwrap();
                 a = open(a.store().fork(), 1, 3);
             }
             states.push((a.vector(&scope), a.position()));
         }
         let now = states.pop().unwrap().0;
-        let find = |vector: &Vector, max| a.earlier(&scope, 0..=max, &mut |then| then == vector).unwrap();
+        let find =
+            |vector: &VersionVector, max| a.earlier(&scope, 0..=max, &mut |then| then == vector).unwrap();
         assert_eq!(find(&now, 0).unwrap().position, a.position());
         for (vector, position) in &states {
             let since = now.events() - vector.events();

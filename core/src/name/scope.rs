@@ -15,7 +15,7 @@ use super::{NameError, clip, is_label};
 /// each type they sort by a hash of the name, which is the same on every node.
 #[derive(Clone)]
 pub struct Scope {
-    rank: Rank,
+    rank: ScopeRank,
     /// Index in `text` at which the namespace ends.
     namespace_end: u16,
     hash: u64,
@@ -61,7 +61,7 @@ pub enum ScopeKind<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
+enum ScopeRank {
     Fleet,
     Profiles,
     Site,
@@ -70,7 +70,7 @@ enum Rank {
     Quotas,
 }
 
-impl Rank {
+impl ScopeRank {
     fn prefix(self) -> &'static str {
         match self {
             Self::Fleet => "fleet",
@@ -86,36 +86,36 @@ impl Rank {
 impl Scope {
     /// Returns the scope of the fleet itself.
     pub fn fleet() -> Self {
-        static FLEET: LazyLock<Scope> = LazyLock::new(|| Scope::new(Rank::Fleet, "", None));
+        static FLEET: LazyLock<Scope> = LazyLock::new(|| Scope::new(ScopeRank::Fleet, "", None));
         FLEET.clone()
     }
 
     /// Returns the scope of a namespace's profiles.
     pub fn profiles(namespace: &str) -> Self {
-        Self::new(Rank::Profiles, namespace, None)
+        Self::new(ScopeRank::Profiles, namespace, None)
     }
 
     /// Returns the scope of a site.
     pub fn site(namespace: &str, site: &str) -> Self {
-        Self::new(Rank::Site, namespace, Some(site))
+        Self::new(ScopeRank::Site, namespace, Some(site))
     }
 
     /// Returns the scope of an application.
     pub fn catalog(namespace: &str, app: &str) -> Self {
-        Self::new(Rank::Catalog, namespace, Some(app))
+        Self::new(ScopeRank::Catalog, namespace, Some(app))
     }
 
     /// Returns the scope of a collection.
     pub fn entries(namespace: &str, collection: &str) -> Self {
-        Self::new(Rank::Entries, namespace, Some(collection))
+        Self::new(ScopeRank::Entries, namespace, Some(collection))
     }
 
     /// Returns the scope of a namespace's content quota.
     pub fn quotas(namespace: &str) -> Self {
-        Self::new(Rank::Quotas, namespace, None)
+        Self::new(ScopeRank::Quotas, namespace, None)
     }
 
-    fn new(rank: Rank, namespace: &str, owner: Option<&str>) -> Self {
+    fn new(rank: ScopeRank, namespace: &str, owner: Option<&str>) -> Self {
         let prefix = rank.prefix();
         let text: Arc<str> = match owner {
             None => [prefix, namespace].concat().into(),
@@ -131,12 +131,12 @@ impl Scope {
         let namespace = self.part(self.rank.prefix().len(), usize::from(self.namespace_end));
         let owner = || self.part(usize::from(self.namespace_end) + 1, self.text.len());
         match self.rank {
-            Rank::Fleet => ScopeKind::Fleet,
-            Rank::Profiles => ScopeKind::Profiles { namespace },
-            Rank::Site => ScopeKind::Site { namespace, site: owner() },
-            Rank::Catalog => ScopeKind::Catalog { namespace, app: owner() },
-            Rank::Entries => ScopeKind::Entries { namespace, collection: owner() },
-            Rank::Quotas => ScopeKind::Quotas { namespace },
+            ScopeRank::Fleet => ScopeKind::Fleet,
+            ScopeRank::Profiles => ScopeKind::Profiles { namespace },
+            ScopeRank::Site => ScopeKind::Site { namespace, site: owner() },
+            ScopeRank::Catalog => ScopeKind::Catalog { namespace, app: owner() },
+            ScopeRank::Entries => ScopeKind::Entries { namespace, collection: owner() },
+            ScopeRank::Quotas => ScopeKind::Quotas { namespace },
         }
     }
 
@@ -154,7 +154,7 @@ impl Scope {
 
     /// Returns whether the scope is a collection of entries.
     pub fn is_entries(&self) -> bool {
-        self.rank == Rank::Entries
+        self.rank == ScopeRank::Entries
     }
 
     /// Returns whether the scope belongs to the given site: its own documents, or its applications' entries.
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_tell_the_names_that_make_them() {
+    fn scope_kind_returns_its_names() {
         let scope = Scope::site("acme", "store-17");
         assert_eq!(scope.kind(), ScopeKind::Site { namespace: "acme", site: "store-17" });
         assert_eq!(scope, "sites/acme/store-17".parse().unwrap());
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fleet_is_first_and_policy_comes_before_sites_and_catalog() {
+    fn scopes_sort_in_replication_order() {
         let sites = (0..100).map(|number| Scope::site("acme", &format!("store-{number}")));
         let others = [Scope::catalog("acme", "pos"), Scope::profiles("acme"), Scope::fleet()];
         let all: BTreeSet<Scope> = sites.chain(others).collect();

@@ -5,36 +5,36 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
-use super::Stopped;
+use super::WriterStopped;
 
 /// The sending end. If it is dropped without [`CompletionSender::complete`], the caller gets [`WriterStopped`].
-pub(super) struct Signal {
-    shared: Arc<Mutex<Shared>>,
-    outcome: Result<(), Stopped>,
+pub(super) struct CompletionSender {
+    shared: Arc<Mutex<CompletionState>>,
+    outcome: Result<(), WriterStopped>,
 }
 
 /// The receiving end, on which the caller waits for its request to complete.
-pub(super) struct Signalled(Arc<Mutex<Shared>>);
+pub(super) struct CompletionReceiver(Arc<Mutex<CompletionState>>);
 
 #[derive(Default)]
-struct Shared {
-    outcome: Option<Result<(), Stopped>>,
+struct CompletionState {
+    outcome: Option<Result<(), WriterStopped>>,
     waker: Option<Waker>,
 }
 
-impl Signal {
-    pub(super) fn pair() -> (Self, Signalled) {
+impl CompletionSender {
+    pub(super) fn pair() -> (Self, CompletionReceiver) {
         let shared = Arc::default();
-        (Self { shared: Arc::clone(&shared), outcome: Err(Stopped) }, Signalled(shared))
+        (Self { shared: Arc::clone(&shared), outcome: Err(WriterStopped) }, CompletionReceiver(shared))
     }
 
     /// Signals to the caller that its request succeeded.
-    pub(super) fn give(mut self) {
+    pub(super) fn complete(mut self) {
         self.outcome = Ok(());
     }
 }
 
-impl Drop for Signal {
+impl Drop for CompletionSender {
     fn drop(&mut self) {
         let waker = {
             let mut shared = lock(&self.shared);
@@ -45,13 +45,13 @@ impl Drop for Signal {
     }
 }
 
-impl Signalled {
-    pub(super) async fn wait(&self) -> Result<(), Stopped> {
+impl CompletionReceiver {
+    pub(super) async fn wait(&self) -> Result<(), WriterStopped> {
         poll_fn(|context| self.poll(context.waker())).await
     }
 
-    pub(super) fn wait_blocking(&self) -> Result<(), Stopped> {
-        let waker = Waker::from(Arc::new(Sleeper(thread::current())));
+    pub(super) fn wait_blocking(&self) -> Result<(), WriterStopped> {
+        let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
         loop {
             match self.poll(&waker) {
                 Poll::Ready(outcome) => return outcome,
@@ -60,21 +60,21 @@ impl Signalled {
         }
     }
 
-    fn poll(&self, waker: &Waker) -> Poll<Result<(), Stopped>> {
+    fn poll(&self, waker: &Waker) -> Poll<Result<(), WriterStopped>> {
         let mut shared = lock(&self.0);
         shared.waker = Some(waker.clone());
         shared.outcome.map_or(Poll::Pending, Poll::Ready)
     }
 }
 
-struct Sleeper(Thread);
+struct ThreadWaker(Thread);
 
-impl Wake for Sleeper {
+impl Wake for ThreadWaker {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
     }
 }
 
-fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+fn lock(shared: &Mutex<CompletionState>) -> MutexGuard<'_, CompletionState> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

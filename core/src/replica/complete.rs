@@ -15,14 +15,14 @@ use crate::event::ChainId;
 use crate::event::pack::Unpacked;
 use crate::event::watermark::Watermark;
 use crate::name::Scope;
-use crate::replica::{MergeError, Merged, Replica};
+use crate::replica::{MergeError, Replica, ReplicaMergeOutcome};
 
 pub use view::ReplicaView;
 
 impl Replica {
     /// Merges a part of a transfer as [`Replica::merge_unpacked`] does, and marks the new hub events as provisional.
-    pub fn merge_provisional(&mut self, records: Vec<Unpacked>) -> Result<Merged, MergeError> {
-        let held = self.held();
+    pub fn merge_provisional(&mut self, records: Vec<Unpacked>) -> Result<ReplicaMergeOutcome, MergeError> {
+        let held = self.storage();
         let chains = records.iter().map(|unpacked| (unpacked.record.scope(), unpacked.record.chain()));
         let tracked =
             chains.filter(|(scope, chain)| Watermark::tracks_scope(scope) && Watermark::tracks_chain(chain));
@@ -30,7 +30,7 @@ impl Replica {
             tracked.map(|(scope, chain)| (scope, chain, held.last_seq(scope, &chain))).collect();
         // An error leaves the records before the faulty one staged, so they are marked in either case.
         let merged = self.merge_unpacked(records);
-        let held = &mut self.documents.held;
+        let held = &mut self.documents.storage;
         for (scope, chain, seq) in before.iter() {
             if held.last_seq(scope, &chain) > seq && held.is_tracked(scope, &chain) {
                 held.provisional.mark(scope, chain, seq);
@@ -41,15 +41,16 @@ impl Replica {
 
     /// Returns whether the replica stores a chain up to `seq`, staged or durable, or no longer needs the chain.
     pub fn has_reached(&self, scope: &Scope, chain: &ChainId, seq: u64) -> bool {
-        let held = self.held();
-        held.catalog.head(scope, chain).is_some_and(|head| head.seq >= seq) || held.is_past(scope, chain)
+        let held = self.storage();
+        held.catalog.head(scope, chain).is_some_and(|head| head.seq >= seq)
+            || held.is_of_earlier_era(scope, chain)
     }
 
     /// Confirms the provisional events up to a watermark, with the next commit.
     ///
     /// The caller must know that the watermark describes a complete state, and that the replica has reached all of it.
     pub fn confirm(&mut self, watermark: &Watermark) {
-        let provisional = &mut self.documents.held.provisional;
+        let provisional = &mut self.documents.storage.provisional;
         for (scope, chain, seq) in watermark.iter() {
             if provisional.boundary.get(scope, &chain).is_some_and(|boundary| seq > boundary) {
                 provisional.confirmed.raise(scope, chain, seq);
@@ -64,12 +65,12 @@ impl Replica {
 
     /// Returns the last complete sequence number of each chain that has provisional events.
     pub fn provisional_boundary(&self) -> &Watermark {
-        &self.held().provisional.boundary
+        &self.storage().provisional.boundary
     }
 
     /// Iterates over the last sequence number of each chain that stays provisional after the next commit.
     pub fn provisional_heads(&self) -> impl Iterator<Item = (&Scope, ChainId, u64)> {
-        let held = self.held();
+        let held = self.storage();
         held.provisional.boundary.iter().filter_map(move |(scope, chain, boundary)| {
             let complete = held.provisional.confirmed.get(scope, &chain).unwrap_or(boundary);
             let last = held.last_seq(scope, &chain);
@@ -79,7 +80,7 @@ impl Replica {
 
     /// Iterates over the durable complete state of a scope: the last complete sequence number of each hub chain.
     pub fn complete_heads<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = (ChainId, u64)> + 'a {
-        let held = self.held();
+        let held = self.storage();
         let state = held.catalog.scope(scope).filter(|_| Watermark::tracks_scope(scope));
         let heads = state.into_iter().flat_map(|state| state.durable.iter());
         heads.filter(|(chain, _)| Watermark::tracks_chain(chain)).filter_map(move |(chain, head)| {
@@ -90,12 +91,12 @@ impl Replica {
 
     /// Returns a number that grows with each commit that confirms events. Such a commit need not move the position.
     pub fn confirmations(&self) -> u64 {
-        self.held().provisional.version
+        self.storage().provisional.version
     }
 
     /// Returns whether [`Replica::confirm`] has staged something for the next commit.
     pub fn has_staged_confirmation(&self) -> bool {
-        !self.held().provisional.confirmed.is_empty()
+        !self.storage().provisional.confirmed.is_empty()
     }
 
     /// Sets whether local hub writes become provisional in scopes that have provisional events.
@@ -103,21 +104,21 @@ impl Replica {
     /// A confirmed write exposes the events of its document that it builds on. A hub therefore defers its writes while
     /// a transfer is running, and confirms [`Replica::deferred_writes`] afterwards.
     pub fn defer_writes(&mut self, defers: bool) {
-        self.documents.held.provisional.defers_writes = defers;
+        self.documents.storage.provisional.defers_writes = defers;
     }
 
     /// Returns whether a namespace has provisional events that no running transfer is going to confirm.
     ///
     /// Only a hub tracks its transfers, so this is meaningful only there.
     pub fn is_stalled_in(&self, namespace: &str) -> bool {
-        let provisional = &self.held().provisional;
+        let provisional = &self.storage().provisional;
         !provisional.defers_writes
             && provisional.boundary.scopes().any(|scope| scope.namespace() == Some(namespace))
     }
 
     /// Returns the last sequence numbers of this writer epoch's own chains that have deferred writes.
     pub fn deferred_writes(&self) -> &Watermark {
-        &self.held().provisional.deferred
+        &self.storage().provisional.deferred
     }
 
     /// Returns a view of all events, provisional ones included.
@@ -132,7 +133,7 @@ impl Replica {
 
     /// Returns the view that [`Replica::complete`] would give after confirming `watermark`.
     pub fn complete_with(&self, watermark: &Watermark) -> ReplicaView<'_> {
-        let held = self.held();
+        let held = self.storage();
         let boundary = held.provisional.boundary.iter().filter_map(|(scope, chain, boundary)| {
             let raised = [watermark, &held.provisional.confirmed].map(|mark| mark.get(scope, &chain));
             let seq = raised.into_iter().flatten().fold(boundary, u64::max);

@@ -13,7 +13,7 @@ use crate::replica::integrity::scrub::Scrub;
 
 /// The progress and statistics of background scrubbing.
 #[derive(Debug, Default)]
-pub(super) struct Integrity {
+pub(super) struct IntegrityState {
     /// The scrub in progress.
     scrub: Option<Scrub>,
     scrubbed_last: Option<Scope>,
@@ -22,7 +22,7 @@ pub(super) struct Integrity {
     damaged: Vec<Vec<u8>>,
 }
 
-impl Integrity {
+impl IntegrityState {
     /// Records the keys of store records that could not be read.
     pub(super) fn note_damaged(&mut self, keys: Vec<Vec<u8>>) {
         self.damaged.extend(keys);

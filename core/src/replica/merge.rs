@@ -6,9 +6,9 @@
 //! queued: the sender sends them again.
 
 pub(super) mod admission;
-mod closings;
 pub(super) mod context;
 pub(super) mod decommissions;
+mod epoch_fences;
 pub(super) mod forks;
 mod gaps;
 pub(super) mod quarantine;
@@ -17,19 +17,19 @@ mod strays;
 use crate::event::ChainId;
 use crate::event::codec::DecodeError;
 use crate::event::pack::Unpacked;
-use crate::event::record::Record;
+use crate::event::record::LogRecord;
 use crate::event::record::gap::Gap;
-use crate::event::record::group::{CheckedSignatures, Group};
-use crate::event::version_vector::Head;
+use crate::event::record::group::{CheckedSignatures, EventGroup};
+use crate::event::version_vector::ChainHead;
 use crate::ids::{Author, EventId};
-use crate::log::Entry;
+use crate::log::LogEntry;
 use crate::name::{Document, Scope};
 use crate::replica::Replica;
-use crate::replica::documents::Documents;
-use crate::replica::merge::context::{Check, Known};
-use crate::replica::merge::forks::{ForkFound, Suspects};
-use crate::replica::merge::quarantine::Aside;
-use crate::replica::merge::strays::Strays;
+use crate::replica::documents::DocumentLayer;
+use crate::replica::merge::context::{EventVerdict, MergeContext};
+use crate::replica::merge::forks::{ForkFound, SuspectedForks};
+use crate::replica::merge::quarantine::QuarantineState;
+use crate::replica::merge::strays::StrayBuffer;
 use crate::store::StoreError;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,10 +38,10 @@ use std::sync::Arc;
 ///
 /// It holds the chains suspected of forking, events after forks that others may depend on, and the quarantined records.
 #[derive(Debug, Default)]
-pub(super) struct Admission {
-    suspects: Suspects,
-    strays: Strays,
-    aside: Aside,
+pub(super) struct MergeState {
+    suspects: SuspectedForks,
+    strays: StrayBuffer,
+    quarantine: QuarantineState,
     /// Scopes of sites that were decommissioned and dropped since the last commit.
     decommissioned: BTreeSet<Scope>,
     /// Signatures that other replicas in this process have already verified.
@@ -50,7 +50,7 @@ pub(super) struct Admission {
 
 /// The result of a merge. Accepted events are staged, and durable after [`Replica::commit`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Merged {
+pub struct ReplicaMergeOutcome {
     /// Number of events that were newly added to the replica.
     pub accepted: u64,
     /// Number of events that the replica already stored.
@@ -58,9 +58,9 @@ pub struct Merged {
     /// Number of accepted events that are invalidated and have no effect.
     pub void: u64,
     /// Prerequisites that the sender must send before the skipped events can be accepted.
-    pub wanted: Vec<Want>,
+    pub wanted: Vec<MissingPrerequisite>,
     /// Events that were rejected through a fault of their author, not of the sender.
-    pub refused: Vec<Refusal>,
+    pub refused: Vec<RejectedEvent>,
     /// Number of records that were discarded because they belong to a decommissioned site.
     pub past: u64,
     /// Forks that were detected. Their proofs count among the accepted records.
@@ -69,7 +69,7 @@ pub struct Merged {
 
 /// A missing prerequisite that must arrive before an event can be accepted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Want {
+pub enum MissingPrerequisite {
     /// A range of events of a chain.
     Chain {
         /// The scope of the chain.
@@ -99,7 +99,7 @@ pub enum Want {
 
 /// An event that was rejected because its author should not have written it, with the reason. It is not stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct RejectedEvent {
     /// The scope of the event.
     pub scope: Scope,
     /// Author and writer epoch of the event.
@@ -168,23 +168,23 @@ impl Replica {
     /// Duplicates are ignored. An event with a missing prerequisite is skipped and the prerequisite reported, so any
     /// order is safe, but only a causal order makes progress. Costs one signature check per group with new events and,
     /// for a concurrent event, a replay of its document's history.
-    pub fn merge(&mut self, records: &[impl AsRef<[u8]>]) -> Result<Merged, MergeError> {
-        let fleet = self.documents.held.fleet;
+    pub fn merge(&mut self, records: &[impl AsRef<[u8]>]) -> Result<ReplicaMergeOutcome, MergeError> {
+        let fleet = self.documents.storage.fleet;
         self.merge_each(records.iter().map(|bytes| {
             let bytes = bytes.as_ref();
-            Ok(Unpacked { bytes: bytes.into(), record: Record::decode(fleet, bytes)? })
+            Ok(Unpacked { bytes: bytes.into(), record: LogRecord::decode(fleet, bytes)? })
         }))
     }
 
     /// Merges already decoded records from a pack, as [`Replica::merge`] does.
-    pub fn merge_unpacked(&mut self, records: Vec<Unpacked>) -> Result<Merged, MergeError> {
+    pub fn merge_unpacked(&mut self, records: Vec<Unpacked>) -> Result<ReplicaMergeOutcome, MergeError> {
         self.merge_each(records.into_iter().map(Ok))
     }
 
     fn merge_each(
         &mut self,
         records: impl Iterator<Item = Result<Unpacked, ProtocolViolation>>,
-    ) -> Result<Merged, MergeError> {
+    ) -> Result<ReplicaMergeOutcome, MergeError> {
         let _step = tracing::trace_span!("apply").entered();
         self.check_writable()?;
         let merged = self.admission.merge(&mut self.documents, records.collect());
@@ -193,96 +193,102 @@ impl Replica {
     }
 }
 
-impl Admission {
+impl MergeState {
     /// Merges a sender's records in order, stopping at the first protocol violation.
     fn merge(
         &mut self,
-        documents: &mut Documents,
+        documents: &mut DocumentLayer,
         records: Vec<Result<Unpacked, ProtocolViolation>>,
-    ) -> Result<Merged, MergeError> {
-        documents.held.close_group();
+    ) -> Result<ReplicaMergeOutcome, MergeError> {
+        documents.storage.close_group();
         let groups = records.iter().flatten().filter_map(|unpacked| match &unpacked.record {
-            Record::Group(group) => Some(group.events()),
-            Record::Gap(_) | Record::Fork(_) | Record::Closing(_) => None,
+            LogRecord::Group(group) => Some(group.events()),
+            LogRecord::Gap(_) | LogRecord::Fork(_) | LogRecord::Closing(_) => None,
         });
         documents.refresh(groups.clone().flatten().map(|event| &event.header().document))?;
-        let mut merged = Merged::default();
-        let mut known = Known::of(groups.flatten());
+        let mut merged = ReplicaMergeOutcome::default();
+        let mut context = MergeContext::of(groups.flatten());
         let outcome = records.into_iter().try_for_each(|unpacked| -> Result<(), MergeError> {
             let Unpacked { bytes, record } = unpacked?;
-            if !self.is_of_era(documents, &record, &bytes, &mut merged, &mut known)? {
+            if !self.is_of_era(documents, &record, &bytes, &mut merged, &mut context)? {
                 return Ok(());
             }
-            if documents.held.catalog.is_closed(record.scope(), &record.chain()) {
+            if documents.storage.catalog.is_fenced(record.scope(), &record.chain()) {
                 merged.duplicates += 1;
                 return Ok(());
             }
-            if let Record::Group(_) = &record {
-                documents.held.keep_missing(&record, &bytes);
+            if let LogRecord::Group(_) = &record {
+                documents.storage.keep_missing(&record, &bytes);
             }
             match record {
-                Record::Group(group) => self.merge_group(documents, group, &bytes, &mut merged, &mut known),
-                Record::Gap(_) if documents.held.catalog.holds(&record) => {
-                    documents.held.keep_missing(&record, &bytes);
+                LogRecord::Group(group) => {
+                    self.merge_group(documents, group, &bytes, &mut merged, &mut context)
+                }
+                LogRecord::Gap(_) if documents.storage.catalog.contains_record(&record) => {
+                    documents.storage.keep_missing(&record, &bytes);
                     Ok(())
                 }
-                Record::Fork(fork) => self.merge_fork(documents, *fork, &mut merged),
-                Record::Closing(closing) => self.merge_closing(documents, *closing, &bytes, &mut merged),
-                Record::Gap(gap) => self.merge_gap(documents, gap, &mut merged),
+                LogRecord::Fork(fork) => self.merge_fork(documents, *fork, &mut merged),
+                LogRecord::Closing(closing) => self.merge_fence(documents, *closing, &bytes, &mut merged),
+                LogRecord::Gap(gap) => self.merge_gap(documents, gap, &mut merged),
             }
         });
         documents.rebuild_documents()?;
-        self.take_closings(documents, &mut merged)?;
+        self.apply_pending_fences(documents, &mut merged)?;
         outcome.map(|()| merged)
     }
 
     /// Evicts a scope, including its quarantined records. The next fsync makes that durable.
     ///
     /// The scope must have no staged entries and none in the shared log.
-    pub(super) fn forget(&mut self, documents: &mut Documents, scope: &Scope) -> Result<(), StoreError> {
-        if documents.held.catalog.scope(scope).is_none() {
+    pub(super) fn forget(&mut self, documents: &mut DocumentLayer, scope: &Scope) -> Result<(), StoreError> {
+        if documents.storage.catalog.scope(scope).is_none() {
             return Ok(());
         }
-        self.aside.forget(documents.held.log.store_mut(), scope)?;
-        documents.named.forget(scope);
-        documents.held.forget(scope)
+        self.quarantine.forget(documents.storage.log.store_mut(), scope)?;
+        documents.pinned.forget(scope);
+        documents.storage.forget(scope)
     }
 
     /// Merges a single record that this replica stored itself, such as a quarantined one.
-    fn merge_one(&mut self, documents: &mut Documents, bytes: &[u8]) -> Result<Merged, MergeError> {
-        let record = Record::decode(documents.held.fleet, bytes).map_err(ProtocolViolation::from);
+    fn merge_one(
+        &mut self,
+        documents: &mut DocumentLayer,
+        bytes: &[u8],
+    ) -> Result<ReplicaMergeOutcome, MergeError> {
+        let record = LogRecord::decode(documents.storage.fleet, bytes).map_err(ProtocolViolation::from);
         self.merge(documents, vec![record.map(|record| Unpacked { bytes: bytes.into(), record })])
     }
 
     fn merge_group(
         &mut self,
-        documents: &mut Documents,
-        group: Group,
+        documents: &mut DocumentLayer,
+        group: EventGroup,
         bytes: &Arc<[u8]>,
-        merged: &mut Merged,
-        known: &mut Known,
+        merged: &mut ReplicaMergeOutcome,
+        context: &mut MergeContext,
     ) -> Result<(), MergeError> {
         let chain = group.chain();
         let scope = group.scope().clone();
-        let head = documents.held.catalog.head(&scope, &chain);
-        let held = head.map_or(0, |head| head.seq);
+        let head = documents.storage.catalog.head(&scope, &chain);
+        let stored_seq = head.map_or(0, |head| head.seq);
         if let Some(place) = head.and_then(|head| head.fork_place()) {
-            return self.pass_by(documents, &group, place, merged, known);
+            return self.receive_forked_group(documents, &group, place, merged, context);
         }
         let is_suspect = self.is_suspect(&group) || is_fork(&group, head);
-        if held >= group.last_seq() && !is_suspect {
+        if stored_seq >= group.last_seq() && !is_suspect {
             merged.duplicates += group.events().count() as u64;
             return Ok(());
         }
-        if !self.could_write(documents, &group, held, merged, known)? {
+        if !self.authorise_group(documents, &group, stored_seq, merged, context)? {
             return Ok(());
         }
-        let is_next = group.first_seq() == held + 1 && held > 0;
+        let is_next = group.first_seq() == stored_seq + 1 && stored_seq > 0;
         let is_unlinked = is_next && group.previous() != head.map(|head| head.id);
         if (is_suspect || is_unlinked) && !self.compare_branches(documents, &group, merged)? {
             return Ok(());
         }
-        if held >= group.last_seq() {
+        if stored_seq >= group.last_seq() {
             merged.duplicates += group.events().count() as u64;
             return Ok(());
         }
@@ -290,58 +296,58 @@ impl Admission {
         if group.events().all(|event| event.header().author_seq <= held) {
             // After a restart, the replica has forgotten the trailing gap that came with these events.
             merged.duplicates += group.events().count() as u64;
-            head.into_iter().for_each(|head| self.meet_gap(documents, trailing_gap(&group, head)));
+            head.into_iter().for_each(|head| self.receive_gap(documents, trailing_gap(&group, head)));
             return Ok(());
         }
-        let Some(last) = self.check_events(documents, &group, held, merged, known)? else { return Ok(()) };
-        self.take_covered_gaps(documents, &group, held);
+        let Some(last) = self.check_events(documents, &group, held, merged, context)? else { return Ok(()) };
+        self.accept_compacted_gaps(documents, &group, held);
         let stored = if held < group.first_seq() {
             Arc::clone(bytes)
         } else {
             group.retain(|event| event.header().author_seq > held).encode().into()
         };
         let places = group.last_seq() - group.first_seq() + 1;
-        let first = documents.held.log.assign(places);
-        let entry = Entry::new(first, places, stored).expect("a record that was just decoded has a chain");
-        documents.held.catalog.advance(&scope, chain, last);
+        let first = documents.storage.log.assign(places);
+        let entry = LogEntry::new(first, places, stored).expect("a record that was just decoded has a chain");
+        documents.storage.catalog.advance(&scope, chain, last);
         stage_events(documents, &group, entry, held, merged)?;
-        self.strays.served(&scope);
-        self.aside.waiting.meet_place(&scope, chain, last.seq);
-        group.items().iter().for_each(|item| self.aside.waiting.meet_event(&item.id()));
+        self.strays.clear_request(&scope);
+        self.quarantine.waiting.on_chain_advanced(&scope, chain, last.seq);
+        group.items().iter().for_each(|item| self.quarantine.waiting.on_event(&item.id()));
         if last.seq < group.last_seq() {
-            self.meet_gap(documents, trailing_gap(&group, last));
+            self.receive_gap(documents, trailing_gap(&group, last));
         }
         Ok(())
     }
 
     /// Verifies a group's signature, and returns whether its author was ever allowed to write in its scope.
-    fn could_write(
+    fn authorise_group(
         &mut self,
-        documents: &mut Documents,
-        group: &Group,
-        held: u64,
-        merged: &mut Merged,
-        known: &mut Known,
+        documents: &mut DocumentLayer,
+        group: &EventGroup,
+        stored_seq: u64,
+        merged: &mut ReplicaMergeOutcome,
+        context: &mut MergeContext,
     ) -> Result<bool, MergeError> {
         let scope = group.scope();
         let author = group.chain().author;
-        let enrolment = if documents.held.authority.could_write_in(&author, scope) {
+        let enrolment = if documents.storage.authority.could_write_in(&author, scope) {
             None
         } else {
             self.stray_enrolling(documents, scope, &author)
         };
-        if enrolment.is_none() && !documents.held.authority.is_enrolled(&author) {
-            merged.wanted.push(Want::Enrolment { scope: scope.clone(), author });
+        if enrolment.is_none() && !documents.storage.authority.is_enrolled(&author) {
+            merged.wanted.push(MissingPrerequisite::Enrolment { scope: scope.clone(), author });
             return Ok(false);
         }
         self.verify(group).map_err(ProtocolViolation::from)?;
         if let Some(id) = enrolment {
-            self.take_stray(documents, scope, id, known, merged)?;
-            known.conclude(true);
+            self.admit_stray(documents, scope, id, context, merged)?;
+            context.finish_group(true);
         }
-        let could_write = documents.held.authority.could_write_in(&author, scope);
+        let could_write = documents.storage.authority.could_write_in(&author, scope);
         if !could_write {
-            merged.refused.push(refusal(group, held, RefusalReason::NotAllowed));
+            merged.refused.push(refusal(group, stored_seq, RefusalReason::NotAllowed));
         }
         Ok(could_write)
     }
@@ -351,34 +357,34 @@ impl Admission {
     /// Returns the sequence number up to which the chain is stored, or `None` if the group does not link.
     fn link_group(
         &mut self,
-        documents: &mut Documents,
-        group: &Group,
-        head: Option<Head>,
-        merged: &mut Merged,
+        documents: &mut DocumentLayer,
+        group: &EventGroup,
+        head: Option<ChainHead>,
+        merged: &mut ReplicaMergeOutcome,
     ) -> Option<u64> {
         let chain = group.chain();
         let scope = group.scope();
-        let held = head.map_or(0, |head| head.seq);
-        if group.first_seq() <= held {
-            return Some(held);
+        let stored_seq = head.map_or(0, |head| head.seq);
+        if group.first_seq() <= stored_seq {
+            return Some(stored_seq);
         }
         let leads =
             |gap: &Gap| gap.last.seq + 1 == group.first_seq() && Some(gap.last.id) == group.previous();
-        if let Some(gap) = documents.held.catalog.take_gap(scope, &chain, leads) {
-            self.take_gap(documents, &gap);
+        if let Some(gap) = documents.storage.catalog.take_gap(scope, &chain, leads) {
+            self.accept_gap(documents, &gap);
             return Some(gap.last.seq);
         }
-        if group.first_seq() > held + 1 {
-            let from_seq = held + 1;
+        if group.first_seq() > stored_seq + 1 {
+            let from_seq = stored_seq + 1;
             let to_seq = group.first_seq() - 1;
-            merged.wanted.push(Want::Chain { scope: scope.clone(), chain, from_seq, to_seq });
+            merged.wanted.push(MissingPrerequisite::Chain { scope: scope.clone(), chain, from_seq, to_seq });
             return None;
         }
-        if held > 0 && group.previous() != head.map(|head| head.id) {
-            merged.refused.push(refusal(group, held, RefusalReason::Unlinked));
+        if stored_seq > 0 && group.previous() != head.map(|head| head.id) {
+            merged.refused.push(refusal(group, stored_seq, RefusalReason::Unlinked));
             return None;
         }
-        Some(held)
+        Some(stored_seq)
     }
 
     /// Validates a group's events after `stored_seq`, and returns the last one.
@@ -386,51 +392,51 @@ impl Admission {
     /// Returns `None` if any of them is rejected or lacks a prerequisite.
     fn check_events(
         &mut self,
-        documents: &mut Documents,
-        group: &Group,
-        held: u64,
-        merged: &mut Merged,
-        known: &mut Known,
-    ) -> Result<Option<Head>, StoreError> {
-        known.has_wants = !merged.wanted.is_empty();
-        let last = self.check_each(documents, group, held, merged, known)?;
-        known.conclude(last.is_some());
+        documents: &mut DocumentLayer,
+        group: &EventGroup,
+        stored_seq: u64,
+        merged: &mut ReplicaMergeOutcome,
+        context: &mut MergeContext,
+    ) -> Result<Option<ChainHead>, StoreError> {
+        context.has_wants = !merged.wanted.is_empty();
+        let last = self.check_each(documents, group, stored_seq, merged, context)?;
+        context.finish_group(last.is_some());
         Ok(last)
     }
 
     fn check_each(
         &mut self,
-        documents: &mut Documents,
-        group: &Group,
-        held: u64,
-        merged: &mut Merged,
-        known: &mut Known,
-    ) -> Result<Option<Head>, StoreError> {
+        documents: &mut DocumentLayer,
+        group: &EventGroup,
+        stored_seq: u64,
+        merged: &mut ReplicaMergeOutcome,
+        context: &mut MergeContext,
+    ) -> Result<Option<ChainHead>, StoreError> {
         let mut last = None;
         for event in group.events() {
             let seq = event.header().author_seq;
-            if seq <= held {
+            if seq <= stored_seq {
                 merged.duplicates += 1;
                 continue;
             }
-            let mut check = known.check(&documents.held, event)?;
-            while let Check::Want(Want::Event { id, scope }) = &check
-                && self.take_stray(documents, scope, *id, known, merged)?
+            let mut check = context.check(&documents.storage, event)?;
+            while let EventVerdict::Want(MissingPrerequisite::Event { id, scope }) = &check
+                && self.admit_stray(documents, scope, *id, context, merged)?
             {
-                check = known.check(&documents.held, event)?;
+                check = context.check(&documents.storage, event)?;
             }
             match check {
-                Check::Ok => known.add(event, &documents.held),
-                Check::Want(want) => {
+                EventVerdict::Ok => context.add(event, &documents.storage),
+                EventVerdict::Want(want) => {
                     merged.wanted.push(want);
                     return Ok(None);
                 }
-                Check::Refuse(reason) => {
+                EventVerdict::Refuse(reason) => {
                     merged.refused.push(refusal(group, seq - 1, reason));
                     return Ok(None);
                 }
             }
-            last = Some(Head { seq, id: event.id() });
+            last = Some(ChainHead { seq, id: event.id() });
         }
         Ok(last)
     }
@@ -438,53 +444,53 @@ impl Admission {
 
 /// Stages a group's log entry, and applies its events after `stored_seq`.
 fn stage_events(
-    documents: &mut Documents,
-    group: &Group,
-    entry: Entry,
-    held: u64,
-    merged: &mut Merged,
+    documents: &mut DocumentLayer,
+    group: &EventGroup,
+    entry: LogEntry,
+    stored_seq: u64,
+    merged: &mut ReplicaMergeOutcome,
 ) -> Result<(), StoreError> {
     let scope = group.scope();
     documents.feed.stage_scope(scope);
     // Applying a concurrent event of an entry reads the entry's earlier events, also those of this group.
     if scope.is_entries() {
-        documents.held.log.stage(scope.clone(), entry.clone());
+        documents.storage.log.stage(scope.clone(), entry.clone());
     }
-    for event in group.events().filter(|event| event.header().author_seq > held) {
+    for event in group.events().filter(|event| event.header().author_seq > stored_seq) {
         merged.accepted += 1;
-        merged.void += u64::from(!documents.held.authority.effect_of(event).is_effective());
-        documents.execute(event, entry.position(event.header().author_seq))?;
+        merged.void += u64::from(!documents.storage.authority.effect_of(event).is_effective());
+        documents.apply_event(event, entry.position(event.header().author_seq))?;
     }
     if !scope.is_entries() {
-        documents.held.log.stage(scope.clone(), entry);
+        documents.storage.log.stage(scope.clone(), entry);
     }
     Ok(())
 }
 
 /// Returns the gap for the events at the end of a group, after `last`, that this copy omits.
-fn trailing_gap(group: &Group, last: Head) -> Gap {
+fn trailing_gap(group: &EventGroup, last: ChainHead) -> Gap {
     Gap {
         chain: group.chain(),
         scope: group.scope().clone(),
         first_seq: last.seq + 1,
         previous: Some(last.id),
-        last: Head { seq: group.last_seq(), id: group.items()[group.items().len() - 1].id() },
+        last: ChainHead { seq: group.last_seq(), id: group.items()[group.items().len() - 1].id() },
     }
 }
 
 /// Returns whether a group has a different event at the sequence number of the local chain's head.
-fn is_fork(group: &Group, head: Option<Head>) -> bool {
+fn is_fork(group: &EventGroup, head: Option<ChainHead>) -> bool {
     let Some(head) = head else { return false };
     let place = head.seq.checked_sub(group.first_seq());
     let item = place.and_then(|place| group.items().get(usize::try_from(place).ok()?));
     item.is_some_and(|item| item.id() != head.id)
 }
 
-pub(super) fn refusal(group: &Group, held: u64, reason: RefusalReason) -> Refusal {
-    let seq = (held + 1).max(group.first_seq());
+pub(super) fn refusal(group: &EventGroup, stored_seq: u64, reason: RefusalReason) -> RejectedEvent {
+    let seq = (stored_seq + 1).max(group.first_seq());
     let place = usize::try_from(seq - group.first_seq()).unwrap_or(0).min(group.items().len() - 1);
     let id = group.items()[place].id();
     let event = group.events().find(|event| event.id() == id);
     let document = event.map(|event| event.header().document.clone());
-    Refusal { scope: group.scope().clone(), chain: group.chain(), seq, id, document, reason }
+    RejectedEvent { scope: group.scope().clone(), chain: group.chain(), seq, id, document, reason }
 }

@@ -12,17 +12,17 @@ use std::cmp::Reverse;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use crate::authority::{Heads, List, Standing};
+use crate::authority::{Heads, RevocationCutoffs, RevocationList};
 use crate::document::DocumentState;
 use crate::ids::Author;
 use crate::name::{Document, Kind, Scope};
 use crate::replica::Replica;
-use crate::replica::documents::change_feed::Expired;
-use crate::replica::held::catalog::Change;
-use crate::replica::held::catalog::label_index::LabelSelector;
-use crate::replica::held::history::{EventsRead, HistoryEntry};
-use crate::replica::held::states::View;
-use crate::store::{Batch, Order, StoreError, keys, prefix_end};
+use crate::replica::documents::change_feed::WatchExpired;
+use crate::replica::storage::catalog::DocumentChange;
+use crate::replica::storage::catalog::label_index::LabelSelector;
+use crate::replica::storage::history::{EventsRead, HistoryEntry};
+use crate::replica::storage::states::View;
+use crate::store::{ScanOrder, StoreError, WriteBatch, keys, prefix_end};
 
 impl Replica {
     /// Returns the ids of the last events of a hub's key that stay valid under `list`, for `spec.heads` of a
@@ -30,8 +30,8 @@ impl Replica {
     ///
     /// Omits events that this replica does not store, and all events of sites' nodes. Scans the log of each scope in
     /// which the list ends before the chain does.
-    pub fn heads_that_stand(&self, key: &Author, list: &List) -> Result<Heads, StoreError> {
-        self.held().heads_that_stand(key, list)
+    pub fn heads_that_stand(&self, key: &Author, list: &RevocationList) -> Result<Heads, StoreError> {
+        self.storage().heads_to_pin(key, list)
     }
 
     /// Discards all projections and rebuilds every document from its events. The result equals the incremental state.
@@ -45,8 +45,8 @@ impl Replica {
     /// revoked now.
     ///
     /// A forked chain ends before its fork, or at the event that an earlier revocation names.
-    pub fn written_by(&self, key: &Author) -> Standing {
-        self.held().written_by(key)
+    pub fn written_by(&self, key: &Author) -> RevocationCutoffs {
+        self.storage().written_by(key)
     }
 
     /// Returns the encoded records in which the fleet's authority revokes `key`, as proof for a peer that may receive
@@ -56,7 +56,7 @@ impl Replica {
     /// several revocations, the one with the fewest parts is chosen. The result is empty if the key is not revoked, or
     /// was revoked by decommissioning its site. Scans the log of `fleet` if the key is revoked.
     pub fn proof_of_revocation(&self, key: &Author) -> Result<Vec<Vec<u8>>, StoreError> {
-        self.held().proof_of_revocation(key)
+        self.storage().proof_of_revocation(key)
     }
 
     /// Returns the number of outdated documents: those that await replay because the validity of their events may have
@@ -78,10 +78,10 @@ impl Replica {
     /// deleted.
     pub fn version(&self, document: &Document) -> Option<u64> {
         if document.kind() == Kind::Entry {
-            let record = or_logged(self.held().load_entry(document))?;
+            let record = or_logged(self.storage().load_entry(document))?;
             return record.state.is_live().then_some(record.version);
         }
-        self.held().catalog.entry(document).filter(|entry| !entry.deleted).map(|entry| entry.version)
+        self.storage().catalog.entry(document).filter(|entry| !entry.deleted).map(|entry| entry.version)
     }
 
     /// Calls `visit` with the view of each document, in the given order.
@@ -104,7 +104,7 @@ impl Replica {
         namespace: Option<&str>,
         labels: &LabelSelector,
     ) -> Result<Vec<View>, StoreError> {
-        self.held().list(kind, namespace, labels)
+        self.storage().list(kind, namespace, labels)
     }
 
     /// Returns a document's events in log order, including staged ones. Events compacted into a checkpoint may be
@@ -112,18 +112,18 @@ impl Replica {
     ///
     /// Scans the scope's log; for an entry, reads only the groups that contain its events.
     pub fn history(&self, document: &Document) -> Result<Vec<HistoryEntry>, StoreError> {
-        self.held().history(document)
+        self.storage().history(document)
     }
 
     /// Returns the event at a position of a scope's log, or `None` if there is none or it was pruned. Costs one read.
     pub fn event_at(&self, scope: &Scope, position: u64) -> Result<Option<HistoryEntry>, StoreError> {
-        self.held().event_at(scope, position)
+        self.storage().event_at(scope, position)
     }
 
     /// Reads a page of a scope's durable events after the position `after`: about `bytes_max` bytes, but at least one
     /// record.
     pub fn events(&self, scope: &Scope, after: u64, bytes_max: usize) -> Result<EventsRead, StoreError> {
-        self.held().events(scope, after, bytes_max)
+        self.storage().events(scope, after, bytes_max)
     }
 
     /// Returns the full CRDT state of a document, even a deleted one: registers, origins and conflicts.
@@ -133,16 +133,16 @@ impl Replica {
 
     /// Returns the names of the documents that [`Replica::list`] would return, without loading them.
     pub fn names(&self, kind: Kind, namespace: Option<&str>, labels: &LabelSelector) -> Vec<Document> {
-        or_logged(self.held().select(kind, namespace, labels))
+        or_logged(self.storage().select(kind, namespace, labels))
     }
 
     /// Returns the sorted names that start with `prefix` in a kind and namespace. The cost is proportional to the
     /// result.
     pub fn names_with_prefix(&self, kind: Kind, namespace: &str, prefix: &str) -> Vec<Document> {
         if kind == Kind::Entry {
-            return or_logged(self.held().select_entries(Some(namespace), prefix, &LabelSelector::new()));
+            return or_logged(self.storage().select_entries(Some(namespace), prefix, &LabelSelector::new()));
         }
-        self.held().catalog.with_prefix(kind, namespace, prefix)
+        self.storage().catalog.with_prefix(kind, namespace, prefix)
     }
 
     /// Returns up to `limit` document names of a kind that sort after (`namespace`, `name`), for pagination. The cost
@@ -151,7 +151,7 @@ impl Replica {
         if kind == Kind::Entry {
             return or_logged(self.entry_names_after(namespace, name, limit));
         }
-        self.held().catalog.labels.after(kind, namespace, name).take(limit).cloned().collect()
+        self.storage().catalog.labels.after(kind, namespace, name).take(limit).cloned().collect()
     }
 
     /// Counts the documents of a kind in all namespaces.
@@ -159,12 +159,12 @@ impl Replica {
         if kind == Kind::Entry {
             let mut count = 0;
             or_logged(
-                self.held()
+                self.storage()
                     .visit_entries(None, "", &mut |_, record| count += usize::from(record.state.is_live())),
             );
             return count;
         }
-        self.held().catalog.labels.count(kind)
+        self.storage().catalog.labels.count(kind)
     }
 
     /// Counts the documents in a scope, including deleted ones.
@@ -172,14 +172,14 @@ impl Replica {
         if scope.is_entries() {
             return or_logged(self.entries_in(scope));
         }
-        self.held().catalog.scope(scope).map_or(0, |state| state.documents.len())
+        self.storage().catalog.scope(scope).map_or(0, |state| state.documents.len())
     }
 
     /// Returns the documents that have conflicts, sorted by kind, namespace and name. Reads no other documents.
     pub fn conflicted(&self) -> Vec<Document> {
-        let mut conflicted = self.held().catalog.conflicted();
+        let mut conflicted = self.storage().catalog.conflicted();
         conflicted.extend(or_logged(
-            self.held().conflicted_entries(None, "", |state| !state.conflicts().is_empty()),
+            self.storage().conflicted_entries(None, "", |state| !state.conflicts().is_empty()),
         ));
         conflicted.sort_unstable();
         conflicted
@@ -190,13 +190,13 @@ impl Replica {
     ///
     /// Includes deleted documents. Iterates over every document of these kinds, in memory except for entries.
     pub fn last_changed(&self, kinds: &[Kind], limit: usize) -> Vec<(u64, Document)> {
-        let mut newest = self.held().catalog.last_changed(kinds, limit);
+        let mut newest = self.storage().catalog.last_changed(kinds, limit);
         if kinds.contains(&Kind::Entry) {
             let keep_newest = |newest: &mut Vec<(u64, Document)>| {
                 newest.sort_by_key(|(position, _)| Reverse(*position));
                 newest.truncate(limit);
             };
-            or_logged(self.held().visit_entries(None, "", &mut |document, record| {
+            or_logged(self.storage().visit_entries(None, "", &mut |document, record| {
                 newest.push((record.version, document));
                 if newest.len() / 2 > limit {
                     keep_newest(&mut newest);
@@ -208,18 +208,18 @@ impl Replica {
     }
 
     /// Returns up to `limit` changes from the change feed after the position `after`, oldest first.
-    pub fn changes(&self, after: u64, limit: usize) -> Result<Vec<Change>, Expired> {
+    pub fn changes(&self, after: u64, limit: usize) -> Result<Vec<DocumentChange>, WatchExpired> {
         Ok(self.documents.feed.after(after)?.take(limit).cloned().collect())
     }
 
     /// Iterates over the documents that changed after a position or have a staged change. May yield duplicates.
-    pub fn changed(&self, after: u64) -> Result<impl Iterator<Item = &Document>, Expired> {
+    pub fn changed(&self, after: u64) -> Result<impl Iterator<Item = &Document>, WatchExpired> {
         Ok(self.documents.feed.after_with_staged(after)?.map(|change| &change.document))
     }
 
     /// Reads a small node-local record. Local records are not replicated.
     pub fn local(&self, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        self.held().log.store().get(&keys::local(key))
+        self.storage().log.store().get(&keys::local(key))
     }
 
     /// Returns the keys of the node-local records that start with `prefix`.
@@ -227,7 +227,7 @@ impl Replica {
         let start = keys::local(prefix);
         let end = prefix_end(&start).unwrap_or_default();
         let mut names = vec![];
-        self.held().log.store().scan(&start, &end, Order::Ascending, &mut |key, _| {
+        self.storage().log.store().scan(&start, &end, ScanOrder::Ascending, &mut |key, _| {
             names.push(String::from_utf8_lossy(&key[1..]).into_owned());
             ControlFlow::Continue(())
         })?;
@@ -236,7 +236,7 @@ impl Replica {
 
     /// Fsyncs the store, which makes the segments written since the last commit durable.
     pub fn flush_store(&mut self) -> Result<(), StoreError> {
-        self.documents.held.log.store_mut().flush()
+        self.documents.storage.log.store_mut().flush()
     }
 
     /// Writes a small node-local record, or removes it if `value` is `None`. The change is durable on return.
@@ -247,15 +247,15 @@ impl Replica {
     /// Writes several local records atomically, as [`Replica::set_local`] writes one.
     pub fn set_locals(&mut self, records: Vec<(&str, Option<Vec<u8>>)>) -> Result<(), StoreError> {
         self.check_writable()?;
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         for (key, value) in records {
             match value {
                 Some(value) => batch.put(keys::local(key), value),
                 None => batch.delete(keys::local(key)),
             }
         }
-        self.documents.held.log.store_mut().apply(batch)?;
-        self.documents.held.log.store_mut().flush()
+        self.documents.storage.log.store_mut().apply(batch)?;
+        self.documents.storage.log.store_mut().flush()
     }
 
     /// Replays a batch of outdated documents and stages the result for the next commit. Returns whether any remain.
@@ -266,8 +266,8 @@ impl Replica {
             return Ok(false);
         }
         self.check_writable()?;
-        let executed = self.documents.execute_outdated();
-        self.poisoned_by(executed)?;
+        let executed = self.documents.replay_outdated();
+        self.poison_on_error(executed)?;
         Ok(self.documents.has_outdated())
     }
 }

@@ -13,9 +13,9 @@ impl Replica {
         // Re-stage the scopes that this commit extended, so that the next commit reports them to the caller.
         let committed = self.commit()?;
         committed.scopes.iter().for_each(|scope| self.documents.feed.stage_scope(scope));
-        self.settle()?;
+        self.flush_to_segments()?;
         let forgotten = self.admission.forget(&mut self.documents, scope);
         let forgotten = forgotten.and_then(|()| self.flush_store());
-        self.poisoned_by(forgotten)
+        self.poison_on_error(forgotten)
     }
 }

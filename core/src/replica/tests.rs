@@ -7,6 +7,7 @@ mod cloned_node;
 mod concurrent_edits;
 mod encodings;
 mod entries;
+mod flushing;
 mod forks;
 mod large_writes;
 mod malformed_events;
@@ -14,15 +15,14 @@ mod patches;
 mod proofs;
 mod properties;
 mod revocation_heads;
-mod settling;
 
-use crate::replica::held::catalog::document_in;
+use crate::replica::storage::catalog::document_in;
 use serde_json::{Value, json};
 
-use super::integrity::audit::tests::untouched;
+use super::integrity::audit::tests::assert_verifies_clean;
 use super::*;
 use crate::name::{Document, Kind};
-use crate::store::{Faults, MemoryStore, Operation, OperationLog, RecordingStore};
+use crate::store::{MemoryStore, OperationLog, RecordingStore, ScriptedFailures, StoreOperation};
 use crate::testing::{author, carry, enrolled, open, put};
 
 const HUB_A: u16 = 1;
@@ -49,7 +49,7 @@ pub(super) fn document(kind: Kind, name: &str) -> Document {
 
 fn patch(node: &mut Replica, name: &str, patch: Value) {
     let document = document(Kind::Profile, name);
-    node.write(Write::new(document, ChangeRequest::MergePatch(patch), "ann", 1)).unwrap();
+    node.write(DocumentWrite::new(document, ChangeRequest::MergePatch(patch), "ann", 1)).unwrap();
     node.commit().unwrap();
 }
 
@@ -58,12 +58,12 @@ fn value(node: &Replica, name: &str, pointer: &str) -> Value {
     view.resource.pointer(pointer).cloned().unwrap_or(Value::Null)
 }
 
-pub(super) fn same(a: &Replica, b: &Replica) {
+pub(super) fn assert_converged(a: &Replica, b: &Replica) {
     assert_eq!(a.scopes().collect::<Vec<_>>(), b.scopes().collect::<Vec<_>>());
     for scope in a.scopes() {
         assert_eq!(a.digest(scope), b.digest(scope), "{scope}");
     }
-    for (scope, state) in a.documents.held.catalog.scopes() {
+    for (scope, state) in a.documents.storage.catalog.scopes() {
         for (kind, name) in state.documents.keys() {
             let document = document_in(scope, *kind, name).unwrap();
             let [one, other] =
@@ -71,8 +71,8 @@ pub(super) fn same(a: &Replica, b: &Replica) {
             assert_eq!(one, other, "{document}");
         }
     }
-    untouched(a);
-    untouched(b);
+    assert_verifies_clean(a);
+    assert_verifies_clean(b);
 }
 
 #[test]
@@ -85,13 +85,13 @@ fn a_write_at_one_hub_reaches_the_other_hub_and_the_edge() {
     carry(&a, &mut b);
     carry(&b, &mut edge);
     assert_eq!(value(&edge, "store-base", "/spec/values/pos/replicas"), json!(2));
-    same(&a, &b);
-    same(&b, &edge);
+    assert_converged(&a, &b);
+    assert_converged(&b, &edge);
     assert_eq!(carry(&a, &mut b).accepted, 0);
 }
 
 #[test]
-fn partitioned_hubs_keep_both_fields_and_list_the_loser_of_one() {
+fn partitioned_hubs_merge_distinct_fields_and_report_the_conflict() {
     let (mut a, mut b, _) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
     a.commit().unwrap();
@@ -100,7 +100,7 @@ fn partitioned_hubs_keep_both_fields_and_list_the_loser_of_one() {
     patch(&mut b, "store-base", json!({"spec": {"values": {"pos": {"replicas": 4}, "net": "y"}}}));
     carry(&a, &mut b);
     carry(&b, &mut a);
-    same(&a, &b);
+    assert_converged(&a, &b);
     assert_eq!(value(&a, "store-base", "/spec/values/dns"), json!("x"));
     assert_eq!(value(&a, "store-base", "/spec/values/net"), json!("y"));
     let conflicts = a.state(&document(Kind::Profile, "store-base")).unwrap().unwrap().conflicts();
@@ -110,35 +110,35 @@ fn partitioned_hubs_keep_both_fields_and_list_the_loser_of_one() {
     patch(&mut a, "store-base", json!({"spec": {"values": {"unrelated": 1}}}));
     assert_eq!(a.conflicted().len(), 1, "a patch elsewhere confirms nothing");
     let acknowledge = ChangeRequest::Acknowledge(vec![]);
-    a.write(Write::new(document(Kind::Profile, "store-base"), acknowledge, "ann", 2)).unwrap();
+    a.write(DocumentWrite::new(document(Kind::Profile, "store-base"), acknowledge, "ann", 2)).unwrap();
     a.commit().unwrap();
     carry(&a, &mut b);
     assert!(b.conflicted().is_empty());
-    same(&a, &b);
+    assert_converged(&a, &b);
 }
 
 #[test]
-fn a_replica_reopens_into_its_state_settled_or_not() {
+fn replica_reopens_to_the_same_state_flushed_or_not() {
     let (mut a, mut b, _) = fleet();
     for round in 0..20 {
         put(&mut a, Kind::Profile, "acme", &format!("p-{}", round % 5), profile());
         patch(&mut a, &format!("p-{}", round % 5), json!({"spec": {"values": {"round": round}}}));
         if round == 10 {
-            a.settle().unwrap();
+            a.flush_to_segments().unwrap();
         }
     }
     let store = a.store().fork();
     let reopened = open(store, HUB_A, 77);
-    same(&a, &reopened);
+    assert_converged(&a, &reopened);
     assert_eq!(a.position(), reopened.position());
     let labels = LabelSelector::new();
     assert_eq!(reopened.list(Kind::Profile, Some("acme"), &labels).unwrap().len(), 5);
     carry(&reopened, &mut b);
-    same(&reopened, &b);
+    assert_converged(&reopened, &b);
 }
 
 #[test]
-fn a_tail_larger_than_a_batch_is_settled_in_parts() {
+fn shared_log_larger_than_a_batch_is_flushed_in_parts() {
     let (mut a, ..) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
     // Each commit fills its own segment, and there are more segments than a batch may have keys.
@@ -147,10 +147,10 @@ fn a_tail_larger_than_a_batch_is_settled_in_parts() {
         let note = format!("{round:05000}");
         patch(&mut a, "store-base", json!({"spec": {"values": {"note": note}}}));
     }
-    a.settle().unwrap();
-    assert_eq!(a.documents.held.log.tail().count(), 0);
+    a.flush_to_segments().unwrap();
+    assert_eq!(a.documents.storage.log.tail().count(), 0);
     let reopened = open(a.store().fork(), HUB_A, 77);
-    same(&a, &reopened);
+    assert_converged(&a, &reopened);
     assert_eq!(a.position(), reopened.position());
     let history = reopened.history(&document(Kind::Profile, "store-base")).unwrap();
     assert_eq!(history.len(), commits + 1);
@@ -168,7 +168,7 @@ fn a_crash_loses_only_uncommitted_events() {
 }
 
 #[test]
-fn a_foreign_write_is_no_member_and_leaves_nothing_behind() {
+fn unauthorised_write_is_rejected_without_a_trace() {
     let (mut a, mut b, _) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
     a.commit().unwrap();
@@ -177,7 +177,7 @@ fn a_foreign_write_is_no_member_and_leaves_nothing_behind() {
     carry(&a, &mut rogue);
     rogue
         .documents
-        .held
+        .storage
         .authority
         .enrol(author(EDGE), crate::authority::Enrolment::Hub { name: "hub-a".into() });
     patch(&mut rogue, "store-base", json!({"spec": {"values": {"pos": {"replicas": 99}}}}));
@@ -193,13 +193,13 @@ fn a_foreign_write_is_no_member_and_leaves_nothing_behind() {
     patch(&mut a, "store-base", json!({"spec": {"values": {"pos": {"replicas": 3}}}}));
     carry(&a, &mut b);
     assert_eq!(value(&b, "store-base", "/spec/values/pos/replicas"), json!(3));
-    same(&a, &b);
-    let direct = Write::new(document(Kind::Machine, "store-17.m1"), ChangeRequest::Delete, "ann", 1);
+    assert_converged(&a, &b);
+    let direct = DocumentWrite::new(document(Kind::Machine, "store-17.m1"), ChangeRequest::Delete, "ann", 1);
     assert!(matches!(a.write(direct), Err(WriteError::Forbidden(_))));
 }
 
 #[test]
-fn a_revocation_takes_back_what_does_not_stand() {
+fn revocation_invalidates_events_beyond_its_cutoff() {
     let (mut a, _, mut edge) = fleet();
     put(&mut edge, Kind::Machine, "acme", "store-17.m1", json!({"spec": {"os": "linux"}}));
     edge.commit().unwrap();
@@ -213,11 +213,11 @@ fn a_revocation_takes_back_what_does_not_stand() {
     carry(&authority, &mut a);
     assert!(a.get(&machine).unwrap().is_none());
     assert!(authority.get(&machine).unwrap().is_none(), "the order of arrival does not matter");
-    same(&a, &authority);
+    assert_converged(&a, &authority);
 }
 
 #[test]
-fn a_crash_between_any_two_parts_of_settling_loses_no_effect_of_a_revocation() {
+fn crash_during_a_flush_loses_no_effect_of_a_revocation() {
     let (mut a, _, mut edge) = fleet();
     for number in 0..3 {
         put(
@@ -232,7 +232,7 @@ fn a_crash_between_any_two_parts_of_settling_loses_no_effect_of_a_revocation() {
     edge.commit().unwrap();
     a.commit().unwrap();
     carry(&edge, &mut a);
-    a.settle().unwrap();
+    a.flush_to_segments().unwrap();
     patch(&mut a, "p-0", json!({"spec": {"priority": 1}}));
     let mut authority = open(MemoryStore::new(), crate::testing::AUTHORITY, 5);
     carry(&a, &mut authority);
@@ -242,7 +242,7 @@ fn a_crash_between_any_two_parts_of_settling_loses_no_effect_of_a_revocation() {
     let reopened = |store: MemoryStore, boot| {
         let reopened = open(store, HUB_A, boot);
         assert!(reopened.get(&document(Kind::Machine, "store-17.m0")).unwrap().is_none());
-        same(&copy_of(&authority), &reopened);
+        assert_converged(&copy_of(&authority), &reopened);
     };
     let mut parts = 0;
     loop {
@@ -250,7 +250,7 @@ fn a_crash_between_any_two_parts_of_settling_loses_no_effect_of_a_revocation() {
         reopened(a.store().fork(), 100 + parts);
         reopened(a.store().fork_applied(), 200 + parts);
         let replica: &mut Replica = &mut a;
-        if !replica.documents.settle_part(crate::log::Size { events: 1, bytes: 1 }).unwrap() {
+        if !replica.documents.flush_oldest(crate::log::LogSize { events: 1, bytes: 1 }).unwrap() {
             break;
         }
     }
@@ -265,7 +265,7 @@ fn copy_of(other: &Replica<MemoryStore>) -> Replica<MemoryStore> {
 }
 
 #[test]
-fn a_checkpoint_drops_what_it_covers_and_a_newcomer_gets_the_rest() {
+fn checkpoint_prunes_compacted_events_and_a_new_replica_syncs_the_rest() {
     let (mut a, mut b, mut edge) = fleet();
     for round in 0..100 {
         put(&mut edge, Kind::Machine, "acme", "store-17.m1", json!({"spec": {"model": round.to_string()}}));
@@ -276,11 +276,11 @@ fn a_checkpoint_drops_what_it_covers_and_a_newcomer_gets_the_rest() {
     let machine = document(Kind::Machine, "store-17.m1");
     edge.checkpoint(&machine, 1).unwrap().unwrap();
     edge.commit().unwrap();
-    edge.settle().unwrap();
+    edge.flush_to_segments().unwrap();
     assert_eq!(edge.history(&machine).unwrap().len(), 1);
     carry(&edge, &mut a);
     carry(&edge, &mut b);
-    same(&edge, &b);
+    assert_converged(&edge, &b);
     assert_eq!(edge.digest(&machine.scope()), a.digest(&machine.scope()));
     assert_eq!(a.get(&machine).unwrap().unwrap().resource, b.get(&machine).unwrap().unwrap().resource);
     put(&mut edge, Kind::Machine, "acme", "store-17.m1", json!({"spec": {"model": "after"}}));
@@ -290,7 +290,7 @@ fn a_checkpoint_drops_what_it_covers_and_a_newcomer_gets_the_rest() {
     assert_eq!(a.get(&machine).unwrap().unwrap().resource, b.get(&machine).unwrap().unwrap().resource);
     assert_eq!(edge.digest(&machine.scope()), a.digest(&machine.scope()));
     let reopened = open(edge.store().fork(), EDGE, 99);
-    same(&reopened, &b);
+    assert_converged(&reopened, &b);
 }
 
 #[test]
@@ -308,15 +308,15 @@ fn restored_and_copied_disks_are_ordinary_concurrent_authors() {
     restored.commit().unwrap();
     carry(&restored, &mut a);
     carry(&a, &mut restored);
-    same(&a, &restored);
+    assert_converged(&a, &restored);
     carry(&a, &mut edge);
-    same(&a, &edge);
+    assert_converged(&a, &edge);
     let view = a.get(&document(Kind::Machine, "store-17.m1")).unwrap().unwrap();
     assert_eq!(view.resource.pointer("/spec/os"), Some(&json!("restored")));
 }
 
 #[test]
-fn early_events_are_wanted_and_wrong_ones_end_the_session() {
+fn early_events_request_dependencies_and_invalid_ones_end_the_session() {
     let (mut a, mut b, edge) = fleet();
     put(&mut a, Kind::Profile, "acme", "p", profile());
     a.commit().unwrap();
@@ -324,10 +324,10 @@ fn early_events_are_wanted_and_wrong_ones_end_the_session() {
     let scope = document(Kind::Profile, "p").scope();
     let entries = a.log(&scope, 0, usize::MAX).unwrap().entries;
     let merged = b.merge(&[&entries[1].bytes]).unwrap();
-    assert!(matches!(merged.wanted[..], [Want::Chain { from_seq: 1, to_seq: 1, .. }]));
+    assert!(matches!(merged.wanted[..], [MissingPrerequisite::Chain { from_seq: 1, to_seq: 1, .. }]));
     let mut stranger = open(MemoryStore::new(), 9, 9);
     let merged = stranger.merge(&[&entries[0].bytes]).unwrap();
-    assert!(matches!(merged.wanted[..], [Want::Enrolment { .. }]));
+    assert!(matches!(merged.wanted[..], [MissingPrerequisite::Enrolment { .. }]));
     let mut forged = entries[0].bytes.to_vec();
     let last = forged.len() - 1;
     forged[last] ^= 1;
@@ -339,7 +339,7 @@ fn early_events_are_wanted_and_wrong_ones_end_the_session() {
     assert_eq!(b.merge(&[&entries[0].bytes, &entries[1].bytes]).unwrap().accepted, 2);
     b.commit().unwrap();
     drop(edge);
-    same(&a, &b);
+    assert_converged(&a, &b);
 }
 
 #[test]
@@ -352,7 +352,7 @@ fn changes_are_reported_in_order_and_only_when_durable() {
     let changes = a.changes(before, 10).unwrap();
     assert_eq!(changes.len(), 1);
     assert!(changes[0].created && !changes[0].deleted);
-    a.write(Write::new(document(Kind::Profile, "p"), ChangeRequest::Delete, "ann", 1)).unwrap();
+    a.write(DocumentWrite::new(document(Kind::Profile, "p"), ChangeRequest::Delete, "ann", 1)).unwrap();
     a.commit().unwrap();
     assert!(a.changes(changes[0].position, 10).unwrap()[0].deleted);
     assert!(a.get(&document(Kind::Profile, "p")).unwrap().is_none());
@@ -362,7 +362,7 @@ fn changes_are_reported_in_order_and_only_when_durable() {
 }
 
 #[test]
-fn a_forgotten_scope_leaves_nothing_and_can_come_back() {
+fn evicted_scope_leaves_no_records_and_can_be_synced_again() {
     let (mut a, mut b, _) = fleet();
     put(&mut a, Kind::Profile, "acme", "p", profile());
     a.commit().unwrap();
@@ -372,13 +372,13 @@ fn a_forgotten_scope_leaves_nothing_and_can_come_back() {
     assert!(b.get(&document(Kind::Profile, "p")).unwrap().is_none());
     assert_eq!(b.scopes().filter(|held| **held == scope).count(), 0);
     carry(&a, &mut b);
-    same(&a, &b);
+    assert_converged(&a, &b);
     let reopened = open(b.store().fork(), HUB_B, 60);
-    same(&a, &reopened);
+    assert_converged(&a, &reopened);
 }
 
 #[test]
-fn a_wholly_covered_chain_is_sent_as_a_gap() {
+fn fully_compacted_chain_is_sent_as_a_gap() {
     let (mut a, mut b, mut edge) = fleet();
     put(&mut edge, Kind::Machine, "acme", "store-17.m1", json!({"spec": {"model": "x"}}));
     edge.commit().unwrap();
@@ -389,10 +389,10 @@ fn a_wholly_covered_chain_is_sent_as_a_gap() {
     edge.compact().unwrap();
     let merged = carry(&edge, &mut a);
     assert_eq!((merged.wanted, merged.accepted), (vec![], 1));
-    same(&edge, &a);
+    assert_converged(&edge, &a);
     let merged = carry(&a, &mut b);
     assert_eq!((merged.wanted, merged.accepted), (vec![], 1), "a relay tells it as well");
-    same(&edge, &b);
+    assert_converged(&edge, &b);
 }
 
 /// Copies the files of a directory, not its sub-directories' sub-directories.
@@ -409,7 +409,7 @@ fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
 }
 
 #[test]
-fn files_as_they_were_at_a_sync_reopen_with_everything_acknowledged_by_then() {
+fn files_copied_at_an_fsync_contain_every_acknowledged_write() {
     use crate::store::{DiskOptions, DiskStore};
     let dir = tempfile::tempdir().unwrap();
     let store = DiskStore::open(&dir.path().join("live"), DiskOptions::default()).unwrap();
@@ -420,19 +420,19 @@ fn files_as_they_were_at_a_sync_reopen_with_everything_acknowledged_by_then() {
             patch(&mut node, &format!("p-{name}"), json!({"spec": {"values": {"round": round}}}));
         }
         if round % 4 == 3 {
-            node.settle().unwrap();
+            node.flush_to_segments().unwrap();
             // The next commit also makes the flushed segments durable.
             patch(&mut node, "p-0", json!({"spec": {"values": {"settled": round}}}));
         }
         let copy = dir.path().join(format!("copy-{round}"));
         copy_dir(&dir.path().join("live"), &copy);
         let reopened = DiskStore::open(&copy, DiskOptions::default()).unwrap();
-        same(&node, &open(reopened, crate::testing::AUTHORITY, 100 + round));
+        assert_converged(&node, &open(reopened, crate::testing::AUTHORITY, 100 + round));
     }
 }
 
 #[test]
-fn a_flush_precedes_every_acknowledgement_and_a_failed_one_acknowledges_nothing() {
+fn writes_are_acknowledged_only_after_a_successful_fsync() {
     let log = OperationLog::default();
     let mut node = open(RecordingStore::new(MemoryStore::new(), log.clone()), crate::testing::AUTHORITY, 1);
     for round in 0..5 {
@@ -444,25 +444,27 @@ fn a_flush_precedes_every_acknowledgement_and_a_failed_one_acknowledges_nothing(
     let mut unflushed = false;
     for operation in &operations {
         match operation {
-            Operation::Apply { .. } => unflushed = true,
-            Operation::Flush => unflushed = false,
-            Operation::Note(_) => assert!(!unflushed, "acknowledged before it was flushed: {operations:?}"),
-            Operation::Failed => panic!("nothing was to fail"),
+            StoreOperation::Apply { .. } => unflushed = true,
+            StoreOperation::Flush => unflushed = false,
+            StoreOperation::Note(_) => {
+                assert!(!unflushed, "acknowledged before it was flushed: {operations:?}")
+            }
+            StoreOperation::Failed => panic!("nothing was to fail"),
         }
     }
-    let faults = Faults { flush: Some(2), ..Faults::default() };
+    let faults = ScriptedFailures { flush: Some(2), ..ScriptedFailures::default() };
     let mut node =
         open(RecordingStore::with_faults(MemoryStore::new(), log, faults), crate::testing::AUTHORITY, 1);
     put(&mut node, Kind::Profile, "acme", "p", profile());
     assert!(node.commit().is_err(), "the second flush fails; the first made the store");
     assert!(node.commit().is_err() || node.position() == 0, "a failed flush is never treated as done");
     assert_eq!(node.position(), 0);
-    let again = Write::new(document(Kind::Profile, "p"), ChangeRequest::Delete, "ann", 1);
+    let again = DocumentWrite::new(document(Kind::Profile, "p"), ChangeRequest::Delete, "ann", 1);
     assert!(matches!(node.write(again), Err(WriteError::Store(_))));
 }
 
 #[test]
-fn a_site_takes_profiles_once_it_has_heard_of_their_hub() {
+fn site_accepts_profiles_once_their_hub_is_enrolled() {
     let authority = enrolled(&[("hub-a", HUB_A)], &[("acme", "store-18", 4)]);
     let mut hub = open(MemoryStore::new(), HUB_A, 1);
     carry(&authority, &mut hub);
@@ -500,7 +502,7 @@ fn the_last_changes_are_found_by_position() {
 
 #[test]
 #[ignore = "second tier: large"]
-fn no_commit_settles_much_more_than_it_writes_and_the_tail_stays_short() {
+fn flush_work_per_commit_and_shared_log_length_are_bounded() {
     let (mut a, mut b, _) = fleet();
     let log = OperationLog::default();
     let mut c = open(RecordingStore::new(MemoryStore::new(), log.clone()), HUB_B, 9);
@@ -521,15 +523,15 @@ fn no_commit_settles_much_more_than_it_writes_and_the_tail_stays_short() {
                 json!({"spec": {"priority": 1, "selector": {"matchAll": true}, "values": {"round": round}}}),
             ),
         };
-        let before = c.documents.held.log.tail().count();
+        let before = c.documents.storage.log.tail().count();
         let noted = log.operations().len();
         c.commit().unwrap();
-        let after = c.documents.held.log.tail().count();
+        let after = c.documents.storage.log.tail().count();
         settled_most = settled_most.max(before + 1 - after);
         tail_most = tail_most.max(after);
         let operations = log.operations();
         let keys = operations[noted..].iter().map(|operation| match operation {
-            Operation::Apply { keys, .. } => *keys,
+            StoreOperation::Apply { keys, .. } => *keys,
             _ => 0,
         });
         keys_most = keys_most.max(keys.sum::<usize>());
@@ -537,19 +539,19 @@ fn no_commit_settles_much_more_than_it_writes_and_the_tail_stays_short() {
     assert!((1..=512).contains(&settled_most), "{settled_most} entries in one commit");
     assert!(keys_most <= 3 * 512 + 64, "{keys_most} keys in one commit");
     assert!(tail_most <= 8 * 701 + 64, "{tail_most} entries");
-    while c.settle_some().unwrap() {}
-    assert_eq!(c.documents.held.log.tail().count(), 0, "an idle node settles the rest");
+    while c.flush_oldest().unwrap() {}
+    assert_eq!(c.documents.storage.log.tail().count(), 0, "an idle node settles the rest");
     carry(&c, &mut a);
     carry(&a, &mut b);
-    same(&c, &b);
+    assert_converged(&c, &b);
 }
 
 #[test]
 #[ignore = "second tier: large"]
-fn a_crash_at_any_time_finds_documents_and_log_in_step() {
+fn documents_and_log_are_consistent_after_a_crash_at_any_point() {
     let (a, ..) = fleet();
     for applies in [3, 40, 1_100, 1_290, 1_291, 1_292, 1_293, 1_294, 1_295, 1_296, 1_297] {
-        let faults = Faults { apply: Some(applies), ..Faults::default() };
+        let faults = ScriptedFailures { apply: Some(applies), ..ScriptedFailures::default() };
         let store = RecordingStore::with_faults(MemoryStore::new(), OperationLog::default(), faults);
         let mut torn = open(store, HUB_A, 100);
         carry_committed(&a, &mut torn);
@@ -570,7 +572,7 @@ fn a_crash_at_any_time_finds_documents_and_log_in_step() {
             reference.commit().unwrap();
         }
         let nothing = RecordingStore::new(MemoryStore::new(), OperationLog::default());
-        let mut disk = std::mem::replace(torn.documents.held.log.store_mut(), nothing).into_inner();
+        let mut disk = std::mem::replace(torn.documents.storage.log.store_mut(), nothing).into_inner();
         disk.crash_keeping(usize::MAX);
         let reopened = open(disk, HUB_A, 101);
         let scope = document(Kind::Profile, "d0").scope();
@@ -580,7 +582,7 @@ fn a_crash_at_any_time_finds_documents_and_log_in_step() {
             put(&mut reference, Kind::Profile, "acme", &name, spec);
             reference.commit().unwrap();
         }
-        same(&reopened, &reference);
+        assert_converged(&reopened, &reference);
     }
 }
 

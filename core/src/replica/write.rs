@@ -16,21 +16,21 @@ use tracing::trace_span;
 use crate::document::checkpoint::{Checkpoint, CheckpointError};
 use crate::document::view::{FlattenError, difference};
 use crate::document::{DELETED_PATH, DocumentState, view};
-use crate::event::{Batch, EXTENSION_BATCH, EXTENSION_CHECKPOINT, Event, Operation};
+use crate::event::{BatchId, EXTENSION_BATCH, EXTENSION_CHECKPOINT, Event, RegisterOperation};
 use crate::ids::{Author, EventId};
 use crate::json::pointer;
 use crate::name::Document;
 use crate::replica::Replica;
-use crate::replica::held::signer::OWN;
-use crate::replica::held::states::View;
-use crate::replica::write::draft::Draft;
+use crate::replica::storage::signer::OWN;
+use crate::replica::storage::states::View;
+use crate::replica::write::draft::ChangeDraft;
 use crate::schema;
 use crate::schema::FieldError;
 use crate::store::StoreError;
 
 /// A request to change one document, with its audit metadata.
 #[derive(Debug, Clone)]
-pub struct Write {
+pub struct DocumentWrite {
     /// The document to change.
     pub document: Document,
     /// The change to make.
@@ -47,7 +47,7 @@ pub struct Write {
     pub author: Option<Author>,
 }
 
-impl Write {
+impl DocumentWrite {
     /// Creates a write without precondition or reason, to be signed by the node's own key.
     pub fn new(document: Document, change: ChangeRequest, by: &str, time_ms: u64) -> Self {
         let by = by.to_owned();
@@ -62,7 +62,7 @@ impl Write {
     }
 
     /// Computes the operations and incarnation of this write against `state`. Returns `None` if it changes nothing.
-    fn draft(&self, state: &DocumentState) -> Result<Option<Draft>, WriteError> {
+    fn draft(&self, state: &DocumentState) -> Result<Option<ChangeDraft>, WriteError> {
         let exists = state.incarnation() > 0 && !state.is_deleted();
         let operations = operations(&self.document, state, exists, &self.change)?;
         let acknowledges = matches!(self.change, ChangeRequest::Acknowledge(_));
@@ -71,7 +71,7 @@ impl Write {
         }
         let again = !exists && state.incarnation() > 0 && !acknowledges;
         let incarnation = if again { state.incarnation() + 1 } else { state.incarnation().max(1) };
-        Ok(Some(Draft { incarnation, operations, extensions: BTreeMap::new() }))
+        Ok(Some(ChangeDraft { incarnation, operations, extensions: BTreeMap::new() }))
     }
 }
 
@@ -116,7 +116,7 @@ pub enum Precondition {
 
 /// The result of a successful write.
 #[derive(Debug, Clone)]
-pub struct Written {
+pub struct AppliedWrite {
     /// The id of the write's event, or `None` if there was nothing to change.
     ///
     /// A large write has several events and is identified by the first. Every replica stores all of them or none.
@@ -189,7 +189,7 @@ pub enum WriteError {
 }
 
 /// The events of a validated write, before they are staged.
-struct Drafted {
+struct PreparedWrite {
     /// Index of the signing key.
     author: usize,
     events: Vec<Arc<Event>>,
@@ -199,35 +199,43 @@ impl Replica {
     /// Applies a change as new events (nearly always one), which stay staged until [`Replica::commit`].
     ///
     /// Validates the resource against its kind's schema. A no-op change writes no event.
-    pub fn write(&mut self, write: Write) -> Result<Written, WriteError> {
+    pub fn write(&mut self, write: DocumentWrite) -> Result<AppliedWrite, WriteError> {
         self.write_in(None, write)
     }
 
     /// Does the same as [`Replica::write`], and marks the change as a part of a batch.
-    pub fn write_in(&mut self, batch: Option<Batch>, write: Write) -> Result<Written, WriteError> {
-        let drafted = trace_span!("plan").in_scope(|| self.drafted(&write, batch))?;
+    pub fn write_in(
+        &mut self,
+        batch: Option<BatchId>,
+        write: DocumentWrite,
+    ) -> Result<AppliedWrite, WriteError> {
+        let drafted = trace_span!("plan").in_scope(|| self.prepare_write(&write, batch))?;
         let _step = trace_span!("execute").entered();
-        let Some(Drafted { author, events }) = drafted else {
-            return Ok(Written { event: None, view: self.documents.get(&write.document)? });
+        let Some(PreparedWrite { author, events }) = drafted else {
+            return Ok(AppliedWrite { event: None, view: self.documents.get(&write.document)? });
         };
         let appended = self.documents.append(author, &events);
-        let event = Some(self.poisoned_by(appended)?);
+        let event = Some(self.poison_on_error(appended)?);
         let view = self.documents.get(&write.document)?;
         if let Some(view) = view.as_ref().filter(|_| !self.documents.is_outdated(&write.document)) {
-            self.documents.held.catalog.keep_view(&view.document, &view.resource);
+            self.documents.storage.catalog.keep_view(&view.document, &view.resource);
         }
-        Ok(Written { event, view })
+        Ok(AppliedWrite { event, view })
     }
 
     /// Checks a write's permission, precondition and schema, and builds its events. Returns `None` if it changes
     /// nothing.
-    fn drafted(&mut self, write: &Write, batch: Option<Batch>) -> Result<Option<Drafted>, WriteError> {
+    fn prepare_write(
+        &mut self,
+        write: &DocumentWrite,
+        batch: Option<BatchId>,
+    ) -> Result<Option<PreparedWrite>, WriteError> {
         self.check_writable()?;
-        let author = self.index_for(write.author)?;
+        let author = self.signer_index(write.author)?;
         let document = &write.document;
         self.check_allowed(author, document)?;
         self.refresh_for_write(document)?;
-        let version = self.documents.held.version_of(document)?;
+        let version = self.documents.storage.version_of(document)?;
         if let Precondition::Version(expected) = write.precondition
             && expected != version
         {
@@ -236,15 +244,15 @@ impl Replica {
         let state = self.documents.load(document)?.unwrap_or_default();
         let Some(mut draft) = write.draft(&state)? else { return Ok(None) };
         draft.extensions.extend(batch.map(|batch| (EXTENSION_BATCH, batch.to_vec())));
-        let events = draft.events(&self.documents.held, author, write, state)?;
-        Ok(Some(Drafted { author, events }))
+        let events = draft.events(&self.documents.storage, author, write, state)?;
+        Ok(Some(PreparedWrite { author, events }))
     }
 
     fn check_allowed(&self, author: usize, document: &Document) -> Result<(), WriteError> {
-        let held = self.held();
+        let held = self.storage();
         // A writer epoch that can be fenced may write only site-written documents, which checkpoints preserve.
-        let is_kept = held.signer.boot(author).started_ms().is_none() || document.is_site_written();
-        if is_kept && held.authority.allows(&held.signer.author(author), document) {
+        let survives_fence = held.signer.epoch(author).started_ms().is_none() || document.is_site_written();
+        if survives_fence && held.authority.allows(&held.signer.author(author), document) {
             Ok(())
         } else {
             Err(WriteError::Forbidden(document.clone()))
@@ -264,27 +272,28 @@ impl Replica {
             return Ok(None);
         }
         let checkpoint = Checkpoint::of(&state)?;
-        let payload = match self.documents.held.catalog.scope(&document.scope()) {
+        let payload = match self.documents.storage.catalog.scope(&document.scope()) {
             Some(scope) => checkpoint.knowing(&scope.vector).encode()?,
             None => checkpoint.encode()?,
         };
-        let write = Write::new(document.clone(), ChangeRequest::Acknowledge(vec![]), "checkpoint", time_ms);
+        let write =
+            DocumentWrite::new(document.clone(), ChangeRequest::Acknowledge(vec![]), "checkpoint", time_ms);
         let extensions = [(EXTENSION_CHECKPOINT, payload)].into_iter().collect();
-        let draft = Draft { incarnation: state.incarnation(), operations: vec![], extensions };
-        let events = draft.events(&self.documents.held, OWN, &write, state)?;
+        let draft = ChangeDraft { incarnation: state.incarnation(), operations: vec![], extensions };
+        let events = draft.events(&self.documents.storage, OWN, &write, state)?;
         let appended = self.documents.append(OWN, &events);
-        Ok(Some(self.poisoned_by(appended)?))
+        Ok(Some(self.poison_on_error(appended)?))
     }
 
     /// Returns the signer's index of `author`, or of the node's own key for `None`.
-    pub(super) fn index_for(&self, author: Option<Author>) -> Result<usize, WriteError> {
+    pub(super) fn signer_index(&self, author: Option<Author>) -> Result<usize, WriteError> {
         let Some(author) = author else { return Ok(OWN) };
-        self.held().signer.index_of(&author).ok_or(WriteError::UnknownAuthor(author))
+        self.storage().signer.index_of(&author).ok_or(WriteError::UnknownAuthor(author))
     }
 
     fn refresh_for_write(&mut self, document: &Document) -> Result<(), StoreError> {
         let refreshed = self.documents.refresh(std::iter::once(document));
-        self.poisoned_by(refreshed)
+        self.poison_on_error(refreshed)
     }
 }
 
@@ -294,9 +303,9 @@ fn operations(
     state: &DocumentState,
     exists: bool,
     change: &ChangeRequest,
-) -> Result<Vec<Operation>, WriteError> {
+) -> Result<Vec<RegisterOperation>, WriteError> {
     let not_found = || Err(WriteError::NotFound(document.clone()));
-    let put = |resource: &Value| -> Result<Vec<Operation>, WriteError> {
+    let put = |resource: &Value| -> Result<Vec<RegisterOperation>, WriteError> {
         let before = exists.then(|| view::resource(document, state));
         let wanted = validated(document, before.as_ref(), resource)?;
         // A recreated document starts from an empty state.
@@ -320,7 +329,7 @@ fn operations(
             let mut operations = if exists {
                 difference(state, &view::flatten(&view::resource(document, state))?)
             } else {
-                forget(state)
+                delete_registers(state)
             };
             operations
                 .retain(|operation| paths.is_empty() || paths.iter().any(|path| path == operation.path()));
@@ -342,7 +351,11 @@ fn validated(
 
 /// Computes the operations for the paths that a merge patch changes or mentions. Conflicts at other paths stay
 /// unresolved.
-fn patched(document: &Document, state: &DocumentState, patch: &Value) -> Result<Vec<Operation>, WriteError> {
+fn patched(
+    document: &Document,
+    state: &DocumentState,
+    patch: &Value,
+) -> Result<Vec<RegisterOperation>, WriteError> {
     let current = || view::resource(document, state);
     let mut resource = current();
     merge_patch(&mut resource, patch);
@@ -359,15 +372,15 @@ fn patch_operations(
     before: impl FnOnce() -> Result<BTreeMap<String, Arc<str>>, FlattenError>,
     patch: &Value,
     wanted: &BTreeMap<String, Arc<str>>,
-) -> Result<Vec<Operation>, WriteError> {
+) -> Result<Vec<RegisterOperation>, WriteError> {
     let mut operations = difference(state, wanted);
-    if operations.iter().all(|operation| names(patch, operation.path())) {
+    if operations.iter().all(|operation| patch_sets(patch, operation.path())) {
         return Ok(operations);
     }
     let before = before()?;
     operations.retain(|operation| {
         let path = operation.path();
-        before.get(path) != wanted.get(path) || names(patch, path)
+        before.get(path) != wanted.get(path) || patch_sets(patch, path)
     });
     Ok(operations)
 }
@@ -414,7 +427,7 @@ impl PlannedResource {
         document: &Document,
         state: &DocumentState,
         exists: bool,
-    ) -> Result<Vec<Operation>, WriteError> {
+    ) -> Result<Vec<RegisterOperation>, WriteError> {
         let wanted = || view::flatten(&self.resource);
         match (&self.before, &self.patch) {
             (None, _) if exists => Err(WriteError::AlreadyExists(document.clone())),
@@ -429,7 +442,7 @@ impl PlannedResource {
 }
 
 /// Returns whether a merge patch sets or removes the register at `path`.
-fn names(patch: &Value, path: &str) -> bool {
+fn patch_sets(patch: &Value, path: &str) -> bool {
     let mut at = patch;
     for key in pointer::keys(path) {
         match at.get(&*key) {
@@ -442,15 +455,15 @@ fn names(patch: &Value, path: &str) -> bool {
 }
 
 /// Returns the operations that mark the document as deleted and delete all its registers.
-fn delete(state: &DocumentState) -> Vec<Operation> {
-    let whole = Operation::Put { path: DELETED_PATH.to_owned(), value: "true".into() };
-    std::iter::once(whole).chain(forget(state)).collect()
+fn delete(state: &DocumentState) -> Vec<RegisterOperation> {
+    let whole = RegisterOperation::Put { path: DELETED_PATH.to_owned(), value: "true".into() };
+    std::iter::once(whole).chain(delete_registers(state)).collect()
 }
 
 /// Returns a delete operation for every register, which also resolves conflicts with writes concurrent to a deletion.
-fn forget(state: &DocumentState) -> Vec<Operation> {
+fn delete_registers(state: &DocumentState) -> Vec<RegisterOperation> {
     let registers = state.registers().map(|(path, _)| path).filter(|path| *path != DELETED_PATH);
-    registers.map(|path| Operation::Delete { path: path.to_owned() }).collect()
+    registers.map(|path| RegisterOperation::Delete { path: path.to_owned() }).collect()
 }
 
 /// Applies an RFC 7396 merge patch.

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use super::select::Selected;
-use super::{Condition, Failure, Inputs, Layer};
+use super::select::SelectedLayers;
+use super::{Inputs, Layer, ResolutionCondition, ResolutionFailure};
 use crate::schema::specs::{AppSpec, ReleaseSpec};
 
 /// The channel or fixed version that the layers select for an app.
 #[derive(Clone, Copy)]
-enum Wanted<'a> {
+enum VersionChoice<'a> {
     Channel(&'a str),
     Version(&'a str),
 }
@@ -20,18 +20,19 @@ enum Wanted<'a> {
 /// A channel of a higher layer replaces a fixed version of a lower one, and vice versa.
 pub(super) fn resolve_apps(
     inputs: &Inputs<'_>,
-    selected: &Selected<'_>,
-    conditions: &mut Vec<Condition>,
-) -> Result<Value, Failure> {
+    selected: &SelectedLayers<'_>,
+    conditions: &mut Vec<ResolutionCondition>,
+) -> Result<Value, ResolutionFailure> {
     let wanted = merge_entries(selected)?;
     let mut versions: BTreeMap<&str, (&str, Option<&str>)> = BTreeMap::new();
     for (app, wanted) in &wanted {
         let input = inputs.apps.iter().find(|input| input.name == *app);
-        let fault = |reason, message: String| Failure::new(reason, message).of(format!("app/{app}"));
+        let fault =
+            |reason, message: String| ResolutionFailure::new(reason, message).of(format!("app/{app}"));
         let input = input.ok_or_else(|| fault("UnknownApp", "is not in the catalog".into()))?;
         let version = match wanted {
-            Wanted::Version(version) => (*version, None),
-            Wanted::Channel(channel) => {
+            VersionChoice::Version(version) => (*version, None),
+            VersionChoice::Channel(channel) => {
                 let spec =
                     AppSpec::read(input.spec).map_err(|error| fault("InvalidApp", error.to_string()))?;
                 let moved =
@@ -57,18 +58,21 @@ pub(super) fn resolve_apps(
         out.insert((*app).to_owned(), entry);
     }
     if !deprecated.is_empty() {
-        conditions.push(Condition::new("Deprecated", "ReleaseDeprecated", deprecated.join(", ")));
+        conditions.push(ResolutionCondition::new("Deprecated", "ReleaseDeprecated", deprecated.join(", ")));
     }
     Ok(Value::Object(out))
 }
 
-fn merge_entries<'a>(selected: &Selected<'a>) -> Result<BTreeMap<&'a str, Wanted<'a>>, Failure> {
+fn merge_entries<'a>(
+    selected: &SelectedLayers<'a>,
+) -> Result<BTreeMap<&'a str, VersionChoice<'a>>, ResolutionFailure> {
     let mut wanted = BTreeMap::new();
     for layer in selected.layers.iter().filter(|layer| layer.layer != Layer::LocalOverride) {
         let mut seen = BTreeSet::new();
         for (index, entry) in layer.apps.iter().enumerate() {
             let fault = |message: &str| {
-                Failure::new("InvalidApps", format!("spec.apps[{index}] {message}")).of(layer.title())
+                ResolutionFailure::new("InvalidApps", format!("spec.apps[{index}] {message}"))
+                    .of(layer.title())
             };
             let text = |key: &str| entry.get(key).and_then(Value::as_str);
             let app = text("app").ok_or_else(|| fault("names no app"))?;
@@ -76,8 +80,8 @@ fn merge_entries<'a>(selected: &Selected<'a>) -> Result<BTreeMap<&'a str, Wanted
                 return Err(fault("repeats an app"));
             }
             match (text("channel"), text("version"), entry.get("$delete")) {
-                (Some(channel), None, None) => wanted.insert(app, Wanted::Channel(channel)),
-                (None, Some(version), None) => wanted.insert(app, Wanted::Version(version)),
+                (Some(channel), None, None) => wanted.insert(app, VersionChoice::Channel(channel)),
+                (None, Some(version), None) => wanted.insert(app, VersionChoice::Version(version)),
                 (None, None, Some(Value::Bool(true))) => wanted.remove(app),
                 _ => return Err(fault("takes one of channel, version and $delete: true")),
             };
@@ -92,9 +96,9 @@ type Releases<'a> = BTreeMap<(&'a str, &'a str), Vec<ReleaseSpec<'a>>>;
 fn find_releases<'a>(
     inputs: &Inputs<'a>,
     versions: &BTreeMap<&str, (&str, Option<&str>)>,
-) -> Result<Releases<'a>, Failure> {
+) -> Result<Releases<'a>, ResolutionFailure> {
     let mut releases = Releases::new();
-    let mut failed: Option<Failure> = None;
+    let mut failed: Option<ResolutionFailure> = None;
     // Most sites need only a small part of the catalog.
     let releases_in = if versions.is_empty() { &[][..] } else { &inputs.releases };
     for input in releases_in {
@@ -107,7 +111,7 @@ fn find_releases<'a>(
                 Ok(spec) => releases.entry((app, version)).or_default().push(spec),
                 Err(error) => {
                     let object = format!("release/{}", input.name);
-                    let failure = Failure::new("InvalidRelease", error.to_string()).of(object);
+                    let failure = ResolutionFailure::new("InvalidRelease", error.to_string()).of(object);
                     failed = Some(failure.first(failed));
                 }
             }
@@ -121,8 +125,8 @@ fn pick_digest<'a>(
     version: &str,
     releases: &Releases<'a>,
     deprecated: &mut Vec<String>,
-) -> Result<&'a str, Failure> {
-    let fault = |reason, message: String| Failure::new(reason, message).of(format!("app/{app}"));
+) -> Result<&'a str, ResolutionFailure> {
+    let fault = |reason, message: String| ResolutionFailure::new(reason, message).of(format!("app/{app}"));
     let found = releases.get(&(app, version)).map(Vec::as_slice).unwrap_or_default();
     let digests: BTreeSet<&str> = found.iter().map(|release| release.digest).collect();
     if found.iter().any(|release| release.is_yanked) {

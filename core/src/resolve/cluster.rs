@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use super::Inputs;
-use super::select::Selected;
+use super::select::SelectedLayers;
 
 /// Fields of an `App` that control its installation in a cluster.
 const SETTINGS: [&str; 3] = ["namespace", "needs", "valuesPath"];
@@ -13,7 +13,7 @@ const SETTINGS: [&str; 3] = ["namespace", "needs", "valuesPath"];
 /// The resolved Kubernetes objects and closed kinds of a site. Empty if resolution failed.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
-pub struct Cluster {
+pub struct ResolvedCluster {
     /// Patches and whole objects, by object key.
     ///
     /// The `$delete` field of each lists the paths to remove from the manifest before merging. `true` removes the whole
@@ -25,8 +25,8 @@ pub struct Cluster {
     pub added_apps: BTreeSet<String>,
 }
 
-impl Cluster {
-    pub(super) fn of(selected: &Selected<'_>, apps: &Value, objects: Map<String, Value>) -> Self {
+impl ResolvedCluster {
+    pub(super) fn of(selected: &SelectedLayers<'_>, apps: &Value, objects: Map<String, Value>) -> Self {
         let profiles = || selected.layers.iter().filter(|layer| layer.is_profile());
         let closed = profiles().filter_map(|layer| layer.spec.get("closed")?.as_array()).flatten();
         let is_named = |app: &str| {

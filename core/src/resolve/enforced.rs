@@ -1,6 +1,6 @@
 //! Enforced paths of profiles.
 
-use super::writes::{PathSet, Relation, Step, Write};
+use super::writes::{PathSet, PathStep, Relation, TreeWrite};
 
 /// Determines which writes of one profile are enforced, during a walk over its values.
 ///
@@ -23,24 +23,24 @@ impl<'s> EnforcedWrites<'s> {
 
     /// Returns whether a write is enforced. `leaves` must contain at least the enforced leaves of all higher
     /// profiles.
-    pub(super) fn contain(&mut self, path: &[Step<'_>], write: Write<'_>, leaves: &PathSet) -> bool {
+    pub(super) fn contain(&mut self, path: &[PathStep<'_>], write: TreeWrite<'_>, leaves: &PathSet) -> bool {
         let is_beaten = matches!(leaves.relate(path), Relation::Within(owner) if owner > self.owner);
         if is_beaten || !matches!(self.paths.relate(path), Relation::Within(_)) {
             return false;
         }
         match write {
-            Write::Set(_) | Write::Delete => true,
-            Write::Replace(_) => {
-                self.replaced.insert(path.iter().map(Step::name), 0);
+            TreeWrite::Set(_) | TreeWrite::Delete => true,
+            TreeWrite::Replace(_) => {
+                self.replaced.insert(path.iter().map(PathStep::name), 0);
                 true
             }
-            Write::EmptyMap if matches!(path.last(), Some(Step::Element(_))) => true,
-            Write::EmptyMap | Write::EmptyList => self.is_replaced(path),
+            TreeWrite::EmptyMap if matches!(path.last(), Some(PathStep::Element(_))) => true,
+            TreeWrite::EmptyMap | TreeWrite::EmptyList => self.is_replaced(path),
         }
     }
 
     /// Returns whether an enforced `$replace` of this profile covers a path.
-    pub(super) fn is_replaced(&self, path: &[Step<'_>]) -> bool {
+    pub(super) fn is_replaced(&self, path: &[PathStep<'_>]) -> bool {
         matches!(self.replaced.relate(path), Relation::Within(_))
     }
 }

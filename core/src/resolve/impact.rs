@@ -10,10 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::merge::{Enforced, enforced, refuse};
-use super::select::{Applied, Selected, labels_of, site_spec};
-use super::writes::{Below, ListKeys, key_name};
-use super::{Config, Failure, Inputs, ObjectInput, SiteInput, config, explain, path, resolve};
+use super::merge::{EnforcedLeaves, enforced, refuse};
+use super::select::{SelectedLayer, SelectedLayers, labels_of, site_spec};
+use super::writes::{Descend, ListKeys, key_name};
+use super::{
+    Inputs, ObjectInput, RenderedConfig, ResolutionFailure, SiteInput, config, explain, path, resolve,
+};
 use crate::json::canonical::same_value;
 use crate::schema::names::owner_of;
 use crate::schema::objects::element_of;
@@ -24,10 +26,10 @@ use crate::schema::specs::{Lifecycle, OverrideSpec, ProfileSpec};
 ///
 /// An object with an invalid selector may affect every site, because resolution fails wherever it might apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reach<'a>(Sites<'a>);
+pub struct SelectorReach<'a>(SiteFilter<'a>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Sites<'a> {
+enum SiteFilter<'a> {
     None,
     Every,
     One(&'a str),
@@ -36,43 +38,43 @@ enum Sites<'a> {
 
 /// The attributes of a site that selectors match: name, labels and claims.
 #[derive(Debug, Clone)]
-pub struct Subject<'a> {
+pub struct SiteAttributes<'a> {
     name: &'a str,
     labels: Cow<'a, BTreeMap<String, String>>,
     claims: &'a BTreeMap<String, String>,
 }
 
-impl<'a> Reach<'a> {
+impl<'a> SelectorReach<'a> {
     /// Returns the sites that a profile with this spec may affect.
     pub fn of_profile(spec: &'a Value) -> Self {
         match (ProfileSpec::read_lifecycle(spec), ProfileSpec::read_selector(spec)) {
-            (Ok(Lifecycle::Draft | Lifecycle::Archived), _) => Self(Sites::None),
-            (Ok(Lifecycle::Published), Ok(selector)) => Self(Sites::Matching(selector)),
-            (Err(_), _) | (_, Err(_)) => Self(Sites::Every),
+            (Ok(Lifecycle::Draft | Lifecycle::Archived), _) => Self(SiteFilter::None),
+            (Ok(Lifecycle::Published), Ok(selector)) => Self(SiteFilter::Matching(selector)),
+            (Err(_), _) | (_, Err(_)) => Self(SiteFilter::Every),
         }
     }
 
     /// Returns the sites that an override with this name and spec may affect.
     pub fn of_override(name: &'a str, spec: &'a Value) -> Self {
         if let Some((site, _)) = owner_of(name) {
-            return Self(Sites::One(site));
+            return Self(SiteFilter::One(site));
         }
         OverrideSpec::read_selector(spec)
-            .map_or(Self(Sites::Every), |selector| Self(Sites::Matching(selector)))
+            .map_or(Self(SiteFilter::Every), |selector| Self(SiteFilter::Matching(selector)))
     }
 
     /// Returns whether the object may affect a site's resolution. False is definite.
-    pub fn includes(&self, site: &Subject<'_>) -> bool {
+    pub fn includes(&self, site: &SiteAttributes<'_>) -> bool {
         match &self.0 {
-            Sites::None => false,
-            Sites::Every => true,
-            Sites::One(name) => *name == site.name,
-            Sites::Matching(selector) => site.matches(selector),
+            SiteFilter::None => false,
+            SiteFilter::Every => true,
+            SiteFilter::One(name) => *name == site.name,
+            SiteFilter::Matching(selector) => site.matches(selector),
         }
     }
 }
 
-impl<'a> Subject<'a> {
+impl<'a> SiteAttributes<'a> {
     /// Extracts the attributes of a site. Returns `None` if its spec is invalid, in which case every object may affect
     /// it.
     pub fn of(inputs: &'a Inputs<'a>) -> Option<Self> {
@@ -102,16 +104,16 @@ impl<'a> Subject<'a> {
 
 /// The objects of a namespace with pre-parsed selectors, for building the inputs of many sites.
 #[derive(Debug, Clone)]
-pub struct Reaching<'a> {
-    profiles: Vec<(ObjectInput<'a>, Reach<'a>)>,
+pub struct SelectorIndex<'a> {
+    profiles: Vec<(ObjectInput<'a>, SelectorReach<'a>)>,
     /// Overrides with a selector.
-    overrides: Vec<(ObjectInput<'a>, Reach<'a>)>,
+    overrides: Vec<(ObjectInput<'a>, SelectorReach<'a>)>,
     of_sites: BTreeMap<&'a str, Vec<ObjectInput<'a>>>,
     apps: Vec<ObjectInput<'a>>,
     releases: Vec<ObjectInput<'a>>,
 }
 
-impl<'a> Reaching<'a> {
+impl<'a> SelectorIndex<'a> {
     /// Reads the selectors of all profiles and overrides.
     pub fn new(
         profiles: Vec<ObjectInput<'a>>,
@@ -124,10 +126,10 @@ impl<'a> Reaching<'a> {
         for object in overrides {
             match owner_of(object.name) {
                 Some((site, _)) => of_sites.entry(site).or_default().push(object),
-                None => wide.push((object, Reach::of_override(object.name, object.spec))),
+                None => wide.push((object, SelectorReach::of_override(object.name, object.spec))),
             }
         }
-        let profiles = profiles.into_iter().map(|object| (object, Reach::of_profile(object.spec)));
+        let profiles = profiles.into_iter().map(|object| (object, SelectorReach::of_profile(object.spec)));
         Self { profiles: profiles.collect(), overrides: wide, of_sites, apps, releases }
     }
 
@@ -144,9 +146,10 @@ impl<'a> Reaching<'a> {
             releases: self.releases.clone(),
             claims,
         };
-        let subject = Subject::of(&inputs);
-        let matter = |objects: &[(ObjectInput<'a>, Reach<'a>)]| -> Vec<ObjectInput<'a>> {
-            let includes = |reach: &Reach<'_>| subject.as_ref().is_none_or(|site| reach.includes(site));
+        let subject = SiteAttributes::of(&inputs);
+        let matter = |objects: &[(ObjectInput<'a>, SelectorReach<'a>)]| -> Vec<ObjectInput<'a>> {
+            let includes =
+                |reach: &SelectorReach<'_>| subject.as_ref().is_none_or(|site| reach.includes(site));
             objects.iter().filter(|(_, reach)| includes(reach)).map(|(object, _)| *object).collect()
         };
         let profiles = matter(&self.profiles);
@@ -161,24 +164,24 @@ impl<'a> Reaching<'a> {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Impact {
     /// Result of the resolution before the change.
-    pub before: Standing,
+    pub before: ResolutionStatus,
     /// Result of the resolution after the change.
-    pub after: Standing,
+    pub after: ResolutionStatus,
     /// The changed paths in order. Empty if the site does not resolve before or after the change.
     pub paths: Vec<PathChange>,
     /// The paths that would change without some overrides.
-    pub masked: Vec<Masked>,
+    pub masked: Vec<MaskedPath>,
 }
 
 /// Whether a site has a desired configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum ResolutionStatus {
     /// The site has a configuration.
     Resolved,
     /// The site matches no profile. It keeps its active configuration, unless its spec has `allowEmpty`.
     NoProfile,
     /// The site does not resolve. It keeps its active configuration.
-    Failed(Failure),
+    Failed(ResolutionFailure),
 }
 
 /// A path whose value changes.
@@ -194,7 +197,7 @@ pub struct PathChange {
 
 /// A path at which overrides hide a change from a site.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Masked {
+pub struct MaskedPath {
     /// The path in printed form, or `app <name>`.
     pub path: String,
     /// Names of the overrides that determine the value.
@@ -213,7 +216,12 @@ pub fn impact(before: &Inputs<'_>, after: &Inputs<'_>) -> Impact {
         Ok((_, selected)) => masked(before, after, selected, &paths),
         Err(_) => Vec::new(),
     };
-    Impact { before: Standing::of(&old, before), after: Standing::of(&new, after), paths, masked }
+    Impact {
+        before: ResolutionStatus::of(&old, before),
+        after: ResolutionStatus::of(&new, after),
+        paths,
+        masked,
+    }
 }
 
 /// Compares as [`impact`] does, but does not look for masked paths, which makes it cheaper.
@@ -221,7 +229,12 @@ pub fn impact_unmasked(before: &Inputs<'_>, after: &Inputs<'_>) -> Impact {
     let old = config(before);
     let new = config(after);
     let paths = compare(&old, &new);
-    Impact { before: Standing::of(&old, before), after: Standing::of(&new, after), paths, masked: Vec::new() }
+    Impact {
+        before: ResolutionStatus::of(&old, before),
+        after: ResolutionStatus::of(&new, after),
+        paths,
+        masked: Vec::new(),
+    }
 }
 
 impl Impact {
@@ -232,14 +245,14 @@ impl Impact {
 }
 
 /// A site's configuration with the profiles and overrides that produced it, or the failure.
-type Configured<'a> = Result<(Config, Selected<'a>), Failure>;
+type Configured<'a> = Result<(RenderedConfig, SelectedLayers<'a>), ResolutionFailure>;
 
-impl Standing {
+impl ResolutionStatus {
     fn of(configured: &Configured<'_>, inputs: &Inputs<'_>) -> Self {
         match configured {
             // Use the reason from [`resolve`], which all other callers report.
             Err(failure) => Self::Failed(resolve(inputs).failed.unwrap_or_else(|| failure.clone())),
-            Ok((_, selected)) if !selected.layers.iter().any(Applied::is_profile) => Self::NoProfile,
+            Ok((_, selected)) if !selected.layers.iter().any(SelectedLayer::is_profile) => Self::NoProfile,
             Ok(_) => Self::Resolved,
         }
     }
@@ -248,9 +261,9 @@ impl Standing {
 fn masked(
     before: &Inputs<'_>,
     after: &Inputs<'_>,
-    selected: &Selected<'_>,
+    selected: &SelectedLayers<'_>,
     changed: &[PathChange],
-) -> Vec<Masked> {
+) -> Vec<MaskedPath> {
     let is_same = |name: &str, spec: &Value| {
         let same = |o: &ObjectInput<'_>| o.name == name && (std::ptr::eq(o.spec, spec) || o.spec == spec);
         before.overrides.iter().any(same)
@@ -271,7 +284,7 @@ fn masked(
     let mut enforcing = None;
     let masked = hidden.map(|path| {
         let enforcing = enforcing.get_or_insert_with(|| enforced(selected).unwrap_or_default());
-        Masked { overrides: deciding(after, selected, enforcing, &path, &masking), path }
+        MaskedPath { overrides: deciding_overrides(after, selected, enforcing, &path, &masking), path }
     });
     masked.collect()
 }
@@ -279,10 +292,10 @@ fn masked(
 /// Returns those overrides of a set that determine the value at a path.
 ///
 /// They have an accepted write there, or set a variable that the value uses.
-fn deciding(
+fn deciding_overrides(
     inputs: &Inputs<'_>,
-    selected: &Selected<'_>,
-    enforced: &Enforced<'_>,
+    selected: &SelectedLayers<'_>,
+    enforced: &EnforcedLeaves<'_>,
     printed: &str,
     masking: &BTreeSet<&str>,
 ) -> Vec<String> {
@@ -294,7 +307,7 @@ fn deciding(
             let layers = selected.layers.iter().filter(|layer| layer.apps.iter().any(names_it));
             layers.map(|layer| layer.name.to_owned()).collect()
         }
-        None => writing(selected, enforced, printed),
+        None => layers_writing(selected, enforced, printed),
     };
     found.retain(|name| masking.contains(name.as_str()));
     if found.is_empty() {
@@ -310,8 +323,12 @@ fn deciding(
 }
 
 /// Returns the layers with an accepted write at, above or below a path.
-fn writing(selected: &Selected<'_>, enforced: &Enforced<'_>, printed: &str) -> Vec<String> {
-    let Ok(path) = path::Path::parse(printed) else { return Vec::new() };
+fn layers_writing(
+    selected: &SelectedLayers<'_>,
+    enforced: &EnforcedLeaves<'_>,
+    printed: &str,
+) -> Vec<String> {
+    let Ok(path) = path::ValuePath::parse(printed) else { return Vec::new() };
     let mut found = Vec::new();
     for layer in &selected.layers {
         let mut writes = false;
@@ -319,7 +336,7 @@ fn writing(selected: &Selected<'_>, enforced: &Enforced<'_>, printed: &str) -> V
         let _ = layer.walk(&selected.list_keys, |at, write| {
             let meets = at.iter().zip(path.keys()).all(|(step, key)| step.name() == key);
             writes |= meets && refuse(at, write, layer, selected, enforced).is_none();
-            Ok(Below::Skip)
+            Ok(Descend::Skip)
         });
         if writes {
             found.push(layer.name.to_owned());
@@ -332,10 +349,10 @@ fn writing(selected: &Selected<'_>, enforced: &Enforced<'_>, printed: &str) -> V
 /// failed.
 fn compare(old: &Configured<'_>, new: &Configured<'_>) -> Vec<PathChange> {
     let (Ok((old, _)), Ok((new, selected))) = (old, new) else { return Vec::new() };
-    let mut differences = Differences { path: Vec::new(), found: Vec::new(), is_object: false };
+    let mut differences = ConfigDiffer { path: Vec::new(), found: Vec::new(), is_object: false };
     differences.between(Some(&old.values), Some(&new.values), Some(&selected.list_keys));
     for key in old.objects.keys().chain(new.objects.keys()).collect::<BTreeSet<_>>() {
-        let mut within = Differences { path: vec![key.clone()], found: Vec::new(), is_object: true };
+        let mut within = ConfigDiffer { path: vec![key.clone()], found: Vec::new(), is_object: true };
         within.between(old.objects.get(key), new.objects.get(key), None);
         differences.found.append(&mut within.found);
     }
@@ -355,14 +372,14 @@ fn compare(old: &Configured<'_>, new: &Configured<'_>) -> Vec<PathChange> {
     differences.found
 }
 
-struct Differences {
+struct ConfigDiffer {
     path: Vec<String>,
     found: Vec<PathChange>,
     /// Whether the path begins at a Kubernetes object.
     is_object: bool,
 }
 
-impl Differences {
+impl ConfigDiffer {
     /// Compares leaves, and descends into maps and keyed lists even if only one side has them.
     fn between(&mut self, old: Option<&Value>, new: Option<&Value>, keys: Option<&ListKeys<'_>>) {
         let is_same = match (old, new) {
@@ -398,7 +415,7 @@ impl Differences {
         }
     }
 
-    fn elements(&mut self, old: &Named<'_>, new: &Named<'_>, keys: Option<&ListKeys<'_>>) {
+    fn elements(&mut self, old: &ElementsByName<'_>, new: &ElementsByName<'_>, keys: Option<&ListKeys<'_>>) {
         let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
         for name in names {
             self.path.push(name.clone());
@@ -412,7 +429,11 @@ impl Differences {
     }
 
     /// Returns the elements of the list at the current path, if it is keyed.
-    fn by_name<'v>(&self, list: Option<&'v Value>, keys: Option<&ListKeys<'_>>) -> Option<Named<'v>> {
+    fn by_name<'v>(
+        &self,
+        list: Option<&'v Value>,
+        keys: Option<&ListKeys<'_>>,
+    ) -> Option<ElementsByName<'v>> {
         let items = list.and_then(Value::as_array).into_iter().flatten();
         if self.is_object {
             let list = self.path.last()?;
@@ -424,4 +445,4 @@ impl Differences {
 }
 
 /// The elements of a keyed list by name.
-type Named<'v> = BTreeMap<String, &'v Value>;
+type ElementsByName<'v> = BTreeMap<String, &'v Value>;

@@ -5,33 +5,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::enforced::EnforcedWrites;
-use super::select::{Applied, Selected};
-use super::tree::Tree;
+use super::select::{SelectedLayer, SelectedLayers};
+use super::tree::MergeTree;
 use super::variables::mentioned;
-use super::writes::{Below, PathSet, Relation, Step, Write, is_verbatim, print};
-use super::{Ambiguity, Denied, Failure, Layer};
+use super::writes::{Descend, PathSet, PathStep, Relation, TreeWrite, is_verbatim, print};
+use super::{Ambiguity, DeniedOverrideWrite, Layer, ResolutionFailure};
 use crate::json::canonical::same_value;
 
 /// The merged layers of a site, before variables are substituted.
-pub(super) struct Merged<'a> {
-    pub(super) tree: Tree<'a>,
-    pub(super) denied: Vec<Denied>,
+pub(super) struct MergedLayers<'a> {
+    pub(super) tree: MergeTree<'a>,
+    pub(super) denied: Vec<DeniedOverrideWrite>,
     /// Accepted values of variables from overrides, with the layer of each.
     pub(super) vars: BTreeMap<&'a str, (&'a Value, usize)>,
 }
 
 /// The enforced leaves by path, each with the highest profile that enforces it.
 #[derive(Default)]
-pub(super) struct Enforced<'a> {
+pub(super) struct EnforcedLeaves<'a> {
     pub(super) leaves: PathSet,
     /// Variables that enforced leaves reference, each with the enforcing layer. Overrides may not set them.
     pub(super) variables: BTreeMap<&'a str, usize>,
 }
 
 /// Merges all layers and then applies the enforced writes.
-pub(super) fn merge<'a>(selected: &Selected<'a>) -> Result<Merged<'a>, Failure> {
+pub(super) fn merge<'a>(selected: &SelectedLayers<'a>) -> Result<MergedLayers<'a>, ResolutionFailure> {
     let enforced = enforced(selected)?;
-    let mut merged = Merged { tree: Tree::default(), denied: Vec::new(), vars: BTreeMap::new() };
+    let mut merged = MergedLayers { tree: MergeTree::default(), denied: Vec::new(), vars: BTreeMap::new() };
     for (index, layer) in selected.layers.iter().enumerate() {
         merge_values(&mut merged, selected, &enforced, index)?;
         for (name, value) in layer.vars.into_iter().flatten() {
@@ -43,7 +43,7 @@ pub(super) fn merge<'a>(selected: &Selected<'a>) -> Result<Merged<'a>, Failure> 
             }
         }
         if layer.layer == Layer::LocalOverride && !layer.apps.is_empty() {
-            merged.denied.push(denied(layer, "apps".into(), Refusal::NotLocal));
+            merged.denied.push(denied(layer, "apps".into(), DenialReason::NotLocal));
         }
     }
     for (index, layer) in selected.layers.iter().enumerate() {
@@ -54,7 +54,7 @@ pub(super) fn merge<'a>(selected: &Selected<'a>) -> Result<Merged<'a>, Failure> 
 
 /// Why an override's write is denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum DenialReason {
     /// The named profile enforces a leaf at, below or above the path, or closes the kind of its object.
     Enforced(String),
     /// The site does not allow a local override at the path.
@@ -63,40 +63,40 @@ pub(super) enum Refusal {
 
 /// Returns why a write is denied, or `None` if it is accepted.
 pub(super) fn refuse(
-    path: &[Step<'_>],
-    write: Write<'_>,
-    layer: &Applied<'_>,
-    selected: &Selected<'_>,
-    enforced: &Enforced<'_>,
-) -> Option<Refusal> {
+    path: &[PathStep<'_>],
+    write: TreeWrite<'_>,
+    layer: &SelectedLayer<'_>,
+    selected: &SelectedLayers<'_>,
+    enforced: &EnforcedLeaves<'_>,
+) -> Option<DenialReason> {
     if layer.is_profile() {
         return None;
     }
-    let by = |owner: usize| Refusal::Enforced(selected.layers[owner].name.to_owned());
-    if let Some(owner) = selected.closing(path) {
+    let by = |owner: usize| DenialReason::Enforced(selected.layers[owner].name.to_owned());
+    if let Some(owner) = selected.closed_by(path) {
         return Some(by(owner));
     }
     match (enforced.leaves.relate(path), write) {
         (Relation::Within(owner), _) => return Some(by(owner)),
-        (Relation::Above(owner), Write::Set(_) | Write::Delete | Write::Replace(_)) => {
+        (Relation::Above(owner), TreeWrite::Set(_) | TreeWrite::Delete | TreeWrite::Replace(_)) => {
             return Some(by(owner));
         }
-        (Relation::Above(_), Write::EmptyMap | Write::EmptyList) | (Relation::Apart, _) => {}
+        (Relation::Above(_), TreeWrite::EmptyMap | TreeWrite::EmptyList) | (Relation::Unrelated, _) => {}
     }
     let is_allowed = match (layer.layer, &selected.local_paths) {
         (Layer::LocalOverride, None) => false,
         (Layer::LocalOverride, Some(paths)) => matches!(paths.relate(path), Relation::Within(_)),
         _ => true,
     };
-    (!is_allowed).then_some(Refusal::NotLocal)
+    (!is_allowed).then_some(DenialReason::NotLocal)
 }
 
-impl<'a> Enforced<'a> {
-    fn insert(&mut self, path: &[Step<'a>], write: Write<'a>, owner: usize) {
-        let names = || path.iter().map(Step::name);
-        let holding = if let Write::Delete = write { path.len().saturating_sub(1) } else { path.len() };
+impl<'a> EnforcedLeaves<'a> {
+    fn insert(&mut self, path: &[PathStep<'a>], write: TreeWrite<'a>, owner: usize) {
+        let names = || path.iter().map(PathStep::name);
+        let holding = if let TreeWrite::Delete = write { path.len().saturating_sub(1) } else { path.len() };
         for (at, step) in path.iter().enumerate() {
-            let Step::Element(element) = step else { continue };
+            let PathStep::Element(element) = step else { continue };
             if at < holding {
                 // The key is a leaf of its element, so overrides cannot remove the element.
                 self.leaves.insert(names().take(at + 1).chain([element.key_field]), owner);
@@ -105,9 +105,9 @@ impl<'a> Enforced<'a> {
             self.mention(element.key, owner);
         }
         match write {
-            Write::EmptyMap | Write::EmptyList => {}
-            Write::Delete => self.leaves.insert(names(), owner),
-            Write::Set(value) | Write::Replace(value) => {
+            TreeWrite::EmptyMap | TreeWrite::EmptyList => {}
+            TreeWrite::Delete => self.leaves.insert(names(), owner),
+            TreeWrite::Set(value) | TreeWrite::Replace(value) => {
                 self.leaves.insert(names(), owner);
                 if !is_verbatim(path) {
                     self.mention(value, owner);
@@ -118,22 +118,22 @@ impl<'a> Enforced<'a> {
 
     /// Treats the variables used in objects of closed kinds as enforced, because an override could otherwise change
     /// those objects through them.
-    fn close(&mut self, selected: &Selected<'a>) {
+    fn enforce_closed_variables(&mut self, selected: &SelectedLayers<'a>) {
         if selected.layers.iter().all(|layer| layer.cluster.closed.is_empty()) {
             return;
         }
         for layer in selected.layers.iter().filter(|layer| layer.is_profile()) {
             // Ignore walk errors: the merge reports them.
             let _ = layer.walk(&selected.list_keys, |path, write| {
-                let Some(owner) = selected.closing(path).filter(|_| !is_verbatim(path)) else {
-                    return Ok(Below::Walk);
+                let Some(owner) = selected.closed_by(path).filter(|_| !is_verbatim(path)) else {
+                    return Ok(Descend::Walk);
                 };
                 let keys = path
                     .iter()
-                    .filter_map(|step| if let Step::Element(at) = step { Some(at.key) } else { None });
-                let value = if let Write::Set(value) = write { Some(value) } else { None };
+                    .filter_map(|step| if let PathStep::Element(at) = step { Some(at.key) } else { None });
+                let value = if let TreeWrite::Set(value) = write { Some(value) } else { None };
                 keys.chain(value).for_each(|value| self.mention(value, owner));
-                Ok(Below::Walk)
+                Ok(Descend::Walk)
             });
         }
     }
@@ -147,7 +147,7 @@ impl<'a> Enforced<'a> {
 }
 
 /// Collects the enforced leaves of all profiles, highest profile first.
-pub(super) fn enforced<'a>(selected: &Selected<'a>) -> Result<Enforced<'a>, Failure> {
+pub(super) fn enforced<'a>(selected: &SelectedLayers<'a>) -> Result<EnforcedLeaves<'a>, ResolutionFailure> {
     match readable_enforced(selected) {
         (all, None) => Ok(all),
         (_, Some(failure)) => Err(failure),
@@ -156,9 +156,11 @@ pub(super) fn enforced<'a>(selected: &Selected<'a>) -> Result<Enforced<'a>, Fail
 
 /// Collects the enforced leaves of all readable profiles. Also returns the failure of the highest unreadable
 /// one.
-pub(super) fn readable_enforced<'a>(selected: &Selected<'a>) -> (Enforced<'a>, Option<Failure>) {
-    let mut all = Enforced::default();
-    all.close(selected);
+pub(super) fn readable_enforced<'a>(
+    selected: &SelectedLayers<'a>,
+) -> (EnforcedLeaves<'a>, Option<ResolutionFailure>) {
+    let mut all = EnforcedLeaves::default();
+    all.enforce_closed_variables(selected);
     let mut failed = None;
     for (index, layer) in selected.layers.iter().enumerate().rev() {
         let Some(paths) = &layer.enforced else { continue };
@@ -166,9 +168,9 @@ pub(super) fn readable_enforced<'a>(selected: &Selected<'a>) -> (Enforced<'a>, O
         let collected = layer.walk(&selected.list_keys, |path, write| {
             if writes.contain(path, write, &all.leaves) {
                 all.insert(path, write, index);
-                return Ok(Below::Skip);
+                return Ok(Descend::Skip);
             }
-            Ok(if paths.relate(path) == Relation::Apart { Below::Skip } else { Below::Walk })
+            Ok(if paths.relate(path) == Relation::Unrelated { Descend::Skip } else { Descend::Walk })
         });
         if let Err(failure) = collected {
             failed.get_or_insert(failure);
@@ -178,29 +180,29 @@ pub(super) fn readable_enforced<'a>(selected: &Selected<'a>) -> (Enforced<'a>, O
 }
 
 fn merge_values<'a>(
-    merged: &mut Merged<'a>,
-    selected: &Selected<'a>,
-    enforced: &Enforced<'a>,
+    merged: &mut MergedLayers<'a>,
+    selected: &SelectedLayers<'a>,
+    enforced: &EnforcedLeaves<'a>,
     index: usize,
-) -> Result<(), Failure> {
+) -> Result<(), ResolutionFailure> {
     let layer = &selected.layers[index];
     layer.walk(&selected.list_keys, |path, write| {
         if let Some(refusal) = refuse(path, write, layer, selected, enforced) {
             merged.denied.push(denied(layer, print(path), refusal));
-            return Ok(Below::Skip);
+            return Ok(Descend::Skip);
         }
         merged.tree.apply(path, write, index)?;
-        Ok(Below::Walk)
+        Ok(Descend::Walk)
     })
 }
 
 fn apply_enforced<'a>(
-    tree: &mut Tree<'a>,
-    selected: &Selected<'a>,
-    enforced: &Enforced<'a>,
-    layer: &Applied<'a>,
+    tree: &mut MergeTree<'a>,
+    selected: &SelectedLayers<'a>,
+    enforced: &EnforcedLeaves<'a>,
+    layer: &SelectedLayer<'a>,
     index: usize,
-) -> Result<(), Failure> {
+) -> Result<(), ResolutionFailure> {
     let Some(paths) = &layer.enforced else { return Ok(()) };
     let mut writes = EnforcedWrites::new(paths, index);
     layer.walk(&selected.list_keys, |path, write| {
@@ -209,34 +211,34 @@ fn apply_enforced<'a>(
         if writes.contain(path, write, &enforced.leaves) || writes.is_replaced(path) {
             tree.apply(path, write, index)?;
         }
-        Ok(Below::Walk)
+        Ok(Descend::Walk)
     })
 }
 
 pub(super) fn refuse_var(
     name: &str,
-    layer: &Applied<'_>,
-    selected: &Selected<'_>,
-    enforced: &Enforced<'_>,
-) -> Option<Refusal> {
+    layer: &SelectedLayer<'_>,
+    selected: &SelectedLayers<'_>,
+    enforced: &EnforcedLeaves<'_>,
+) -> Option<DenialReason> {
     match enforced.variables.get(name) {
-        Some(owner) => Some(Refusal::Enforced(selected.layers[*owner].name.to_owned())),
-        None => (layer.layer == Layer::LocalOverride).then_some(Refusal::NotLocal),
+        Some(owner) => Some(DenialReason::Enforced(selected.layers[*owner].name.to_owned())),
+        None => (layer.layer == Layer::LocalOverride).then_some(DenialReason::NotLocal),
     }
 }
 
-fn denied(layer: &Applied<'_>, path: String, refusal: Refusal) -> Denied {
+fn denied(layer: &SelectedLayer<'_>, path: String, refusal: DenialReason) -> DeniedOverrideWrite {
     let profile = match refusal {
-        Refusal::Enforced(profile) => Some(profile),
-        Refusal::NotLocal => None,
+        DenialReason::Enforced(profile) => Some(profile),
+        DenialReason::NotLocal => None,
     };
-    Denied { object: layer.title(), path, profile }
+    DeniedOverrideWrite { object: layer.title(), path, profile }
 }
 
 /// Returns the paths to which objects of the same layer and priority write different values.
-pub(super) fn ambiguities(selected: &Selected<'_>) -> Result<Vec<Ambiguity>, Failure> {
+pub(super) fn ambiguities(selected: &SelectedLayers<'_>) -> Result<Vec<Ambiguity>, ResolutionFailure> {
     let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let same = |a: &Applied<'_>, b: &Applied<'_>| (a.layer, a.priority) == (b.layer, b.priority);
+    let same = |a: &SelectedLayer<'_>, b: &SelectedLayer<'_>| (a.layer, a.priority) == (b.layer, b.priority);
     for group in selected.layers.chunk_by(same).filter(|group| group.len() > 1) {
         compare_values(group, selected, &mut found)?;
         compare_names(group, &mut found);
@@ -245,19 +247,19 @@ pub(super) fn ambiguities(selected: &Selected<'_>) -> Result<Vec<Ambiguity>, Fai
     Ok(found.into_iter().map(ambiguity).collect())
 }
 
-type Written<'a> = Vec<(Write<'a>, usize)>;
+type LayerWrites<'a> = Vec<(TreeWrite<'a>, usize)>;
 
 fn compare_values<'a>(
-    group: &[Applied<'a>],
-    selected: &Selected<'a>,
+    group: &[SelectedLayer<'a>],
+    selected: &SelectedLayers<'a>,
     found: &mut BTreeMap<String, Vec<String>>,
-) -> Result<(), Failure> {
-    let mut written: BTreeMap<Vec<String>, Written<'a>> = BTreeMap::new();
+) -> Result<(), ResolutionFailure> {
+    let mut written: BTreeMap<Vec<String>, LayerWrites<'a>> = BTreeMap::new();
     for (index, layer) in group.iter().enumerate() {
         layer.walk(&selected.list_keys, |path, write| {
             let keys = path.iter().map(|step| step.name().to_owned()).collect();
             written.entry(keys).or_default().push((write, index));
-            Ok(Below::Skip)
+            Ok(Descend::Skip)
         })?;
     }
     for (keys, writes) in &written {
@@ -279,7 +281,7 @@ fn compare_values<'a>(
 }
 
 /// Compares app entries, defaults of variables, and values given to variables.
-fn compare_names(group: &[Applied<'_>], found: &mut BTreeMap<String, Vec<String>>) {
+fn compare_names(group: &[SelectedLayer<'_>], found: &mut BTreeMap<String, Vec<String>>) {
     let mut written: BTreeMap<String, BTreeMap<usize, &Value>> = BTreeMap::new();
     for (index, layer) in group.iter().enumerate() {
         let named = |entry: &Value, key| entry.get(key).and_then(Value::as_str).map(str::to_owned);
@@ -302,19 +304,21 @@ fn compare_names(group: &[Applied<'_>], found: &mut BTreeMap<String, Vec<String>
 }
 
 /// Returns whether a write also determines everything below its path. An empty map or keyed list does not.
-fn decides_below(write: Write<'_>) -> bool {
+fn decides_below(write: TreeWrite<'_>) -> bool {
     match write {
-        Write::EmptyMap | Write::EmptyList => false,
-        Write::Set(_) | Write::Replace(_) | Write::Delete => true,
+        TreeWrite::EmptyMap | TreeWrite::EmptyList => false,
+        TreeWrite::Set(_) | TreeWrite::Replace(_) | TreeWrite::Delete => true,
     }
 }
 
-fn same_write(a: Write<'_>, b: Write<'_>) -> bool {
+fn same_write(a: TreeWrite<'_>, b: TreeWrite<'_>) -> bool {
     match (a, b) {
-        (Write::Set(a), Write::Set(b)) | (Write::Replace(a), Write::Replace(b)) => same_value(a, b),
-        (Write::Delete, Write::Delete)
-        | (Write::EmptyMap, Write::EmptyMap)
-        | (Write::EmptyList, Write::EmptyList) => true,
+        (TreeWrite::Set(a), TreeWrite::Set(b)) | (TreeWrite::Replace(a), TreeWrite::Replace(b)) => {
+            same_value(a, b)
+        }
+        (TreeWrite::Delete, TreeWrite::Delete)
+        | (TreeWrite::EmptyMap, TreeWrite::EmptyMap)
+        | (TreeWrite::EmptyList, TreeWrite::EmptyList) => true,
         _ => false,
     }
 }

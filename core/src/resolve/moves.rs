@@ -17,15 +17,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::Subject;
+use super::SiteAttributes;
 use crate::schema::Selector;
+
+#[doc(hidden)]
+pub use crate::compat::resolve_moves::*;
 
 /// Name of a profile's only slot, its revision.
 pub const REVISION_SLOT: &str = "revision";
 
 /// The state of a rollout. Of two concurrent states, the later variant wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum State {
+pub enum RolloutMoveState {
     /// Sites in the reached waves activate the target.
     #[default]
     Run,
@@ -40,7 +43,7 @@ pub enum State {
 /// The progress of one rollout, as stored in the status of the profile or app that it changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Move {
+pub struct RolloutMove {
     /// Name of the `Rollout`.
     #[serde(skip)]
     pub rollout: String,
@@ -58,7 +61,7 @@ pub struct Move {
     /// The target revision or version.
     pub to: String,
     /// Whether the rollout is running, paused, aborted or undone.
-    pub state: State,
+    pub state: RolloutMoveState,
     /// Generation of the `Rollout` that set the state. An older generation must not change it.
     pub generation: u64,
     /// Number of times the coordinator has admitted further sites.
@@ -67,10 +70,10 @@ pub struct Move {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<Value>,
     /// The waves that the rollout has reached so far.
-    pub waves: Vec<Reached>,
+    pub waves: Vec<ReachedWave>,
     /// The current and the next wave, each with its final threshold. Their sites prefetch the target's content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ahead: Vec<Reached>,
+    pub ahead: Vec<ReachedWave>,
     /// Sites that rank below a wave's threshold but wait for a disruption budget.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub held_back: BTreeSet<String>,
@@ -79,12 +82,12 @@ pub struct Move {
 /// A wave that a rollout has reached, and how far it has admitted its sites.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Reached {
+pub struct ReachedWave {
     /// Selector for the sites of the wave. `None` selects all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<Value>,
     /// The wave admits sites whose [`SiteRank`] is below this.
-    pub threshold: Rank,
+    pub threshold: SiteRank,
     /// Whether the wave has reached its final threshold.
     pub is_whole: bool,
 }
@@ -93,25 +96,25 @@ pub struct Reached {
 /// large numbers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub struct Rank(pub u64);
+pub struct SiteRank(pub u64);
 
 /// The rollout records of one profile or app, newest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Moves {
-    all: Vec<Move>,
+pub struct RolloutMoves {
+    all: Vec<RolloutMove>,
     since: BTreeMap<String, u32>,
     /// The value of each slot in the spec.
     written: BTreeMap<String, String>,
 }
 
-impl Moves {
+impl RolloutMoves {
     /// Parses the status of a `Profile` or an `App`, joining concurrent writes. Skips invalid registers.
     pub fn of(resource: &Value) -> Self {
-        let mut all: Vec<Move> = vec![];
+        let mut all: Vec<RolloutMove> = vec![];
         for (rollout, hubs) in entries(&resource["status"]["moves"]) {
             for (hub, register) in entries(hubs) {
-                for read in Vec::<Move>::deserialize(register).unwrap_or_default() {
-                    let read = Move { rollout: rollout.clone(), hubs: [hub.clone()].into(), ..read };
+                for read in Vec::<RolloutMove>::deserialize(register).unwrap_or_default() {
+                    let read = RolloutMove { rollout: rollout.clone(), hubs: [hub.clone()].into(), ..read };
                     match all.iter_mut().find(|known| known.id == read.id) {
                         Some(known) => known.join(read),
                         None => all.push(read),
@@ -134,11 +137,12 @@ impl Moves {
     pub fn admitting(
         &self,
         slot: &str,
-        site: &Subject<'_>,
+        site: &SiteAttributes<'_>,
         taken_up: &BTreeMap<String, u64>,
-    ) -> Option<&Move> {
-        let standing = self.counting().filter(|found| found.slot == slot && found.state != State::Undo);
-        let placed = standing.filter_map(|found| {
+    ) -> Option<&RolloutMove> {
+        let candidates =
+            self.counting().filter(|found| found.slot == slot && found.state != RolloutMoveState::Undo);
+        let placed = candidates.filter_map(|found| {
             let is_next = || (self.admits(found) && found.reaches(site)).then_some(u64::MAX);
             Some((taken_up.get(&found.id).copied().or_else(is_next)?, found))
         });
@@ -149,8 +153,9 @@ impl Moves {
     /// completion of its rollout.
     pub fn base(&self, slot: &str) -> &str {
         let written = self.written(slot);
-        let is_undone =
-            |found: &&Move| found.slot == slot && found.state == State::Undo && found.to == written;
+        let is_undone = |found: &&RolloutMove| {
+            found.slot == slot && found.state == RolloutMoveState::Undo && found.to == written
+        };
         self.counting().find(is_undone).map_or(written, |undone| &undone.from)
     }
 
@@ -160,26 +165,26 @@ impl Moves {
     }
 
     /// Returns all rollout records, including those superseded by a completed rollout.
-    pub fn all(&self) -> &[Move] {
+    pub fn all(&self) -> &[RolloutMove] {
         &self.all
     }
 
     /// Returns the rollouts that can still determine what a site runs: those neither superseded nor completed.
-    pub fn counting(&self) -> impl Iterator<Item = &Move> {
+    pub fn counting(&self) -> impl Iterator<Item = &RolloutMove> {
         self.all.iter().filter(|found| {
             let has_arrived = found.from != found.to && found.to == self.written(&found.slot);
             let is_outdated = self.since.get(&found.slot).is_some_and(|since| found.number < *since);
-            !is_outdated && (found.state == State::Undo || !has_arrived)
+            !is_outdated && (found.state == RolloutMoveState::Undo || !has_arrived)
         })
     }
 
     /// Returns the running and paused rollouts of a slot.
-    pub fn under_way(&self, slot: &str) -> impl Iterator<Item = &Move> {
-        self.counting().filter(move |found| found.slot == slot && found.state <= State::Pause)
+    pub fn under_way(&self, slot: &str) -> impl Iterator<Item = &RolloutMove> {
+        self.counting().filter(move |found| found.slot == slot && found.state <= RolloutMoveState::Pause)
     }
 
     /// Returns another running or paused rollout of the same slot. While there is one, neither admits further sites.
-    pub fn rival(&self, of: &Move) -> Option<&Move> {
+    pub fn rival(&self, of: &RolloutMove) -> Option<&RolloutMove> {
         self.under_way(&of.slot).find(|other| other.id != of.id)
     }
 
@@ -190,25 +195,28 @@ impl Moves {
     }
 
     /// Returns whether a rollout may admit further sites.
-    fn admits(&self, found: &Move) -> bool {
-        found.state == State::Run && found.from == self.base(&found.slot) && self.rival(found).is_none()
+    fn admits(&self, found: &RolloutMove) -> bool {
+        found.state == RolloutMoveState::Run
+            && found.from == self.base(&found.slot)
+            && self.rival(found).is_none()
     }
 }
 
-impl Move {
+impl RolloutMove {
     /// Returns whether a site is in a reached wave and below its threshold, whatever the state is.
-    pub fn reaches(&self, site: &Subject<'_>) -> bool {
+    pub fn reaches(&self, site: &SiteAttributes<'_>) -> bool {
         self.includes(&self.waves, site) && !self.held_back.contains(site.name())
     }
 
     /// Returns whether the rollout is running or paused, and includes the site in a reached, the current or the next
     /// wave.
-    pub fn nears(&self, site: &Subject<'_>) -> bool {
-        self.state <= State::Pause && (self.includes(&self.waves, site) || self.includes(&self.ahead, site))
+    pub fn nears(&self, site: &SiteAttributes<'_>) -> bool {
+        self.state <= RolloutMoveState::Pause
+            && (self.includes(&self.waves, site) || self.includes(&self.ahead, site))
     }
 
-    fn includes(&self, waves: &[Reached], site: &Subject<'_>) -> bool {
-        let rank = Rank::of(site.name());
+    fn includes(&self, waves: &[ReachedWave], site: &SiteAttributes<'_>) -> bool {
+        let rank = SiteRank::of(site.name());
         waves.iter().any(|wave| rank < wave.threshold && selects(wave.selector.as_ref(), site))
             && selects(self.selector.as_ref(), site)
     }
@@ -221,7 +229,7 @@ impl Move {
         self.steps = self.steps.max(other.steps);
         self.hubs.extend(other.hubs);
         self.held_back.extend(other.held_back);
-        let is_alike = |(own, theirs): &(&Reached, &Reached)| own.selector == theirs.selector;
+        let is_alike = |(own, theirs): &(&ReachedWave, &ReachedWave)| own.selector == theirs.selector;
         let shared = self.waves.iter().zip(&other.waves).take_while(is_alike).count();
         self.waves.truncate(shared);
         for (own, theirs) in self.waves.iter_mut().zip(other.waves) {
@@ -231,7 +239,7 @@ impl Move {
     }
 }
 
-impl Rank {
+impl SiteRank {
     /// The threshold that admits every site.
     pub const ALL: Self = Self(u64::MAX);
 
@@ -242,13 +250,13 @@ impl Rank {
     }
 }
 
-impl From<Rank> for String {
-    fn from(rank: Rank) -> Self {
+impl From<SiteRank> for String {
+    fn from(rank: SiteRank) -> Self {
         format!("{:016x}", rank.0)
     }
 }
 
-impl TryFrom<String> for Rank {
+impl TryFrom<String> for SiteRank {
     type Error = std::num::ParseIntError;
 
     fn try_from(hex: String) -> Result<Self, Self::Error> {
@@ -257,7 +265,7 @@ impl TryFrom<String> for Rank {
 }
 
 /// Returns whether a selector matches a site. `None` matches all sites, and an invalid selector matches none.
-pub fn selects(selector: Option<&Value>, site: &Subject<'_>) -> bool {
+pub fn selects(selector: Option<&Value>, site: &SiteAttributes<'_>) -> bool {
     selector.is_none_or(|selector| Selector::read(selector, "").is_ok_and(|selector| site.matches(&selector)))
 }
 

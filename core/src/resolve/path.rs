@@ -10,6 +10,9 @@ use thiserror::Error;
 
 use crate::json::pointer;
 
+#[doc(hidden)]
+pub use crate::compat::resolve_path::*;
+
 /// Maximum length of a printed path, in bytes.
 pub const PATH_BYTES_MAX: usize = 512;
 
@@ -18,7 +21,7 @@ pub const PATH_DEPTH_MAX: usize = 32;
 
 /// A path into a configuration tree, with at least one segment.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Path(Vec<String>);
+pub struct ValuePath(Vec<String>);
 
 /// Why a string is not a valid path.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -51,7 +54,7 @@ pub enum PathError {
     TooLong,
 }
 
-impl Path {
+impl ValuePath {
     /// Creates a path from keys. Needs at least one key and checks the limits.
     pub fn new<S: Into<String>>(keys: impl IntoIterator<Item = S>) -> Result<Self, PathError> {
         let keys: Vec<String> = keys.into_iter().map(Into::into).collect();
@@ -123,13 +126,13 @@ impl Path {
     }
 }
 
-impl fmt::Display for Path {
+impl fmt::Display for ValuePath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&print_keys(self.0.iter().map(String::as_str)))
     }
 }
 
-/// Prints keys in the form that [`Path::parse`] reads.
+/// Prints keys in the form that [`ValuePath::parse`] reads.
 pub(crate) fn print_keys<'a>(keys: impl Iterator<Item = &'a str>) -> String {
     let mut out = String::new();
     for key in keys {
@@ -223,7 +226,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn people_write_dots_and_quote_keys_with_dots() {
+    fn dotted_paths_parse_with_quoted_keys() {
         for (text, pointer) in [
             ("pos.replicas", "/pos/replicas"),
             ("a", "/a"),
@@ -234,15 +237,15 @@ mod tests {
             (r#"x["say \"hi\" \\"]"#, "/x/say \"hi\" \\"),
             ("till-1_a/b.ü", "/till-1_a~1b/ü"),
         ] {
-            let path = Path::parse(text).unwrap();
+            let path = ValuePath::parse(text).unwrap();
             assert_eq!(path.to_pointer(), pointer, "{text}");
-            assert_eq!(Path::from_pointer(pointer).unwrap(), path);
-            assert_eq!(Path::parse(&path.to_string()).unwrap(), path);
+            assert_eq!(ValuePath::from_pointer(pointer).unwrap(), path);
+            assert_eq!(ValuePath::parse(&path.to_string()).unwrap(), path);
         }
     }
 
     #[test]
-    fn a_bad_path_is_refused_with_the_place() {
+    fn invalid_path_is_rejected_with_its_offset() {
         for (text, error) in [
             ("", PathError::Empty),
             (".a", PathError::EmptyKey(0)),
@@ -256,26 +259,26 @@ mod tests {
             ("a]", PathError::Unexpected { found: ']', at: 1 }),
             ("a[b]", PathError::Unexpected { found: 'b', at: 2 }),
         ] {
-            assert_eq!(Path::parse(text), Err(error), "{text}");
+            assert_eq!(ValuePath::parse(text), Err(error), "{text}");
         }
-        assert_eq!(Path::from_pointer("pos"), Err(PathError::Pointer));
-        assert_eq!(Path::from_pointer("/a~2"), Err(PathError::Pointer));
-        assert_eq!(Path::parse(&"a.".repeat(40)[..79]), Err(PathError::TooLong));
-        assert_eq!(Path::parse(&"a".repeat(600)), Err(PathError::TooLong));
+        assert_eq!(ValuePath::from_pointer("pos"), Err(PathError::Pointer));
+        assert_eq!(ValuePath::from_pointer("/a~2"), Err(PathError::Pointer));
+        assert_eq!(ValuePath::parse(&"a.".repeat(40)[..79]), Err(PathError::TooLong));
+        assert_eq!(ValuePath::parse(&"a".repeat(600)), Err(PathError::TooLong));
     }
 
     proptest! {
         #[test]
         fn any_keys_survive_both_notations(keys in prop::collection::vec(".{0,6}", 1..6)) {
-            let path = Path::new(keys).unwrap();
-            prop_assert_eq!(&Path::parse(&path.to_string()).unwrap(), &path);
-            prop_assert_eq!(&Path::from_pointer(&path.to_pointer()).unwrap(), &path);
+            let path = ValuePath::new(keys).unwrap();
+            prop_assert_eq!(&ValuePath::parse(&path.to_string()).unwrap(), &path);
+            prop_assert_eq!(&ValuePath::from_pointer(&path.to_pointer()).unwrap(), &path);
         }
 
         #[test]
         fn no_text_panics(text in ".{0,40}") {
-            if let Ok(path) = Path::parse(&text) {
-                prop_assert_eq!(Path::parse(&path.to_string()).unwrap(), path);
+            if let Ok(path) = ValuePath::parse(&text) {
+                prop_assert_eq!(ValuePath::parse(&path.to_string()).unwrap(), path);
             }
         }
     }

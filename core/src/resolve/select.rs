@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use super::enforced::EnforcedWrites;
-use super::path::Path;
-use super::writes::{Below, ListKeys, PathSet, Relation, Step, Write, print, walk, walk_objects};
-use super::{Failure, Inputs, Layer, ObjectInput, SiteInput};
+use super::path::ValuePath;
+use super::writes::{Descend, ListKeys, PathSet, PathStep, Relation, TreeWrite, print, walk, walk_objects};
+use super::{Inputs, Layer, ObjectInput, ResolutionFailure, SiteInput};
 use crate::schema::FieldError;
 use crate::schema::names::owner_of;
 use crate::schema::specs::{ClusterSpec, Lifecycle, OverrideSpec, ProfileSpec, SiteSpec};
@@ -29,21 +29,21 @@ pub const UNKNOWN_REVISION: &str = "unknownRevision";
 const LOCAL: &str = "local";
 
 /// The objects that apply to a site, lowest layer first.
-pub(crate) struct Selected<'a> {
+pub(crate) struct SelectedLayers<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) site: &'a str,
     pub(crate) region: &'a str,
     pub(crate) labels: Cow<'a, BTreeMap<String, String>>,
     pub(crate) claims: &'a BTreeMap<String, String>,
     pub(super) site_vars: Option<&'a Map<String, Value>>,
-    pub(super) layers: Vec<Applied<'a>>,
+    pub(super) layers: Vec<SelectedLayer<'a>>,
     pub(super) list_keys: ListKeys<'a>,
     /// The paths that a local override may change. `None` if it may change nothing.
     pub(super) local_paths: Option<PathSet>,
 }
 
 /// One profile or override that applies to the site.
-pub(super) struct Applied<'a> {
+pub(super) struct SelectedLayer<'a> {
     pub(super) layer: Layer,
     pub(super) name: &'a str,
     pub(super) priority: u16,
@@ -61,11 +61,11 @@ pub(super) struct Applied<'a> {
     pub(super) enforced: Option<PathSet>,
 }
 
-impl<'a> Applied<'a> {
+impl<'a> SelectedLayer<'a> {
     /// Calls `visit` for each write of the values, and then of the objects.
-    pub(super) fn walk<F>(&self, keys: &ListKeys<'a>, mut visit: F) -> Result<(), Failure>
+    pub(super) fn walk<F>(&self, keys: &ListKeys<'a>, mut visit: F) -> Result<(), ResolutionFailure>
     where
-        F: FnMut(&[Step<'a>], Write<'a>) -> Result<Below, Failure>,
+        F: FnMut(&[PathStep<'a>], TreeWrite<'a>) -> Result<Descend, ResolutionFailure>,
     {
         let walked = self.values.map_or(Ok(()), |values| walk(values, keys, &mut visit));
         let walked =
@@ -98,13 +98,13 @@ pub(super) fn labels_of<'a>(site: &SiteInput<'a>, region: &str) -> Cow<'a, BTree
 }
 
 /// Reads the site's spec.
-pub(super) fn site_spec<'a>(inputs: &Inputs<'a>) -> Result<SiteSpec<'a>, Failure> {
+pub(super) fn site_spec<'a>(inputs: &Inputs<'a>) -> Result<SiteSpec<'a>, ResolutionFailure> {
     SiteSpec::read(inputs.site.spec)
         .map_err(|error| invalid("InvalidSite", &error, format!("site/{}", inputs.site.name)))
 }
 
 /// Selects and sorts the objects that apply to the site.
-pub(super) fn select<'a>(inputs: &'a Inputs<'a>) -> Result<Selected<'a>, Failure> {
+pub(super) fn select<'a>(inputs: &'a Inputs<'a>) -> Result<SelectedLayers<'a>, ResolutionFailure> {
     let spec = site_spec(inputs)?;
     let labels = labels_of(&inputs.site, spec.region);
     let profiles = inputs.profiles.iter().map(|input| select_profile(input, &labels, &inputs.claims));
@@ -113,7 +113,7 @@ pub(super) fn select<'a>(inputs: &'a Inputs<'a>) -> Result<Selected<'a>, Failure
         .iter()
         .map(|input| select_override(input, inputs.site.name, &labels, &inputs.claims));
     let mut layers = Vec::new();
-    let mut failed: Option<Failure> = None;
+    let mut failed: Option<ResolutionFailure> = None;
     for selected in profiles.chain(overrides) {
         match selected {
             Ok(layer) => layers.extend(layer),
@@ -124,7 +124,7 @@ pub(super) fn select<'a>(inputs: &'a Inputs<'a>) -> Result<Selected<'a>, Failure
         return Err(failure);
     }
     layers.sort_by_key(|layer| (layer.layer, layer.priority, layer.name));
-    let mut selected = Selected {
+    let mut selected = SelectedLayers {
         namespace: inputs.site.namespace,
         site: inputs.site.name,
         region: spec.region,
@@ -144,18 +144,18 @@ pub(super) fn select<'a>(inputs: &'a Inputs<'a>) -> Result<Selected<'a>, Failure
     Ok(selected)
 }
 
-impl Selected<'_> {
+impl SelectedLayers<'_> {
     /// Returns the index of the highest profile that closes the kind of the object that `path` starts in.
-    pub(super) fn closing(&self, path: &[Step<'_>]) -> Option<usize> {
-        let [Step::Object(key), ..] = path else { return None };
-        let closes = |layer: &Applied<'_>| {
+    pub(super) fn closed_by(&self, path: &[PathStep<'_>]) -> Option<usize> {
+        let [PathStep::Object(key), ..] = path else { return None };
+        let closes = |layer: &SelectedLayer<'_>| {
             layer.cluster.closed.iter().any(|closed| key.parse().is_ok_and(|key| closed.contains(&key)))
         };
         self.layers.iter().rposition(closes)
     }
 
     /// Reads keyed lists and enforced paths, lowest profile first, so that the highest one wins.
-    fn read_profiles(&mut self) -> Result<(), Failure> {
+    fn read_profiles(&mut self) -> Result<(), ResolutionFailure> {
         for (index, layer) in self.layers.iter_mut().enumerate().filter(|(_, layer)| layer.is_profile()) {
             let kind = layer.layer;
             let name = layer.name;
@@ -183,7 +183,7 @@ pub fn unprotected(spec: &Value) -> Vec<String> {
     };
     let mut keys = ListKeys::default();
     for (path, key_field) in &spec.list_keys {
-        if let Ok(path) = Path::parse(path) {
+        if let Ok(path) = ValuePath::parse(path) {
             keys.declare(&path, key_field);
         }
     }
@@ -195,7 +195,7 @@ pub fn unprotected(spec: &Value) -> Vec<String> {
         if is_within && !writes.contain(path, write, &none_higher) {
             found.push(print(path));
         }
-        Ok(Below::Walk)
+        Ok(Descend::Walk)
     });
     found
 }
@@ -204,7 +204,7 @@ fn select_profile<'a>(
     input: &ObjectInput<'a>,
     labels: &BTreeMap<String, String>,
     claims: &BTreeMap<String, String>,
-) -> Result<Option<Applied<'a>>, Failure> {
+) -> Result<Option<SelectedLayer<'a>>, ResolutionFailure> {
     const KNOWN: [&str; 11] = [
         "priority",
         "lifecycle",
@@ -234,9 +234,9 @@ fn select_profile<'a>(
     let spec = ProfileSpec::read(input.spec).map_err(fault)?;
     if !spec.pinned.is_empty() && !super::revision(input.spec).starts_with(spec.pinned) {
         let message = format!("pins revision {}, and this node has only another one", spec.pinned);
-        return Err(Failure::new("PinnedRevisionMissing", message).of(title(layer, input.name)));
+        return Err(ResolutionFailure::new("PinnedRevisionMissing", message).of(title(layer, input.name)));
     }
-    Ok(Some(Applied {
+    Ok(Some(SelectedLayer {
         layer,
         name: input.name,
         priority: spec.priority,
@@ -257,7 +257,7 @@ fn select_override<'a>(
     site: &str,
     labels: &BTreeMap<String, String>,
     claims: &BTreeMap<String, String>,
-) -> Result<Option<Applied<'a>>, Failure> {
+) -> Result<Option<SelectedLayer<'a>>, ResolutionFailure> {
     const KNOWN: [&str; 11] = [
         "priority",
         "selector",
@@ -289,7 +289,7 @@ fn select_override<'a>(
     if spec.is_expired {
         return Ok(None);
     }
-    Ok(Some(Applied {
+    Ok(Some(SelectedLayer {
         layer,
         name: input.name,
         priority: spec.priority,
@@ -325,14 +325,14 @@ fn path_set(paths: &[&str], field: &str, owner: usize) -> Result<PathSet, FieldE
     Ok(set)
 }
 
-fn parse(text: &str, field: &str) -> Result<Path, FieldError> {
-    Path::parse(text).map_err(|error| FieldError::new(field, format!("{text:?} is not a path: {error}")))
+fn parse(text: &str, field: &str) -> Result<ValuePath, FieldError> {
+    ValuePath::parse(text).map_err(|error| FieldError::new(field, format!("{text:?} is not a path: {error}")))
 }
 
-fn invalid(reason: &'static str, error: &FieldError, object: String) -> Failure {
-    Failure::new(reason, error.to_string()).of(object)
+fn invalid(reason: &'static str, error: &FieldError, object: String) -> ResolutionFailure {
+    ResolutionFailure::new(reason, error.to_string()).of(object)
 }
 
-fn unsupported(error: &FieldError, object: String) -> Failure {
+fn unsupported(error: &FieldError, object: String) -> ResolutionFailure {
     invalid("UnsupportedFeature", error, object)
 }

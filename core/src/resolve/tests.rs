@@ -15,7 +15,7 @@ use super::*;
 
 /// A namespace with one site, described in JSON.
 #[derive(Clone)]
-struct Fleet {
+struct ResolutionFixture {
     labels: BTreeMap<String, String>,
     claims: BTreeMap<String, String>,
     site: Value,
@@ -25,7 +25,7 @@ struct Fleet {
     releases: Vec<(String, Value)>,
 }
 
-impl std::fmt::Debug for Fleet {
+impl std::fmt::Debug for ResolutionFixture {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { labels, claims, site, profiles, overrides, apps, releases } = self;
         writeln!(f, "labels {labels:?} claims {claims:?} site {site}")?;
@@ -34,7 +34,7 @@ impl std::fmt::Debug for Fleet {
     }
 }
 
-impl Fleet {
+impl ResolutionFixture {
     /// Returns the site `store-17` of class `store` in `nl`, without any objects.
     fn new() -> Self {
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
@@ -56,7 +56,7 @@ impl Fleet {
         self
     }
 
-    fn exception(mut self, name: &str, values: Value, more: Value) -> Self {
+    fn with_override(mut self, name: &str, values: Value, more: Value) -> Self {
         let spec = json!({"values": values, "reason": "INC-42", "permanent": true});
         self.overrides.push((name.into(), with(spec, more)));
         self

@@ -8,72 +8,77 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::Failure;
+use super::ResolutionFailure;
 use super::path::print_keys;
-use super::writes::{Element, Step, Write, key_name, print};
+use super::writes::{Element, PathStep, TreeWrite, key_name, print};
 use crate::schema::objects::element_of;
 use crate::schema::values::{DELETE, NULL};
 
 /// The merged values and Kubernetes objects of all layers, before rendering.
 #[derive(Debug, Default)]
-pub(super) struct Tree<'a> {
-    root: Slot<'a>,
-    objects: Slot<'a>,
+pub(super) struct MergeTree<'a> {
+    root: NodeSlot<'a>,
+    objects: NodeSlot<'a>,
     /// The paths within objects that a layer removed or replaced, each with that layer's index.
-    cuts: Vec<(Vec<Step<'a>>, usize)>,
+    cuts: Vec<(Vec<PathStep<'a>>, usize)>,
 }
 
 /// The value at one path, or `None` after a removal.
-type Slot<'a> = Option<Node<'a>>;
+type NodeSlot<'a> = Option<MergeNode<'a>>;
 
 #[derive(Debug)]
-enum Node<'a> {
-    Map(BTreeMap<&'a str, Slot<'a>>),
-    Keyed(Keyed<'a>),
+enum MergeNode<'a> {
+    Map(BTreeMap<&'a str, NodeSlot<'a>>),
+    Keyed(KeyedList<'a>),
     Leaf { value: &'a Value, layer: usize },
 }
 
 /// A keyed list. Every element, even a removed one, keeps the position of its first appearance.
 #[derive(Debug, Default)]
-struct Keyed<'a> {
-    elements: Vec<Place<'a>>,
-    places: BTreeMap<Cow<'a, str>, usize>,
+struct KeyedList<'a> {
+    elements: Vec<KeyedEntry<'a>>,
+    index_by_name: BTreeMap<Cow<'a, str>, usize>,
 }
 
 /// An element of a keyed list, with the layer in which it first appeared.
 #[derive(Debug)]
-struct Place<'a> {
+struct KeyedEntry<'a> {
     element: Element<'a>,
     layer: usize,
-    slot: Slot<'a>,
+    slot: NodeSlot<'a>,
 }
 
 /// Converts a leaf to its final value.
-pub(super) trait Render {
+pub(super) trait RenderLeaf {
     /// Renders one scalar. `layer` is the layer that wrote it, and `path` is for error messages.
-    fn scalar(&mut self, value: &Value, layer: usize, path: &[&str]) -> Result<Value, Failure>;
+    fn scalar(&mut self, value: &Value, layer: usize, path: &[&str]) -> Result<Value, ResolutionFailure>;
 
     /// Returns whether Kubernetes objects are being rendered, rather than values.
     fn is_object(&self) -> bool;
 }
 
-impl<'a> Tree<'a> {
+impl<'a> MergeTree<'a> {
     /// Applies one write of a layer. Fails if a map would silently become another type, or the reverse.
-    pub(super) fn apply(&mut self, path: &[Step<'a>], write: Write<'a>, layer: usize) -> Result<(), Failure> {
+    pub(super) fn apply(
+        &mut self,
+        path: &[PathStep<'a>],
+        write: TreeWrite<'a>,
+        layer: usize,
+    ) -> Result<(), ResolutionFailure> {
         let Some((last, parents)) = path.split_last() else { return Ok(()) };
-        let is_object = matches!(path, [Step::Object(_), ..]);
-        if is_object && matches!(write, Write::Delete | Write::Replace(_)) {
+        let is_object = matches!(path, [PathStep::Object(_), ..]);
+        if is_object && matches!(write, TreeWrite::Delete | TreeWrite::Replace(_)) {
             self.cuts.push((path.to_vec(), layer));
         }
         let mut slot = if is_object { &mut self.objects } else { &mut self.root };
         for (depth, step) in parents.iter().enumerate() {
             slot = slot_below(slot, step, layer).map_err(|clash| clash.at(print(&path[..depth])))?;
         }
-        if let (Write::Delete, Step::Element(element)) = (write, last) {
+        if let (TreeWrite::Delete, PathStep::Element(element)) = (write, last) {
             // Removing an absent element must not reserve a position for it.
             let list = keyed(slot).map_err(|clash| clash.at(print(parents)))?;
-            if let Some(place) = list.places.get(&element.name) {
-                list.elements[*place].slot = None;
+            if let Some(entry) = list.index_by_name.get(&element.name) {
+                list.elements[*entry].slot = None;
             }
             return Ok(());
         }
@@ -82,7 +87,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Renders the tree. The root is a map even if no layer wrote anything.
-    pub(super) fn render(&self, render: &mut impl Render) -> Result<Value, Failure> {
+    pub(super) fn render(&self, render: &mut impl RenderLeaf) -> Result<Value, ResolutionFailure> {
         match &self.root {
             Some(node) => render_node(node, &mut Vec::new(), render),
             None => Ok(Value::Object(Map::new())),
@@ -93,15 +98,15 @@ impl<'a> Tree<'a> {
     ///
     /// An object may patch a manifest, which resolution does not see. Its `$delete` therefore lists the paths to remove
     /// from the manifest before the other fields are merged in. `true` removes the whole manifest.
-    pub(super) fn render_objects(&self, render: &mut impl Render) -> Result<Value, Failure> {
+    pub(super) fn render_objects(&self, render: &mut impl RenderLeaf) -> Result<Value, ResolutionFailure> {
         let Some(node) = &self.objects else { return Ok(Value::Object(Map::new())) };
         let mut objects = render_node(node, &mut Vec::new(), render)?;
         let mut cuts = BTreeSet::new();
         for (path, layer) in &self.cuts {
-            let written: Vec<&str> = path.iter().map(Step::name).collect();
-            let mut name = |step: &Step<'_>| match step {
-                Step::Key(key) | Step::Object(key) => Ok((*key).to_owned()),
-                Step::Element(element) => render
+            let written: Vec<&str> = path.iter().map(PathStep::name).collect();
+            let mut name = |step: &PathStep<'_>| match step {
+                PathStep::Key(key) | PathStep::Object(key) => Ok((*key).to_owned()),
+                PathStep::Element(element) => render
                     .scalar(&Value::from(element.name.as_ref()), *layer, &written)
                     .map(|name| name.as_str().map_or_else(|| name.to_string(), str::to_owned)),
             };
@@ -127,11 +132,11 @@ impl<'a> Tree<'a> {
     /// Returns whether a path refers to a Kubernetes object. If the values have its first key too, it refers to the
     /// value.
     pub(super) fn is_object(&self, keys: &[String]) -> bool {
-        let has = |root: &Slot<'_>| matches!((root, keys.first()), (Some(Node::Map(map)), Some(key)) if map.contains_key(key.as_str()));
+        let has = |root: &NodeSlot<'_>| matches!((root, keys.first()), (Some(MergeNode::Map(map)), Some(key)) if map.contains_key(key.as_str()));
         has(&self.objects) && !has(&self.root)
     }
 
-    fn root_of(&self, keys: &[String]) -> Option<&Node<'a>> {
+    fn root_of(&self, keys: &[String]) -> Option<&MergeNode<'a>> {
         if self.is_object(keys) { self.objects.as_ref() } else { self.root.as_ref() }
     }
 
@@ -142,15 +147,15 @@ impl<'a> Tree<'a> {
         let mut element = None;
         for key in above {
             (slot, element) = match slot? {
-                Node::Map(map) => (map.get(key.as_str())?.as_ref(), None),
-                Node::Keyed(list) => {
-                    let place = &list.elements[*list.places.get(key.as_str())?];
-                    (place.slot.as_ref(), Some(place))
+                MergeNode::Map(map) => (map.get(key.as_str())?.as_ref(), None),
+                MergeNode::Keyed(list) => {
+                    let entry = &list.elements[*list.index_by_name.get(key.as_str())?];
+                    (entry.slot.as_ref(), Some(entry))
                 }
-                Node::Leaf { .. } => return None,
+                MergeNode::Leaf { .. } => return None,
             };
         }
-        element.filter(|place| slot.is_some() && place.element.key_field == field).map(|place| place.layer)
+        element.filter(|entry| slot.is_some() && entry.element.key_field == field).map(|entry| entry.layer)
     }
 
     /// Renders the value at a path, which names elements by their keys as written. Returns `None` if there is
@@ -158,29 +163,29 @@ impl<'a> Tree<'a> {
     pub(super) fn render_at<'t>(
         &'t self,
         keys: &'t [String],
-        render: &mut impl Render,
-    ) -> Result<Option<Value>, Failure> {
+        render: &mut impl RenderLeaf,
+    ) -> Result<Option<Value>, ResolutionFailure> {
         let mut slot = self.root_of(keys);
         let mut element = None;
         let mut path: Vec<&str> = Vec::with_capacity(keys.len());
         for key in keys {
-            if let Some(Place { element, layer, .. }) =
-                element.filter(|place: &&Place<'_>| place.slot.is_some() && place.element.key_field == key)
+            if let Some(KeyedEntry { element, layer, .. }) = element
+                .filter(|entry: &&KeyedEntry<'_>| entry.slot.is_some() && entry.element.key_field == key)
             {
                 return render.scalar(element.key, *layer, &path).map(Some);
             }
             (slot, element) = match slot {
-                Some(Node::Map(map)) => (map.get(key.as_str()).and_then(Option::as_ref), None),
-                Some(Node::Keyed(list)) => {
-                    let place = list.places.get(key.as_str()).map(|place| &list.elements[*place]);
-                    (place.and_then(|place| place.slot.as_ref()), place)
+                Some(MergeNode::Map(map)) => (map.get(key.as_str()).and_then(Option::as_ref), None),
+                Some(MergeNode::Keyed(list)) => {
+                    let entry = list.index_by_name.get(key.as_str()).map(|entry| &list.elements[*entry]);
+                    (entry.and_then(|entry| entry.slot.as_ref()), entry)
                 }
-                Some(Node::Leaf { .. }) | None => return Ok(None),
+                Some(MergeNode::Leaf { .. }) | None => return Ok(None),
             };
             path.push(key);
         }
         match (slot, element) {
-            (_, Some(place)) => place.render(&mut path, render),
+            (_, Some(entry)) => entry.render(&mut path, render),
             (Some(node), None) => render_node(node, &mut path, render).map(Some),
             (None, None) => Ok(None),
         }
@@ -188,69 +193,82 @@ impl<'a> Tree<'a> {
 }
 
 fn slot_below<'t, 'a>(
-    slot: &'t mut Slot<'a>,
-    step: &Step<'a>,
+    slot: &'t mut NodeSlot<'a>,
+    step: &PathStep<'a>,
     layer: usize,
-) -> Result<&'t mut Slot<'a>, Failure> {
+) -> Result<&'t mut NodeSlot<'a>, ResolutionFailure> {
     match step {
-        Step::Key(key) | Step::Object(key) => {
-            let node = slot.get_or_insert_with(|| Node::Map(BTreeMap::new()));
+        PathStep::Key(key) | PathStep::Object(key) => {
+            let node = slot.get_or_insert_with(|| MergeNode::Map(BTreeMap::new()));
             match node {
-                Node::Map(map) => Ok(map.entry(key).or_default()),
-                Node::Keyed(_) => Err(clash("a list", "a map")),
-                Node::Leaf { value, .. } => Err(clash(noun(value), "a map")),
+                MergeNode::Map(map) => Ok(map.entry(key).or_default()),
+                MergeNode::Keyed(_) => Err(clash("a list", "a map")),
+                MergeNode::Leaf { value, .. } => Err(clash(noun(value), "a map")),
             }
         }
-        Step::Element(element) => keyed(slot).map(|list| list.place(element, layer)),
+        PathStep::Element(element) => keyed(slot).map(|list| list.slot_for(element, layer)),
     }
 }
 
 /// Returns the keyed list in a slot, and creates it if the slot is empty or contains a leaf.
-fn keyed<'t, 'a>(slot: &'t mut Slot<'a>) -> Result<&'t mut Keyed<'a>, Failure> {
-    if let None | Some(Node::Leaf { .. }) = slot {
-        *slot = Some(Node::Keyed(Keyed::default()));
+fn keyed<'t, 'a>(slot: &'t mut NodeSlot<'a>) -> Result<&'t mut KeyedList<'a>, ResolutionFailure> {
+    if let None | Some(MergeNode::Leaf { .. }) = slot {
+        *slot = Some(MergeNode::Keyed(KeyedList::default()));
     }
     match slot {
-        Some(Node::Keyed(list)) => Ok(list),
+        Some(MergeNode::Keyed(list)) => Ok(list),
         _ => Err(clash("a map", "a list")),
     }
 }
 
-fn write_slot<'a>(slot: &mut Slot<'a>, write: Write<'a>, layer: usize) -> Result<(), Failure> {
+fn write_slot<'a>(
+    slot: &mut NodeSlot<'a>,
+    write: TreeWrite<'a>,
+    layer: usize,
+) -> Result<(), ResolutionFailure> {
     match (write, slot.as_ref()) {
-        (Write::Delete | Write::Replace(_), _) => *slot = None,
-        (Write::Set(value), Some(Node::Map(_))) => return Err(clash("a map", noun(value))),
-        (Write::Set(value), _) => *slot = Some(Node::Leaf { value, layer }),
-        (Write::EmptyMap, Some(Node::Map(_))) | (Write::EmptyList, Some(Node::Keyed(_))) => {}
-        (Write::EmptyMap, None) => *slot = Some(Node::Map(BTreeMap::new())),
-        (Write::EmptyMap, Some(Node::Keyed(_))) => return Err(clash("a list", "a map")),
-        (Write::EmptyMap, Some(Node::Leaf { value, .. })) => return Err(clash(noun(value), "a map")),
-        (Write::EmptyList, Some(Node::Map(_))) => return Err(clash("a map", "a list")),
-        (Write::EmptyList, None | Some(Node::Leaf { .. })) => *slot = Some(Node::Keyed(Keyed::default())),
+        (TreeWrite::Delete | TreeWrite::Replace(_), _) => *slot = None,
+        (TreeWrite::Set(value), Some(MergeNode::Map(_))) => return Err(clash("a map", noun(value))),
+        (TreeWrite::Set(value), _) => *slot = Some(MergeNode::Leaf { value, layer }),
+        (TreeWrite::EmptyMap, Some(MergeNode::Map(_)))
+        | (TreeWrite::EmptyList, Some(MergeNode::Keyed(_))) => {}
+        (TreeWrite::EmptyMap, None) => *slot = Some(MergeNode::Map(BTreeMap::new())),
+        (TreeWrite::EmptyMap, Some(MergeNode::Keyed(_))) => return Err(clash("a list", "a map")),
+        (TreeWrite::EmptyMap, Some(MergeNode::Leaf { value, .. })) => {
+            return Err(clash(noun(value), "a map"));
+        }
+        (TreeWrite::EmptyList, Some(MergeNode::Map(_))) => return Err(clash("a map", "a list")),
+        (TreeWrite::EmptyList, None | Some(MergeNode::Leaf { .. })) => {
+            *slot = Some(MergeNode::Keyed(KeyedList::default()))
+        }
     }
     Ok(())
 }
 
-impl<'a> Keyed<'a> {
-    fn place(&mut self, element: &Element<'a>, layer: usize) -> &mut Slot<'a> {
-        let place = *self.places.entry(element.name.clone()).or_insert_with(|| {
-            self.elements.push(Place { element: element.clone(), layer, slot: None });
+impl<'a> KeyedList<'a> {
+    fn slot_for(&mut self, element: &Element<'a>, layer: usize) -> &mut NodeSlot<'a> {
+        let entry = *self.index_by_name.entry(element.name.clone()).or_insert_with(|| {
+            self.elements.push(KeyedEntry { element: element.clone(), layer, slot: None });
             self.elements.len() - 1
         });
-        &mut self.elements[place].slot
+        &mut self.elements[entry].slot
     }
 
-    fn render<'t>(&'t self, path: &mut Vec<&'t str>, render: &mut impl Render) -> Result<Value, Failure> {
+    fn render<'t>(
+        &'t self,
+        path: &mut Vec<&'t str>,
+        render: &mut impl RenderLeaf,
+    ) -> Result<Value, ResolutionFailure> {
         let mut out = Vec::new();
         let mut seen = BTreeSet::new();
-        for place in &self.elements {
-            path.push(&place.element.name);
-            let item = place.render(path, render)?;
+        for entry in &self.elements {
+            path.push(&entry.element.name);
+            let item = entry.render(path, render)?;
             path.pop();
             let Some(item) = item else { continue };
             // Substituted variables may make two keys equal, or a key invalid.
-            let field = place.element.key_field;
-            let key = &item[place.element.key_field];
+            let field = entry.element.key_field;
+            let key = &item[entry.element.key_field];
             let of_kubernetes =
                 path.last().filter(|_| render.is_object()).and_then(|list| element_of(list, &item));
             if !of_kubernetes
@@ -259,7 +277,7 @@ impl<'a> Keyed<'a> {
                 .is_some_and(|name| seen.insert(name.into_owned()))
             {
                 let message = format!("{key} is no key {field:?}, or the key of another element");
-                return Err(Failure::new("KeyedList", message).at(print_keys(path.iter().copied())));
+                return Err(ResolutionFailure::new("KeyedList", message).at(print_keys(path.iter().copied())));
             }
             out.push(item);
         }
@@ -267,13 +285,13 @@ impl<'a> Keyed<'a> {
     }
 }
 
-impl Place<'_> {
+impl KeyedEntry<'_> {
     /// Renders the element with its key. Returns `None` for a removed element.
     fn render<'t>(
         &'t self,
         path: &mut Vec<&'t str>,
-        render: &mut impl Render,
-    ) -> Result<Option<Value>, Failure> {
+        render: &mut impl RenderLeaf,
+    ) -> Result<Option<Value>, ResolutionFailure> {
         let Some(node) = &self.slot else { return Ok(None) };
         let mut item = render_node(node, path, render)?;
         if let Value::Object(map) = &mut item {
@@ -285,13 +303,13 @@ impl Place<'_> {
 }
 
 fn render_node<'t>(
-    node: &'t Node<'_>,
+    node: &'t MergeNode<'_>,
     path: &mut Vec<&'t str>,
-    render: &mut impl Render,
-) -> Result<Value, Failure> {
+    render: &mut impl RenderLeaf,
+) -> Result<Value, ResolutionFailure> {
     match node {
-        Node::Leaf { value, layer } => literal(value, *layer, path, render),
-        Node::Map(map) => {
+        MergeNode::Leaf { value, layer } => literal(value, *layer, path, render),
+        MergeNode::Map(map) => {
             let mut out = Map::new();
             for (key, slot) in map {
                 if let Some(child) = slot {
@@ -302,12 +320,17 @@ fn render_node<'t>(
             }
             Ok(Value::Object(out))
         }
-        Node::Keyed(list) => list.render(path, render),
+        MergeNode::Keyed(list) => list.render(path, render),
     }
 }
 
 /// Renders a leaf: `{$null: true}` becomes null, and variables in strings are substituted.
-fn literal(value: &Value, layer: usize, path: &[&str], render: &mut impl Render) -> Result<Value, Failure> {
+fn literal(
+    value: &Value,
+    layer: usize,
+    path: &[&str],
+    render: &mut impl RenderLeaf,
+) -> Result<Value, ResolutionFailure> {
     match value {
         Value::Object(map) if map.contains_key(NULL) => Ok(Value::Null),
         Value::Object(map) => {
@@ -323,8 +346,8 @@ fn literal(value: &Value, layer: usize, path: &[&str], render: &mut impl Render)
     }
 }
 
-fn clash(below: &str, above: &str) -> Failure {
-    Failure::new(
+fn clash(below: &str, above: &str) -> ResolutionFailure {
+    ResolutionFailure::new(
         "TypeChange",
         format!(
             "a lower layer holds {below}, this one writes {above}; to replace the value, write {{$replace: …}}"

@@ -9,8 +9,8 @@ use std::fmt::Write as _;
 
 use serde_json::{Map, Value};
 
-use super::Failure;
-use super::select::Selected;
+use super::ResolutionFailure;
+use super::select::SelectedLayers;
 use crate::json::canonical::canonical_json;
 use crate::schema::variables::{Declaration, Fact};
 
@@ -54,13 +54,13 @@ pub(super) type Variables = BTreeMap<String, Option<Variable>>;
 /// Computes the variables of a site. `given` holds the accepted values from overrides, with the layer of
 /// each.
 pub(super) fn evaluate(
-    selected: &Selected<'_>,
+    selected: &SelectedLayers<'_>,
     given: &BTreeMap<&str, (&Value, usize)>,
-) -> Result<Variables, Failure> {
+) -> Result<Variables, ResolutionFailure> {
     let mut declared: BTreeMap<&str, (Declaration<'_>, usize)> = BTreeMap::new();
     for (index, layer) in selected.layers.iter().enumerate() {
         for (position, value) in layer.variables.iter().enumerate() {
-            let fault = |message: String| Failure::new("Variable", message).of(layer.title());
+            let fault = |message: String| ResolutionFailure::new("Variable", message).of(layer.title());
             let declaration = Declaration::read(value, &format!("spec.variables[{position}]"))
                 .map_err(|error| fault(error.to_string()))?;
             match declared.get_mut(declaration.name) {
@@ -82,7 +82,7 @@ pub(super) fn evaluate(
     let mut variables = Variables::new();
     for (name, (declaration, owner)) in declared {
         let variable = value_of(&declaration, owner, selected, given)
-            .map_err(|reason| Failure::new("Variable", format!("variable {name}: {reason}")))?;
+            .map_err(|reason| ResolutionFailure::new("Variable", format!("variable {name}: {reason}")))?;
         variables.insert(name.to_owned(), variable);
     }
     Ok(variables)
@@ -91,7 +91,7 @@ pub(super) fn evaluate(
 fn value_of(
     declaration: &Declaration<'_>,
     owner: usize,
-    selected: &Selected<'_>,
+    selected: &SelectedLayers<'_>,
     given: &BTreeMap<&str, (&Value, usize)>,
 ) -> Result<Option<Variable>, String> {
     let variable = if let Some((value, layer)) = given.get(declaration.name) {
@@ -99,7 +99,7 @@ fn value_of(
     } else if let Some(value) = selected.site_vars.and_then(|vars| vars.get(declaration.name)) {
         Variable { value: value.clone(), source: "site".into() }
     } else if let Some((fact, text)) =
-        declaration.from.as_ref().and_then(|fact| known(fact, selected).map(|text| (fact, text)))
+        declaration.from.as_ref().and_then(|fact| fact_value(fact, selected).map(|text| (fact, text)))
     {
         let source = format!("from {}", fact.print());
         let value = declaration.convert(text).map_err(|reason| format!("{reason} ({source})"))?;
@@ -125,14 +125,14 @@ pub(super) fn substitute(text: &str, variables: &Variables) -> Result<Value, Str
         return Ok(Value::from(text));
     }
     let pieces = pieces(text)?;
-    if let [Piece::Variable(name)] = pieces.as_slice() {
+    if let [TemplatePart::Variable(name)] = pieces.as_slice() {
         return look_up(name, variables).cloned();
     }
     let mut out = String::with_capacity(text.len());
     for piece in pieces {
         match piece {
-            Piece::Text(text) => out.push_str(text),
-            Piece::Variable(name) => match look_up(name, variables)? {
+            TemplatePart::Text(text) => out.push_str(text),
+            TemplatePart::Variable(name) => match look_up(name, variables)? {
                 Value::String(text) => out.push_str(text),
                 value => {
                     let bytes = canonical_json(value).map_err(|error| error.to_string())?;
@@ -149,7 +149,7 @@ pub(super) fn mentioned<'a>(value: &'a Value, visit: &mut impl FnMut(&'a str)) {
     match value {
         Value::String(text) => {
             for piece in pieces(text).into_iter().flatten() {
-                if let Piece::Variable(name) = piece {
+                if let TemplatePart::Variable(name) = piece {
                     visit(name);
                 }
             }
@@ -171,33 +171,33 @@ pub(super) fn to_json(variables: &Variables) -> Value {
     Value::Object(entries.collect::<Map<_, _>>())
 }
 
-enum Piece<'a> {
+enum TemplatePart<'a> {
     Text(&'a str),
     Variable(&'a str),
 }
 
-fn pieces(text: &str) -> Result<Vec<Piece<'_>>, String> {
+fn pieces(text: &str) -> Result<Vec<TemplatePart<'_>>, String> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some(at) = rest.find("${") {
         if rest[..at].ends_with('$') {
-            pieces.push(Piece::Text(&rest[..at - 1]));
-            pieces.push(Piece::Text("${"));
+            pieces.push(TemplatePart::Text(&rest[..at - 1]));
+            pieces.push(TemplatePart::Text("${"));
             rest = &rest[at + 2..];
             continue;
         }
         if at > 0 {
-            pieces.push(Piece::Text(&rest[..at]));
+            pieces.push(TemplatePart::Text(&rest[..at]));
         }
         let inner = &rest[at + 2..];
         let end = inner
             .find('}')
             .ok_or_else(|| format!("\"${{\" is never closed in {text:?}; a literal one is $${{"))?;
-        pieces.push(Piece::Variable(&inner[..end]));
+        pieces.push(TemplatePart::Variable(&inner[..end]));
         rest = &inner[end + 1..];
     }
     if !rest.is_empty() {
-        pieces.push(Piece::Text(rest));
+        pieces.push(TemplatePart::Text(rest));
     }
     Ok(pieces)
 }
@@ -213,7 +213,7 @@ pub(crate) fn look_up<'v>(name: &str, variables: &'v Variables) -> Result<&'v Va
 }
 
 /// Returns the value of a site attribute, or `None` if it is unset.
-fn known<'s>(fact: &Fact, selected: &'s Selected<'_>) -> Option<&'s str> {
+fn fact_value<'s>(fact: &Fact, selected: &'s SelectedLayers<'_>) -> Option<&'s str> {
     let filled = |text: &'s str| Some(text).filter(|text| !text.is_empty());
     match fact {
         Fact::Name => filled(selected.site),

@@ -5,12 +5,12 @@ use serde_json::{Map, Value};
 use thiserror::Error;
 
 use super::enforced::EnforcedWrites;
-use super::merge::{Enforced, Refusal, enforced, readable_enforced, refuse, refuse_var};
-use super::path::{Path, PathError, print_keys};
-use super::select::{Applied, Selected, labels_of, select, site_spec};
+use super::merge::{DenialReason, EnforcedLeaves, enforced, readable_enforced, refuse, refuse_var};
+use super::path::{PathError, ValuePath, print_keys};
+use super::select::{SelectedLayer, SelectedLayers, labels_of, select, site_spec};
 use super::variables::{Variable, mentioned};
-use super::writes::{Below, Step, Write, pointer, print};
-use super::{Failure, Inputs, Layer, ObjectInput, Render, Steps, revision};
+use super::writes::{Descend, PathStep, TreeWrite, pointer, print};
+use super::{Inputs, Layer, ObjectInput, ResolutionFailure, ResolutionStages, VariableRenderer, revision};
 use crate::schema::objects;
 use crate::schema::specs::{Lifecycle, ProfileSpec};
 
@@ -67,7 +67,7 @@ pub enum ExplainError {
     Unset(String),
     /// The site does not resolve.
     #[error("the site does not resolve: {0}")]
-    Failed(#[from] Failure),
+    Failed(#[from] ResolutionFailure),
 }
 
 /// Whether a profile applies to a site, or the reason why not.
@@ -87,7 +87,7 @@ pub enum WhyNot {
 
 /// An override's write that a site would deny.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Violation {
+pub struct OverrideViolation {
     /// Field of the override, such as `spec.values.net.policy`.
     ///
     /// It is `spec.vars.<name>` for a variable that an enforced value mentions.
@@ -98,21 +98,25 @@ pub struct Violation {
 
 /// Explains the value at a dotted path.
 pub fn explain(inputs: &Inputs<'_>, path: &str) -> Result<Explanation, ExplainError> {
-    let path = Path::parse(path)?;
-    explain_path(&Steps::new(inputs)?, &path)
+    let path = ValuePath::parse(path)?;
+    explain_path(&ResolutionStages::new(inputs)?, &path)
 }
 
-pub(super) fn explain_path(steps: &Steps<'_>, path: &Path) -> Result<Explanation, ExplainError> {
+pub(super) fn explain_path(
+    steps: &ResolutionStages<'_>,
+    path: &ValuePath,
+) -> Result<Explanation, ExplainError> {
     let selected = &steps.selected;
     let enforced = enforced(selected)?;
-    let mut found = Found { query: path, standing: Vec::new(), denied: Vec::new(), leaves: Vec::new() };
+    let mut found =
+        ContributionCollector { query: path, accepted: Vec::new(), denied: Vec::new(), leaves: Vec::new() };
     for layer in &selected.layers {
         found.read(layer, selected, &enforced)?;
     }
     for (index, layer) in selected.layers.iter().enumerate().filter(|(_, layer)| layer.enforced.is_some()) {
         found.read_enforced(layer, index, selected, &enforced)?;
     }
-    if found.standing.is_empty() {
+    if found.accepted.is_empty() {
         return Err(ExplainError::Unset(path.to_string()));
     }
     let merged = steps.merged()?;
@@ -121,26 +125,26 @@ pub(super) fn explain_path(steps: &Steps<'_>, path: &Path) -> Result<Explanation
         // source.
         let name = selected.layers[layer].name;
         found
-            .standing
+            .accepted
             .retain(|found| found.kind == selected.layers[layer].layer.kind() && found.name == name);
     }
-    let source = found.standing.pop().ok_or_else(|| ExplainError::Unset(path.to_string()))?;
+    let source = found.accepted.pop().ok_or_else(|| ExplainError::Unset(path.to_string()))?;
     found
-        .standing
+        .accepted
         .retain(|c| !(source.layer == Layer::Enforced && c.kind == source.kind && c.name == source.name));
     // A failure anywhere in the tree leaves the site without this value.
     steps.values()?;
     let variables = steps.variables()?;
     steps.objects()?;
     let is_object = merged.tree.is_object(path.keys());
-    let mut render = Render { selected, variables, is_object };
+    let mut render = VariableRenderer { selected, variables, is_object };
     let value = merged.tree.render_at(path.keys(), &mut render)?;
     // Variables are substituted only in profiles, including those that an override shadows.
     let mut names: Vec<String> = Vec::new();
     let is_verbatim =
         is_object && matches!(path.keys(), [key, field, ..] if objects::is_verbatim(key, field));
     let has_variables = |found: &&Contribution| found.kind == "Profile" && !is_verbatim;
-    for written in std::iter::once(&source).chain(&found.standing).filter(has_variables) {
+    for written in std::iter::once(&source).chain(&found.accepted).filter(has_variables) {
         mentioned(&written.value, &mut |name| {
             if !names.iter().any(|known| known == name) {
                 names.push(name.to_owned());
@@ -150,7 +154,7 @@ pub(super) fn explain_path(steps: &Steps<'_>, path: &Path) -> Result<Explanation
     let printed = path.to_string();
     let ambiguous = steps.ambiguous()?;
     let touches = |other: &str| {
-        Path::parse(other).is_ok_and(|other| {
+        ValuePath::parse(other).is_ok_and(|other| {
             let other = other.keys();
             other.starts_with(path.keys()) || path.keys().starts_with(other)
         })
@@ -162,7 +166,7 @@ pub(super) fn explain_path(steps: &Steps<'_>, path: &Path) -> Result<Explanation
         ambiguous: ambiguous.iter().any(|ambiguity| touches(&ambiguity.path)),
         path: printed,
         source,
-        shadowed: found.standing,
+        shadowed: found.accepted,
         denied: found.denied,
         leaves: found.leaves,
         variables: names
@@ -201,7 +205,7 @@ pub fn why_not(inputs: &Inputs<'_>, profile: &str) -> WhyNot {
 /// These are writes to enforced paths, and writes of a local override that the site does not allow. The API
 /// refuses such an override even if the values are equal, or if other values prevent the site's resolution.
 /// An override that does not apply to the site has no violations here.
-pub fn violations(inputs: &Inputs<'_>, name: &str, spec: &Value) -> Vec<Violation> {
+pub fn violations(inputs: &Inputs<'_>, name: &str, spec: &Value) -> Vec<OverrideViolation> {
     let mut inputs = inputs.clone();
     inputs.overrides = vec![ObjectInput { name, spec }];
     let Ok(selected) = select(&inputs) else { return Vec::new() };
@@ -210,10 +214,10 @@ pub fn violations(inputs: &Inputs<'_>, name: &str, spec: &Value) -> Vec<Violatio
     for layer in selected.layers.iter().filter(|layer| !layer.is_profile()) {
         let mut note = |field, refusal| {
             let profile = match refusal {
-                Refusal::Enforced(profile) => Some(profile),
-                Refusal::NotLocal => None,
+                DenialReason::Enforced(profile) => Some(profile),
+                DenialReason::NotLocal => None,
             };
-            violations.push(Violation { field, profile });
+            violations.push(OverrideViolation { field, profile });
         };
         for name in layer.vars.into_iter().flat_map(Map::keys) {
             if let Some(refusal) = refuse_var(name, layer, &selected, &enforced) {
@@ -221,44 +225,44 @@ pub fn violations(inputs: &Inputs<'_>, name: &str, spec: &Value) -> Vec<Violatio
             }
         }
         if layer.layer == Layer::LocalOverride && !layer.apps.is_empty() {
-            note("spec.apps".to_owned(), Refusal::NotLocal);
+            note("spec.apps".to_owned(), DenialReason::NotLocal);
         }
         // Ignore walk errors: validation rejects such a tree. Violations found before the error still count.
         let _ = layer.walk(&selected.list_keys, |path, write| {
             if let Some(refusal) = refuse(path, write, layer, &selected, &enforced) {
-                let field = if let [Step::Object(_), ..] = path { "objects" } else { "values" };
-                note(print_keys(["spec", field].into_iter().chain(path.iter().map(Step::name))), refusal);
+                let field = if let [PathStep::Object(_), ..] = path { "objects" } else { "values" };
+                note(print_keys(["spec", field].into_iter().chain(path.iter().map(PathStep::name))), refusal);
             }
-            Ok(Below::Skip)
+            Ok(Descend::Skip)
         });
     }
     violations
 }
 
 /// Collector of the writes that affect the queried path.
-struct Found<'q> {
-    query: &'q Path,
-    standing: Vec<Contribution>,
+struct ContributionCollector<'q> {
+    query: &'q ValuePath,
+    accepted: Vec<Contribution>,
     denied: Vec<Contribution>,
     leaves: Vec<String>,
 }
 
 /// The position of a write relative to the queried path.
 #[derive(PartialEq)]
-enum Place {
+enum QueryRelation {
     AtOrAbove,
     Below,
-    Apart,
+    Unrelated,
 }
 
-impl Found<'_> {
+impl ContributionCollector<'_> {
     fn read<'a>(
         &mut self,
-        layer: &Applied<'a>,
-        selected: &Selected<'a>,
-        enforced: &Enforced<'_>,
-    ) -> Result<(), Failure> {
-        let mut standing = None;
+        layer: &SelectedLayer<'a>,
+        selected: &SelectedLayers<'a>,
+        enforced: &EnforcedLeaves<'_>,
+    ) -> Result<(), ResolutionFailure> {
+        let mut accepted = None;
         let mut denied = None;
         layer.walk(&selected.list_keys, |path, write| {
             let is_denied = refuse(path, write, layer, selected, enforced).is_some();
@@ -266,33 +270,33 @@ impl Found<'_> {
                 path,
                 write,
                 layer.spec,
-                if is_denied { &mut denied } else { &mut standing },
+                if is_denied { &mut denied } else { &mut accepted },
                 !is_denied,
             );
-            Ok(if is_denied { Below::Skip } else { Below::Walk })
+            Ok(if is_denied { Descend::Skip } else { Descend::Walk })
         })?;
-        self.standing.extend(standing.map(|pointer| contribution(layer, layer.layer, pointer)));
+        self.accepted.extend(accepted.map(|pointer| contribution(layer, layer.layer, pointer)));
         self.denied.extend(denied.map(|pointer| contribution(layer, layer.layer, pointer)));
         Ok(())
     }
 
     fn read_enforced<'a>(
         &mut self,
-        layer: &Applied<'a>,
+        layer: &SelectedLayer<'a>,
         index: usize,
-        selected: &Selected<'a>,
-        enforced: &Enforced<'_>,
-    ) -> Result<(), Failure> {
+        selected: &SelectedLayers<'a>,
+        enforced: &EnforcedLeaves<'_>,
+    ) -> Result<(), ResolutionFailure> {
         let Some(paths) = &layer.enforced else { return Ok(()) };
-        let mut standing = None;
+        let mut accepted = None;
         let mut writes = EnforcedWrites::new(paths, index);
         layer.walk(&selected.list_keys, |path, write| {
             if writes.contain(path, write, &enforced.leaves) {
-                self.note(path, write, layer.spec, &mut standing, true);
+                self.note(path, write, layer.spec, &mut accepted, true);
             }
-            Ok(Below::Walk)
+            Ok(Descend::Walk)
         })?;
-        self.standing.extend(standing.map(|pointer| contribution(layer, Layer::Enforced, pointer)));
+        self.accepted.extend(accepted.map(|pointer| contribution(layer, Layer::Enforced, pointer)));
         Ok(())
     }
 
@@ -301,11 +305,11 @@ impl Found<'_> {
     /// For a write below the path, it leads to the map around that write.
     fn note(
         &mut self,
-        path: &[Step<'_>],
-        write: Write<'_>,
+        path: &[PathStep<'_>],
+        write: TreeWrite<'_>,
         spec: &Value,
         out: &mut Option<String>,
-        stands: bool,
+        is_accepted: bool,
     ) {
         let depth = self.query.keys().len();
         if self.is_key_of_element(path, write) {
@@ -314,45 +318,49 @@ impl Found<'_> {
             *out = Some(key);
             return;
         }
-        match self.place(path) {
-            Place::AtOrAbove => {
-                let is_idle = matches!(write, Write::EmptyMap | Write::EmptyList) && path.len() < depth;
+        match self.relation(path) {
+            QueryRelation::AtOrAbove => {
+                let is_idle =
+                    matches!(write, TreeWrite::EmptyMap | TreeWrite::EmptyList) && path.len() < depth;
                 if !is_idle {
                     *out = Some(pointer(spec, path));
                 }
             }
-            Place::Below => {
-                if stands && !matches!(write, Write::EmptyMap | Write::EmptyList | Write::Replace(_)) {
+            QueryRelation::Below => {
+                if is_accepted
+                    && !matches!(write, TreeWrite::EmptyMap | TreeWrite::EmptyList | TreeWrite::Replace(_))
+                {
                     self.leaves.push(print(path));
                 }
                 *out = Some(pointer(spec, &path[..depth]));
             }
-            Place::Apart => {}
+            QueryRelation::Unrelated => {}
         }
     }
 
     /// Returns whether a write goes into an element of a keyed list whose key is the queried path.
-    fn is_key_of_element(&self, path: &[Step<'_>], write: Write<'_>) -> bool {
+    fn is_key_of_element(&self, path: &[PathStep<'_>], write: TreeWrite<'_>) -> bool {
         let Some((field, above)) = self.query.keys().split_last() else { return false };
-        let Some(Step::Element(element)) = above.len().checked_sub(1).and_then(|last| path.get(last)) else {
+        let Some(PathStep::Element(element)) = above.len().checked_sub(1).and_then(|last| path.get(last))
+        else {
             return false;
         };
-        let is_removal = path.len() == above.len() && matches!(write, Write::Delete);
+        let is_removal = path.len() == above.len() && matches!(write, TreeWrite::Delete);
         element.key_field == field
             && !is_removal
             && path.iter().zip(above).all(|(step, key)| step.name() == key)
     }
 
-    fn place(&self, path: &[Step<'_>]) -> Place {
+    fn relation(&self, path: &[PathStep<'_>]) -> QueryRelation {
         let keys = self.query.keys();
         if !path.iter().zip(keys).all(|(step, key)| step.name() == key) {
-            return Place::Apart;
+            return QueryRelation::Unrelated;
         }
-        if path.len() <= keys.len() { Place::AtOrAbove } else { Place::Below }
+        if path.len() <= keys.len() { QueryRelation::AtOrAbove } else { QueryRelation::Below }
     }
 }
 
-fn contribution(layer: &Applied<'_>, shown: Layer, pointer: String) -> Contribution {
+fn contribution(layer: &SelectedLayer<'_>, shown: Layer, pointer: String) -> Contribution {
     let inner = pointer.strip_prefix("/spec").unwrap_or(&pointer);
     Contribution {
         layer: shown,

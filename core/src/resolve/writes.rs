@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::Failure;
-use super::path::{PATH_DEPTH_MAX, Path, print_keys, push_pointer_key};
+use super::ResolutionFailure;
+use super::path::{PATH_DEPTH_MAX, ValuePath, print_keys, push_pointer_key};
 use crate::schema::names::type_name;
 use crate::schema::objects::{self, ObjectKey};
 use crate::schema::values::{DELETE, NULL, REPLACE};
 
 /// One step of a path. It borrows from the walked tree.
 #[derive(Debug, Clone)]
-pub(super) enum Step<'a> {
+pub(super) enum PathStep<'a> {
     /// A key of a map.
     Key(&'a str),
     /// The key of a Kubernetes object. It begins each path of `spec.objects`.
@@ -37,7 +37,7 @@ pub(super) struct Element<'a> {
 
 /// The content of a write.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Write<'a> {
+pub(super) enum TreeWrite<'a> {
     /// A scalar, a literal null, or a list that is not keyed.
     Set(&'a Value),
     /// `{$delete: true}`.
@@ -52,7 +52,7 @@ pub(super) enum Write<'a> {
 
 /// Whether the walk continues into a `$replace` or a list that is not keyed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Below {
+pub(super) enum Descend {
     /// The walk continues.
     Walk,
     /// The walk does not continue, for example because the write is refused.
@@ -82,10 +82,10 @@ pub(super) enum Relation {
     /// A member lies below the path.
     Above(usize),
     /// The path is unrelated to all members.
-    Apart,
+    Unrelated,
 }
 
-impl Step<'_> {
+impl PathStep<'_> {
     /// Returns the key, or the name of the element.
     pub(super) fn name(&self) -> &str {
         match self {
@@ -97,7 +97,7 @@ impl Step<'_> {
 
 impl<'a> ListKeys<'a> {
     /// Declares a list as keyed. A later declaration of a path replaces an earlier one.
-    pub(super) fn declare(&mut self, path: &Path, key_field: &'a str) {
+    pub(super) fn declare(&mut self, path: &ValuePath, key_field: &'a str) {
         let mut node = self;
         for key in path.keys() {
             node = node.children.entry(key.clone()).or_default();
@@ -128,20 +128,20 @@ impl PathSet {
     }
 
     /// Returns the relation of a path to the set. If there are several owners, the greatest counts.
-    pub(super) fn relate(&self, path: &[Step<'_>]) -> Relation {
+    pub(super) fn relate(&self, path: &[PathStep<'_>]) -> Relation {
         let mut node = self;
         let mut within = node.owner;
         for step in path {
             match node.children.get(step.name()) {
                 Some(child) => node = child,
-                None => return within.map_or(Relation::Apart, Relation::Within),
+                None => return within.map_or(Relation::Unrelated, Relation::Within),
             }
             within = within.max(node.owner);
         }
         match (within, node.owner_below) {
             (Some(owner), _) => Relation::Within(owner),
             (None, Some(owner)) => Relation::Above(owner),
-            (None, None) => Relation::Apart,
+            (None, None) => Relation::Unrelated,
         }
     }
 }
@@ -151,28 +151,28 @@ pub(super) fn walk<'a, F>(
     values: &'a Map<String, Value>,
     keys: &ListKeys<'a>,
     visit: F,
-) -> Result<(), Failure>
+) -> Result<(), ResolutionFailure>
 where
-    F: FnMut(&[Step<'a>], Write<'a>) -> Result<Below, Failure>,
+    F: FnMut(&[PathStep<'a>], TreeWrite<'a>) -> Result<Descend, ResolutionFailure>,
 {
     if let Some(marker) = [DELETE, NULL, REPLACE].into_iter().find(|marker| values.contains_key(*marker)) {
         let message = format!("{marker} must be nested under a key, not at the root of values");
-        return Err(Failure::new("InvalidValues", message));
+        return Err(ResolutionFailure::new("InvalidValues", message));
     }
-    Walk { path: Vec::new(), visit }.map(values, Some(keys), None)
+    TreeWalker { path: Vec::new(), visit }.map(values, Some(keys), None)
 }
 
 /// Walks `spec.objects` as [`walk`] walks values. Kubernetes decides which lists are keyed.
-pub(super) fn walk_objects<'a, F>(objects: &'a Map<String, Value>, visit: F) -> Result<(), Failure>
+pub(super) fn walk_objects<'a, F>(objects: &'a Map<String, Value>, visit: F) -> Result<(), ResolutionFailure>
 where
-    F: FnMut(&[Step<'a>], Write<'a>) -> Result<Below, Failure>,
+    F: FnMut(&[PathStep<'a>], TreeWrite<'a>) -> Result<Descend, ResolutionFailure>,
 {
-    let mut walk = Walk { path: Vec::new(), visit };
+    let mut walk = TreeWalker { path: Vec::new(), visit };
     for (key, object) in objects {
-        walk.path = vec![Step::Object(key)];
-        key.parse::<ObjectKey>().map_err(|why| Failure::new("InvalidObjects", why))?;
+        walk.path = vec![PathStep::Object(key)];
+        key.parse::<ObjectKey>().map_err(|why| ResolutionFailure::new("InvalidObjects", why))?;
         if !object.get(REPLACE).unwrap_or(object).is_object() || object.get(NULL).is_some() {
-            return Err(Failure::new("InvalidObjects", "must be a map").at(print(&walk.path)));
+            return Err(ResolutionFailure::new("InvalidObjects", "must be a map").at(print(&walk.path)));
         }
         walk.value(object, None)?;
     }
@@ -180,18 +180,18 @@ where
 }
 
 /// Returns whether a path leads into a field of an object that takes no variables.
-pub(super) fn is_verbatim(path: &[Step<'_>]) -> bool {
-    matches!(path, [Step::Object(key), Step::Key(field), ..] if objects::is_verbatim(key, field))
+pub(super) fn is_verbatim(path: &[PathStep<'_>]) -> bool {
+    matches!(path, [PathStep::Object(key), PathStep::Key(field), ..] if objects::is_verbatim(key, field))
 }
 
 /// Prints a path in dotted form.
-pub(super) fn print(path: &[Step<'_>]) -> String {
-    print_keys(path.iter().map(Step::name))
+pub(super) fn print(path: &[PathStep<'_>]) -> String {
+    print_keys(path.iter().map(PathStep::name))
 }
 
 /// Returns the RFC 6901 pointer of a path in the walked resource.
-pub(super) fn pointer(spec: &Value, path: &[Step<'_>]) -> String {
-    let field = if let [Step::Object(_), ..] = path { "objects" } else { "values" };
+pub(super) fn pointer(spec: &Value, path: &[PathStep<'_>]) -> String {
+    let field = if let [PathStep::Object(_), ..] = path { "objects" } else { "values" };
     let mut out = format!("/spec/{field}");
     let mut value = spec.get(field);
     for step in path {
@@ -201,16 +201,16 @@ pub(super) fn pointer(spec: &Value, path: &[Step<'_>]) -> String {
         }
         let index;
         let key = match step {
-            Step::Key(key) | Step::Object(key) => key,
-            Step::Element(element) => {
+            PathStep::Key(key) | PathStep::Object(key) => key,
+            PathStep::Element(element) => {
                 index = element.index.to_string();
                 index.as_str()
             }
         };
         push_pointer_key(&mut out, key);
         value = value.and_then(|value| match step {
-            Step::Key(key) | Step::Object(key) => value.get(*key),
-            Step::Element(element) => value.get(element.index),
+            PathStep::Key(key) | PathStep::Object(key) => value.get(*key),
+            PathStep::Element(element) => value.get(element.index),
         });
     }
     out
@@ -225,67 +225,67 @@ enum Naming<'a> {
     Kubernetes(&'a str),
 }
 
-struct Walk<'a, F> {
-    path: Vec<Step<'a>>,
+struct TreeWalker<'a, F> {
+    path: Vec<PathStep<'a>>,
     visit: F,
 }
 
-impl<'a, F> Walk<'a, F>
+impl<'a, F> TreeWalker<'a, F>
 where
-    F: FnMut(&[Step<'a>], Write<'a>) -> Result<Below, Failure>,
+    F: FnMut(&[PathStep<'a>], TreeWrite<'a>) -> Result<Descend, ResolutionFailure>,
 {
     fn map(
         &mut self,
         map: &'a Map<String, Value>,
         keys: Option<&ListKeys<'a>>,
         skipped: Option<&str>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ResolutionFailure> {
         for (key, value) in map.iter().filter(|(key, _)| Some(key.as_str()) != skipped) {
-            self.path.push(Step::Key(key));
+            self.path.push(PathStep::Key(key));
             self.value(value, keys.and_then(|keys| keys.children.get(key)))?;
             self.path.pop();
         }
         Ok(())
     }
 
-    fn value(&mut self, value: &'a Value, keys: Option<&ListKeys<'a>>) -> Result<(), Failure> {
+    fn value(&mut self, value: &'a Value, keys: Option<&ListKeys<'a>>) -> Result<(), ResolutionFailure> {
         if self.path.len() > PATH_DEPTH_MAX {
             return Err(self.invalid(format!("nested deeper than {PATH_DEPTH_MAX} levels")));
         }
         match value {
             Value::Null => Err(self.invalid("null; write {$delete: true} or {$null: true}")),
-            Value::Bool(_) | Value::Number(_) | Value::String(_) => self.write(Write::Set(value)),
+            Value::Bool(_) | Value::Number(_) | Value::String(_) => self.write(TreeWrite::Set(value)),
             Value::Array(items) => match self.naming(items, keys) {
                 Some(naming) => self.keyed(items, keys, naming),
-                None => match (self.visit)(&self.path, Write::Set(value))? {
-                    Below::Walk => check_list(items, 0).map_err(|reason| self.invalid(reason)),
-                    Below::Skip => Ok(()),
+                None => match (self.visit)(&self.path, TreeWrite::Set(value))? {
+                    Descend::Walk => check_list(items, 0).map_err(|reason| self.invalid(reason)),
+                    Descend::Skip => Ok(()),
                 },
             },
-            Value::Object(map) if map.is_empty() => self.write(Write::EmptyMap),
+            Value::Object(map) if map.is_empty() => self.write(TreeWrite::EmptyMap),
             Value::Object(map) => match marker(map).map_err(|reason| self.invalid(reason))? {
                 None => self.map(map, keys, None),
-                Some(NULL) => self.write(Write::Set(value)),
-                Some(DELETE) => self.write(Write::Delete),
+                Some(NULL) => self.write(TreeWrite::Set(value)),
+                Some(DELETE) => self.write(TreeWrite::Delete),
                 Some(_) => self.replace(&map[REPLACE], keys),
             },
         }
     }
 
-    fn replace(&mut self, value: &'a Value, keys: Option<&ListKeys<'a>>) -> Result<(), Failure> {
+    fn replace(&mut self, value: &'a Value, keys: Option<&ListKeys<'a>>) -> Result<(), ResolutionFailure> {
         if value.get(REPLACE).is_some() {
             return Err(self.invalid("$replace inside $replace"));
         }
-        match (self.visit)(&self.path, Write::Replace(value))? {
-            Below::Walk => self.value(value, keys),
-            Below::Skip => Ok(()),
+        match (self.visit)(&self.path, TreeWrite::Replace(value))? {
+            Descend::Walk => self.value(value, keys),
+            Descend::Skip => Ok(()),
         }
     }
 
     /// Returns how the elements of the list at the current path are identified, or `None` if it is not keyed.
     fn naming(&self, items: &[Value], keys: Option<&ListKeys<'a>>) -> Option<Naming<'a>> {
         match self.path[..] {
-            [Step::Object(_), .., Step::Key(list)] => {
+            [PathStep::Object(_), .., PathStep::Key(list)] => {
                 objects::is_keyed(list, items).then_some(Naming::Kubernetes(list))
             }
             _ => keys?.key_field.map(Naming::Declared),
@@ -297,14 +297,15 @@ where
         items: &'a [Value],
         keys: Option<&ListKeys<'a>>,
         naming: Naming<'a>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ResolutionFailure> {
         if items.is_empty() {
-            return self.write(Write::EmptyList);
+            return self.write(TreeWrite::EmptyList);
         }
         let mut seen = BTreeSet::new();
         for (index, item) in items.iter().enumerate() {
             let fault = |message: String| {
-                Failure::new("KeyedList", format!("element {index} {message}")).at(print(&self.path))
+                ResolutionFailure::new("KeyedList", format!("element {index} {message}"))
+                    .at(print(&self.path))
             };
             let (key_field, name) = match naming {
                 Naming::Declared(key_field) => (key_field, item.get(key_field).and_then(key_name)),
@@ -322,10 +323,10 @@ where
                 return Err(fault(format!("repeats the key {key_field}={name}")));
             }
             let keys = keys.and_then(|keys| keys.children.get(name.as_ref()));
-            self.path.push(Step::Element(Element { index, name, key_field, key }));
+            self.path.push(PathStep::Element(Element { index, name, key_field, key }));
             match map.get(DELETE) {
                 Some(Value::Bool(true)) if map.len() == 2 + usize::from(has_protocol) => {
-                    self.write(Write::Delete)?
+                    self.write(TreeWrite::Delete)?
                 }
                 Some(_) => {
                     return Err(self.invalid("an element is deleted by its key and $delete: true alone"));
@@ -335,7 +336,7 @@ where
                         "$null and $replace must be nested under a key, not used as elements of a keyed list",
                     ));
                 }
-                None if map.len() == 1 => self.write(Write::EmptyMap)?,
+                None if map.len() == 1 => self.write(TreeWrite::EmptyMap)?,
                 None => self.map(map, keys, Some(key_field))?,
             }
             self.path.pop();
@@ -343,12 +344,12 @@ where
         Ok(())
     }
 
-    fn write(&mut self, write: Write<'a>) -> Result<(), Failure> {
+    fn write(&mut self, write: TreeWrite<'a>) -> Result<(), ResolutionFailure> {
         (self.visit)(&self.path, write).map(|_| ())
     }
 
-    fn invalid(&self, message: impl Into<String>) -> Failure {
-        Failure::new("InvalidValues", message).at(print(&self.path))
+    fn invalid(&self, message: impl Into<String>) -> ResolutionFailure {
+        ResolutionFailure::new("InvalidValues", message).at(print(&self.path))
     }
 }
 

@@ -1,16 +1,19 @@
 //! The table of kinds: their names for discovery, their collections and their fields.
 
 use super::names::{check_dns_label, check_label_key, check_name, check_owned_name, check_site_name};
-use super::objects::Closed;
-use super::series::Series;
-use super::shape::Shape::{self, *};
+use super::objects::ClosedKind;
+use super::series::VersionSeries;
+use super::shape::FieldShape::{self, *};
 use super::shape::{Field, field, required};
 use super::specs::{check_digest, check_duration, check_portion, check_time};
-use crate::resolve::path::Path;
+use crate::resolve::path::ValuePath;
+
+#[doc(hidden)]
+pub use crate::compat::schema_kinds::*;
 
 /// The schema of a kind and its names for API discovery.
 #[derive(Debug, Clone, Copy)]
-pub struct Kind {
+pub struct KindSchema {
     /// Name of the kind, as in `kind:`.
     pub kind: &'static str,
     /// The resource name in URLs.
@@ -28,20 +31,20 @@ pub struct Kind {
 }
 
 /// Returns all kinds in a fixed order.
-pub fn kinds() -> &'static [Kind] {
+pub fn kinds() -> &'static [KindSchema] {
     KINDS
 }
 
 /// Returns the kind with this name, as in `kind:`.
-pub fn by_name(kind: &str) -> Option<&'static Kind> {
+pub fn by_name(kind: &str) -> Option<&'static KindSchema> {
     KINDS.iter().find(|entry| entry.kind == kind)
 }
 
 /// Kinds of the system itself and of programs that embed a store. Validation checks only names and limits.
 pub(super) const SYSTEM_KINDS: [&str; 6] = ["Hub", "HubStatus", "Member", "Revocation", "Setting", "Entry"];
 
-const KINDS: &[Kind] = &[
-    Kind {
+const KINDS: &[KindSchema] = &[
+    KindSchema {
         kind: "Profile",
         plural: "profiles",
         singular: "profile",
@@ -50,7 +53,7 @@ const KINDS: &[Kind] = &[
         fields: &resource(required("spec", Fields(PROFILE), "The configuration of the matching sites.")),
         name_rule: check_name,
     },
-    Kind {
+    KindSchema {
         kind: "Override",
         plural: "overrides",
         singular: "override",
@@ -59,7 +62,7 @@ const KINDS: &[Kind] = &[
         fields: &resource(required("spec", Fields(OVERRIDE), "The exception.")),
         name_rule: check_name,
     },
-    Kind {
+    KindSchema {
         kind: "Rollout",
         plural: "rollouts",
         singular: "rollout",
@@ -68,7 +71,7 @@ const KINDS: &[Kind] = &[
         fields: &resource(required("spec", Fields(ROLLOUT), "The subject, the sites and the pace.")),
         name_rule: check_name,
     },
-    Kind {
+    KindSchema {
         kind: "Site",
         plural: "sites",
         singular: "site",
@@ -77,7 +80,7 @@ const KINDS: &[Kind] = &[
         fields: &resource(field("spec", Fields(SITE), "Settings that operators write for the site.")),
         name_rule: check_site_name,
     },
-    Kind {
+    KindSchema {
         kind: "SiteStatus",
         plural: "sitestatuses",
         singular: "sitestatus",
@@ -86,7 +89,7 @@ const KINDS: &[Kind] = &[
         fields: &resource(field("spec", Open, "Unused.")),
         name_rule: check_site_name,
     },
-    Kind {
+    KindSchema {
         kind: "Machine",
         plural: "machines",
         singular: "machine",
@@ -95,7 +98,7 @@ const KINDS: &[Kind] = &[
         fields: &resource(field("spec", Map(&Open), "Data that the machine reports.")),
         name_rule: |name| check_owned_name(name, "site"),
     },
-    Kind {
+    KindSchema {
         kind: "DriftReport",
         plural: "driftreports",
         singular: "driftreport",
@@ -104,7 +107,7 @@ const KINDS: &[Kind] = &[
         fields: &resource(field("spec", Fields(DRIFT), "The observed state.")),
         name_rule: |name| check_owned_name(name, "site"),
     },
-    Kind {
+    KindSchema {
         kind: "App",
         plural: "apps",
         singular: "app",
@@ -113,7 +116,7 @@ const KINDS: &[Kind] = &[
         fields: &resource(required("spec", Fields(APP), "The source of the app, and its channels.")),
         name_rule: check_dns_label,
     },
-    Kind {
+    KindSchema {
         kind: "Release",
         plural: "releases",
         singular: "release",
@@ -122,7 +125,7 @@ const KINDS: &[Kind] = &[
         fields: &resource(required("spec", Fields(RELEASE), "One version, immutable.")),
         name_rule: |name| check_owned_name(name, "app"),
     },
-    Kind {
+    KindSchema {
         kind: "ContentQuota",
         plural: "contentquotas",
         singular: "contentquota",
@@ -178,7 +181,7 @@ const OWNER: &[Field] = &[
     field("blockOwnerDeletion", Boolean, "Whether the owner waits for this resource."),
 ];
 
-const APP_ENTRIES: Shape = List(&Fields(&[
+const APP_ENTRIES: FieldShape = List(&Fields(&[
     required("app", Checked(check_dns_label), "The catalog's name of the app; the key of the list."),
     field("channel", Text, "The channel whose version to run."),
     field("version", Text, "A fixed version instead of a channel's."),
@@ -218,7 +221,7 @@ const PROFILE: &[Field] = &[
     ),
     field(
         "closed",
-        List(&Checked(|text| text.parse::<Closed>().map(drop))),
+        List(&Checked(|text| text.parse::<ClosedKind>().map(drop))),
         "Kinds of which overrides add or change no object, as [GROUP/]KIND[/NAMESPACE].",
     ),
 ];
@@ -281,7 +284,7 @@ const APP: &[Field] = &[
     field("channels", Map(&Checked(check_not_blank)), "The version that each channel stands for."),
     field(
         "follow",
-        Map(&Checked(|text| text.parse::<Series>().map(drop))),
+        Map(&Checked(|text| text.parse::<VersionSeries>().map(drop))),
         "By channel, the versions to which `import` moves it, as in 2.x, 2.4.x or x. With -0 at the end, prereleases count.",
     ),
     field("description", Text, "One sentence for people."),
@@ -398,7 +401,7 @@ const ROLLOUT: &[Field] = &[
 
 /// A count, or a percentage as a string.
 #[expect(non_upper_case_globals, reason = "reads as the other shapes in the tables")]
-const Portion: Shape = Value(check_portion);
+const Portion: FieldShape = Value(check_portion);
 
 const SUBJECT: &[Field] = &[
     required("kind", Word(&["App", "Profile"]), "App or Profile."),
@@ -462,7 +465,7 @@ fn check_variable_name(name: &str) -> Result<(), String> {
 }
 
 fn check_values_path(text: &str) -> Result<(), String> {
-    if text == "." { Ok(()) } else { Path::parse(text).map(drop).map_err(|error| error.to_string()) }
+    if text == "." { Ok(()) } else { ValuePath::parse(text).map(drop).map_err(|error| error.to_string()) }
 }
 
 fn check_public_key(text: &str) -> Result<(), String> {

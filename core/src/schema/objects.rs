@@ -10,6 +10,9 @@ use super::errors::{Errors, join};
 use super::names::{check_dns_label, check_name, type_name};
 use super::values::{DELETE, REPLACE};
 
+#[doc(hidden)]
+pub use crate::compat::schema_objects::*;
+
 /// Field of a Secret that maps each key to the site-local file or Secret that supplies its value.
 pub const DATA_FROM: &str = "dataFrom";
 
@@ -31,7 +34,7 @@ pub struct ObjectKey {
 /// A Kubernetes kind of which overrides may add or change no object, in one namespace or all. Written as
 /// `[GROUP/]KIND[/NAMESPACE]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Closed(ObjectKey);
+pub struct ClosedKind(ObjectKey);
 
 impl ObjectKey {
     /// Creates a key from its parts, without validation.
@@ -74,7 +77,7 @@ impl fmt::Display for ObjectKey {
     }
 }
 
-impl Closed {
+impl ClosedKind {
     /// Returns whether an object has the closed kind and namespace.
     pub fn contains(&self, key: &ObjectKey) -> bool {
         key.is(&self.0.group, &self.0.kind)
@@ -82,7 +85,7 @@ impl Closed {
     }
 }
 
-impl FromStr for Closed {
+impl FromStr for ClosedKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {

@@ -11,17 +11,20 @@ use serde_json::{Map, Value};
 use super::FieldError;
 use super::names::type_name;
 
+#[doc(hidden)]
+pub use crate::compat::schema_selector::*;
+
 /// A parsed selector that borrows from its resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selector<'a> {
     match_all: bool,
-    labels: Vec<Term<'a>>,
-    claims: Vec<Term<'a>>,
+    labels: Vec<SelectorTerm<'a>>,
+    claims: Vec<SelectorTerm<'a>>,
 }
 
 /// One requirement on a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Term<'a> {
+pub struct SelectorTerm<'a> {
     key: &'a str,
     operator: Operator,
     values: Vec<&'a str>,
@@ -102,7 +105,7 @@ impl<'a> Selector<'a> {
     }
 }
 
-impl Term<'_> {
+impl SelectorTerm<'_> {
     fn holds(&self, facts: &BTreeMap<String, String>) -> bool {
         let found = facts.get(self.key).map(String::as_str);
         match self.operator {
@@ -123,7 +126,7 @@ impl Term<'_> {
     }
 }
 
-impl fmt::Display for Term<'_> {
+impl fmt::Display for SelectorTerm<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = self.key;
         let values = self.values.join(",");
@@ -152,16 +155,20 @@ impl Operator {
     }
 }
 
-fn read_equalities<'a>(value: &'a Value, field: &str, out: &mut Vec<Term<'a>>) -> Result<(), FieldError> {
+fn read_equalities<'a>(
+    value: &'a Value,
+    field: &str,
+    out: &mut Vec<SelectorTerm<'a>>,
+) -> Result<(), FieldError> {
     let map = value.as_object().ok_or_else(|| wrong_type(field, "map", value))?;
     for (key, value) in map {
         let text = value.as_str().ok_or_else(|| wrong_type(&format!("{field}.{key}"), "string", value))?;
-        out.push(Term { key, operator: Operator::In, values: vec![text], is_label_equality: true });
+        out.push(SelectorTerm { key, operator: Operator::In, values: vec![text], is_label_equality: true });
     }
     Ok(())
 }
 
-fn read_terms<'a>(value: &'a Value, field: &str, out: &mut Vec<Term<'a>>) -> Result<(), FieldError> {
+fn read_terms<'a>(value: &'a Value, field: &str, out: &mut Vec<SelectorTerm<'a>>) -> Result<(), FieldError> {
     let items = value.as_array().ok_or_else(|| wrong_type(field, "list", value))?;
     for (index, item) in items.iter().enumerate() {
         let field = format!("{field}[{index}]");
@@ -171,7 +178,7 @@ fn read_terms<'a>(value: &'a Value, field: &str, out: &mut Vec<Term<'a>>) -> Res
     Ok(())
 }
 
-fn read_term<'a>(map: &'a Map<String, Value>, field: &str) -> Result<Term<'a>, FieldError> {
+fn read_term<'a>(map: &'a Map<String, Value>, field: &str) -> Result<SelectorTerm<'a>, FieldError> {
     let text = |name: &str| {
         let field = format!("{field}.{name}");
         match map.get(name) {
@@ -204,7 +211,7 @@ fn read_term<'a>(map: &'a Map<String, Value>, field: &str) -> Result<Term<'a>, F
         (false, false) => {
             Err(FieldError::new(format!("{field}.values"), "Exists and DoesNotExist take no values"))
         }
-        _ => Ok(Term { key, operator, values, is_label_equality: false }),
+        _ => Ok(SelectorTerm { key, operator, values, is_label_equality: false }),
     }
 }
 

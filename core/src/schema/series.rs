@@ -2,16 +2,19 @@
 
 use std::str::FromStr;
 
+#[doc(hidden)]
+pub use crate::compat::schema_series::*;
+
 /// The versions that share a numeric prefix: `2.x`, `2.4.x`, or `x` for all.
 ///
 /// As in Helm, `*` is an alias of `x`, and the suffix `-0` includes prereleases.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Series {
+pub struct VersionSeries {
     numbers: Vec<u64>,
     has_prereleases: bool,
 }
 
-impl Series {
+impl VersionSeries {
     /// Returns the series of all versions.
     pub fn all(has_prereleases: bool) -> Self {
         Self { numbers: vec![], has_prereleases }
@@ -23,7 +26,7 @@ impl Series {
     }
 }
 
-impl FromStr for Series {
+impl FromStr for VersionSeries {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -46,9 +49,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_series_fixes_the_first_numbers() {
+    fn series_matches_versions_by_prefix() {
         let has = |series: &str, numbers, is_prerelease| {
-            series.parse::<Series>().unwrap().contains(numbers, is_prerelease)
+            series.parse::<VersionSeries>().unwrap().contains(numbers, is_prerelease)
         };
         assert!(
             has("2.x", [2, 9, 1], false) && has("v2.4.*", [2, 4, 7], false) && has("x", [9, 0, 0], false)
@@ -56,7 +59,7 @@ mod tests {
         assert!(!has("2.x", [20, 0, 0], false) && !has("2.4.x", [2, 5, 0], false));
         assert!(!has("2.x", [2, 1, 0], true) && has("2.x-0", [2, 1, 0], true));
         for text in ["", "2", "2.4.1", "x.2", "^2", "+2.x", "2.4.1.x", "2..x", "99999999999999999999.x"] {
-            assert!(text.parse::<Series>().is_err(), "{text}");
+            assert!(text.parse::<VersionSeries>().is_err(), "{text}");
         }
     }
 }

@@ -13,11 +13,14 @@ use super::errors::{Errors, join};
 use super::names::{check_label_key, check_label_value, type_name};
 use super::selector::Selector;
 use super::values::check_tree;
-use crate::resolve::path::Path;
+use crate::resolve::path::ValuePath;
+
+#[doc(hidden)]
+pub use crate::compat::schema_shape::*;
 
 /// The valid values of a field.
 #[derive(Debug, Clone, Copy)]
-pub enum Shape {
+pub enum FieldShape {
     /// A string.
     Text,
     /// A string from a fixed list (an enum).
@@ -35,9 +38,9 @@ pub enum Shape {
     /// Any value that a function accepts.
     Value(fn(&Value) -> Result<(), String>),
     /// A list of one shape.
-    List(&'static Shape),
+    List(&'static FieldShape),
     /// A map with free keys.
-    Map(&'static Shape),
+    Map(&'static FieldShape),
     /// A map of label keys to label values.
     Labels,
     /// A map with only the listed fields.
@@ -60,7 +63,7 @@ pub struct Field {
     /// Name of the field.
     pub name: &'static str,
     /// Valid values of the field.
-    pub shape: Shape,
+    pub shape: FieldShape,
     /// Whether the field is required.
     pub required: bool,
     /// A sentence that describes the field.
@@ -68,34 +71,34 @@ pub struct Field {
 }
 
 /// Returns an optional field.
-pub(super) const fn field(name: &'static str, shape: Shape, doc: &'static str) -> Field {
+pub(super) const fn field(name: &'static str, shape: FieldShape, doc: &'static str) -> Field {
     Field { name, shape, required: false, doc }
 }
 
 /// Returns a required field.
-pub(super) const fn required(name: &'static str, shape: Shape, doc: &'static str) -> Field {
+pub(super) const fn required(name: &'static str, shape: FieldShape, doc: &'static str) -> Field {
     Field { name, shape, required: true, doc }
 }
 
 /// Checks a value against a shape. `at` is the dotted path of the value.
-pub(super) fn check(value: &Value, shape: &Shape, at: &str, errors: &mut Errors) {
+pub(super) fn check(value: &Value, shape: &FieldShape, at: &str, errors: &mut Errors) {
     match shape {
-        Shape::Text => expect_text(value, at, errors, |_| Ok(())),
-        Shape::Word(words) => expect_text(value, at, errors, |text| check_word(text, words)),
-        Shape::Checked(rule) => expect_text(value, at, errors, rule),
-        Shape::Boolean => expect(value.is_boolean(), "boolean", value, at, errors),
-        Shape::Integer(min, max) => check_integer(value, *min, *max, at, errors),
-        Shape::Number => expect(value.is_number(), "number", value, at, errors),
-        Shape::Scalar => {
+        FieldShape::Text => expect_text(value, at, errors, |_| Ok(())),
+        FieldShape::Word(words) => expect_text(value, at, errors, |text| check_word(text, words)),
+        FieldShape::Checked(rule) => expect_text(value, at, errors, rule),
+        FieldShape::Boolean => expect(value.is_boolean(), "boolean", value, at, errors),
+        FieldShape::Integer(min, max) => check_integer(value, *min, *max, at, errors),
+        FieldShape::Number => expect(value.is_number(), "number", value, at, errors),
+        FieldShape::Scalar => {
             let scalar = matches!(value, Value::Bool(_) | Value::Number(_) | Value::String(_));
             expect(scalar, "string, number or boolean", value, at, errors);
         }
-        Shape::Value(rule) => {
+        FieldShape::Value(rule) => {
             if let Err(reason) = rule(value) {
                 errors.push(at, reason);
             }
         }
-        Shape::List(item) => match value {
+        FieldShape::List(item) => match value {
             Value::Array(items) => {
                 for (index, element) in items.iter().enumerate() {
                     check(element, item, &format!("{at}[{index}]"), errors);
@@ -103,18 +106,18 @@ pub(super) fn check(value: &Value, shape: &Shape, at: &str, errors: &mut Errors)
             }
             _ => expect(false, "list", value, at, errors),
         },
-        Shape::Map(item) => each_entry(value, at, errors, |key, element, errors| {
+        FieldShape::Map(item) => each_entry(value, at, errors, |key, element, errors| {
             check(element, item, &join(at, key), errors);
         }),
-        Shape::Labels => each_entry(value, at, errors, |key, element, errors| {
+        FieldShape::Labels => each_entry(value, at, errors, |key, element, errors| {
             check_label(key, element, &join(at, key), errors);
         }),
-        Shape::Fields(fields) => match value {
+        FieldShape::Fields(fields) => match value {
             Value::Object(map) => check_fields(map, fields, at, errors),
             _ => expect(false, "map", value, at, errors),
         },
-        Shape::Selector => check_selector(value, at, errors),
-        Shape::Paths => match value {
+        FieldShape::Selector => check_selector(value, at, errors),
+        FieldShape::Paths => match value {
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
                     expect_text(item, &format!("{at}[{index}]"), errors, check_path);
@@ -122,7 +125,7 @@ pub(super) fn check(value: &Value, shape: &Shape, at: &str, errors: &mut Errors)
             }
             _ => expect(false, "list", value, at, errors),
         },
-        Shape::PathMap => each_entry(value, at, errors, |key, element, errors| {
+        FieldShape::PathMap => each_entry(value, at, errors, |key, element, errors| {
             let at = join(at, key);
             if let Err(reason) = check_path(key) {
                 errors.push(&at, reason);
@@ -131,8 +134,8 @@ pub(super) fn check(value: &Value, shape: &Shape, at: &str, errors: &mut Errors)
                 if text.is_empty() { Err("must not be empty".into()) } else { Ok(()) }
             });
         }),
-        Shape::Tree => check_tree(value, at, errors),
-        Shape::Open => {}
+        FieldShape::Tree => check_tree(value, at, errors),
+        FieldShape::Open => {}
     }
 }
 
@@ -140,7 +143,7 @@ pub(super) fn check(value: &Value, shape: &Shape, at: &str, errors: &mut Errors)
 pub(super) fn did_you_mean<'a>(found: &str, known: impl Iterator<Item = &'a str>) -> String {
     let limit = (found.chars().count() / 3).clamp(1, 3);
     known
-        .map(|name| (edits(&found.to_lowercase(), &name.to_lowercase()), name))
+        .map(|name| (edit_distance(&found.to_lowercase(), &name.to_lowercase()), name))
         .filter(|(distance, _)| *distance <= limit)
         .min()
         .map_or(String::new(), |(_, name)| format!("; did you mean {name}?"))
@@ -184,22 +187,22 @@ fn check_label(key: &str, value: &Value, at: &str, errors: &mut Errors) {
 }
 
 const SELECTOR_TERM: &[Field] = &[
-    field("key", Shape::Checked(check_label_key), ""),
-    field("operator", Shape::Word(&super::selector::Operator::NAMES), ""),
-    field("values", Shape::List(&Shape::Text), ""),
+    field("key", FieldShape::Checked(check_label_key), ""),
+    field("operator", FieldShape::Word(&super::selector::Operator::NAMES), ""),
+    field("values", FieldShape::List(&FieldShape::Text), ""),
 ];
 
 /// The fields of a selector.
 pub(super) const SELECTOR_FIELDS: &[Field] = &[
-    field("matchAll", Shape::Boolean, ""),
-    field("matchLabels", Shape::Labels, ""),
-    field("matchExpressions", Shape::List(&Shape::Fields(SELECTOR_TERM)), ""),
-    field("claims", Shape::List(&Shape::Fields(SELECTOR_TERM)), ""),
+    field("matchAll", FieldShape::Boolean, ""),
+    field("matchLabels", FieldShape::Labels, ""),
+    field("matchExpressions", FieldShape::List(&FieldShape::Fields(SELECTOR_TERM)), ""),
+    field("claims", FieldShape::List(&FieldShape::Fields(SELECTOR_TERM)), ""),
 ];
 
 fn check_selector(value: &Value, at: &str, errors: &mut Errors) {
     let before = errors.0.len();
-    check(value, &Shape::Fields(SELECTOR_FIELDS), at, errors);
+    check(value, &FieldShape::Fields(SELECTOR_FIELDS), at, errors);
     if errors.0.len() == before
         && let Err(error) = Selector::read(value, at)
     {
@@ -224,7 +227,7 @@ fn check_word(text: &str, words: &[&str]) -> Result<(), String> {
 }
 
 pub(super) fn check_path(text: &str) -> Result<(), String> {
-    Path::parse(text).map(|_| ()).map_err(|error| format!("{text:?} is not a path: {error}"))
+    ValuePath::parse(text).map(|_| ()).map_err(|error| format!("{text:?} is not a path: {error}"))
 }
 
 fn expect(holds: bool, expected: &str, found: &Value, at: &str, errors: &mut Errors) {
@@ -277,7 +280,7 @@ fn each_entry(
 }
 
 /// Returns the Levenshtein distance of two words. It compares only their beginnings, because names are short.
-fn edits(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     const COMPARED_MAX: usize = 48;
     let a: Vec<char> = a.chars().take(COMPARED_MAX).collect();
     let b: Vec<char> = b.chars().take(COMPARED_MAX).collect();

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use super::FieldError;
 use super::errors::Errors;
 use super::names::{owner_of, type_name};
-use super::objects::{Closed, check_objects};
+use super::objects::{ClosedKind, check_objects};
 use super::selector::Selector;
 
 /// The lifecycle of a profile.
@@ -163,7 +163,7 @@ impl<'a> OverrideSpec<'a> {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ClusterSpec<'a> {
     pub(crate) objects: Option<&'a Map<String, Value>>,
-    pub(crate) closed: Vec<Closed>,
+    pub(crate) closed: Vec<ClosedKind>,
 }
 
 impl<'a> ClusterSpec<'a> {
@@ -234,7 +234,7 @@ impl<'a> ReleaseSpec<'a> {
 }
 
 /// Checks the rules that span several fields of a resource.
-pub(super) fn check_meaning(kind: &str, name: &str, resource: &Value, errors: &mut Errors) {
+pub(super) fn check_cross_field_rules(kind: &str, name: &str, resource: &Value, errors: &mut Errors) {
     let Some(spec) = resource.get("spec").and_then(Value::as_object) else { return };
     match kind {
         "Profile" => {

@@ -24,7 +24,7 @@ fn profile(change: impl FnOnce(&mut Value)) -> Vec<String> {
     errors_of("Profile", "base", spec)
 }
 
-fn exception(name: &str, change: impl FnOnce(&mut Value)) -> Vec<String> {
+fn override_errors(name: &str, change: impl FnOnce(&mut Value)) -> Vec<String> {
     let mut spec = json!({"values": {"pos": {"replicas": 4}}, "reason": "INC-42", "permanent": true});
     change(&mut spec);
     errors_of("Override", name, spec)
@@ -39,7 +39,7 @@ fn assert_one(errors: &[String], expected: &str) {
 }
 
 #[test]
-fn the_resources_of_the_design_are_valid() {
+fn example_resources_are_valid() {
     let design = [
         resource(
             "Profile",
@@ -110,7 +110,7 @@ fn the_resources_of_the_design_are_valid() {
 }
 
 #[test]
-fn unknown_fields_are_refused_with_the_name_that_was_meant() {
+fn unknown_field_is_rejected_with_a_suggestion() {
     assert_one(
         &profile(|s| s["prioritty"] = json!(1)),
         "spec.prioritty: unknown field; did you mean priority?",
@@ -160,7 +160,7 @@ fn priority_is_required_and_bounded() {
 }
 
 #[test]
-fn an_empty_selector_is_refused_and_says_what_to_write() {
+fn empty_selector_is_rejected_with_a_hint() {
     for empty in
         [json!({}), json!({"matchLabels": {}}), json!({"matchAll": false}), json!({"matchExpressions": []})]
     {
@@ -189,7 +189,7 @@ fn nulls_in_values_are_refused_with_both_markers_as_the_hint() {
 }
 
 #[test]
-fn private_keys_are_refused_and_what_is_public_is_not() {
+fn private_keys_are_rejected_and_public_ones_accepted() {
     let pem = |label: &str| format!("first line\n-----BEGIN {label}-----\nMC4CAQ\n-----END {label}-----\n");
     for label in [
         "PRIVATE KEY",
@@ -212,7 +212,7 @@ fn private_keys_are_refused_and_what_is_public_is_not() {
 }
 
 #[test]
-fn markers_stand_alone_and_say_true() {
+fn markers_must_be_the_only_key_and_true() {
     for bad in [
         json!({"a": {"$delete": false}}),
         json!({"a": {"$delete": true, "b": 1}}),
@@ -229,25 +229,28 @@ fn markers_stand_alone_and_say_true() {
 }
 
 #[test]
-fn an_override_says_why_and_until_when() {
-    assert_eq!(exception("store-17.a", |_| ()), Vec::<String>::new());
+fn override_requires_a_reason_and_an_expiry() {
+    assert_eq!(override_errors("store-17.a", |_| ()), Vec::<String>::new());
     assert_one(
-        &exception("store-17.a", |s| drop(s.as_object_mut().unwrap().remove("reason"))),
+        &override_errors("store-17.a", |s| drop(s.as_object_mut().unwrap().remove("reason"))),
         "spec.reason: is required",
     );
-    assert_one(&exception("store-17.a", |s| s["reason"] = json!(" ")), "spec.reason: must not be empty");
-    assert_one(&exception("store-17.a", |s| s["permanent"] = json!(false)), "or permanent: true");
     assert_one(
-        &exception("store-17.a", |s| s["expiresAt"] = json!("2027-01-01T00:00:00Z")),
+        &override_errors("store-17.a", |s| s["reason"] = json!(" ")),
+        "spec.reason: must not be empty",
+    );
+    assert_one(&override_errors("store-17.a", |s| s["permanent"] = json!(false)), "or permanent: true");
+    assert_one(
+        &override_errors("store-17.a", |s| s["expiresAt"] = json!("2027-01-01T00:00:00Z")),
         "keep one of them",
     );
     let tomorrow = |s: &mut Value| {
         s.as_object_mut().unwrap().remove("permanent");
         s["expiresAt"] = json!("tomorrow");
     };
-    assert_one(&exception("store-17.a", tomorrow), "is not an RFC 3339 time");
+    assert_one(&override_errors("store-17.a", tomorrow), "is not an RFC 3339 time");
     assert_one(
-        &exception("store-17.a", |s| drop(s.as_object_mut().unwrap().remove("values"))),
+        &override_errors("store-17.a", |s| drop(s.as_object_mut().unwrap().remove("values"))),
         "changes something",
     );
 }
@@ -285,12 +288,12 @@ fn times_are_those_of_rfc_3339() {
 
 #[test]
 fn the_name_of_an_override_decides_whether_it_has_a_selector() {
-    assert_one(&exception("wide", |_| ()), "spec.selector: is required");
+    assert_one(&override_errors("wide", |_| ()), "spec.selector: is required");
     assert_one(
-        &exception("store-17.a", |s| s["selector"] = json!({"matchAll": true})),
+        &override_errors("store-17.a", |s| s["selector"] = json!({"matchAll": true})),
         "contradicts the name",
     );
-    assert_eq!(exception("wide", |s| s["selector"] = json!({"matchAll": true})), Vec::<String>::new());
+    assert_eq!(override_errors("wide", |s| s["selector"] = json!({"matchAll": true})), Vec::<String>::new());
 }
 
 #[test]
@@ -341,7 +344,7 @@ fn labels_are_those_of_kubernetes() {
 }
 
 #[test]
-fn fields_of_servers_are_tolerated_and_unknown_fields_are_not() {
+fn server_set_fields_are_tolerated_and_unknown_fields_are_not() {
     let mut site = resource("Site", "s", json!({}));
     site["metadata"] = json!({"name": "s", "namespace": "acme", "uid": "1", "resourceVersion": "7", "generation": 2,
         "creationTimestamp": null, "managedFields": [{"manager": "x"}], "annotations": {"a": "b"}});
@@ -415,7 +418,7 @@ fn declarations_lists_and_paths_are_checked() {
 }
 
 #[test]
-fn errors_are_many_at_once_and_bounded() {
+fn several_errors_are_reported_up_to_the_limit() {
     let errors = profile(|s| *s = json!({"values": null, "apps": 3}));
     assert_eq!(errors.len(), 4, "{errors:#?}");
     let unknown: serde_json::Map<_, _> = (0..500).map(|i| (format!("x{i}"), json!(1))).collect();

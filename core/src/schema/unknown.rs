@@ -3,13 +3,13 @@
 use serde_json::Value;
 
 use super::errors::join;
-use super::shape::{SELECTOR_FIELDS, Shape};
+use super::shape::{FieldShape, SELECTOR_FIELDS};
 
 /// Removes the unknown fields of `value`, except those that are equal in `before`, and appends their paths to `taken`.
 /// `at` is the dotted path of `value`.
-pub(super) fn take(value: &mut Value, before: &Value, shape: &Shape, at: &str, taken: &mut Vec<String>) {
+pub(super) fn take(value: &mut Value, before: &Value, shape: &FieldShape, at: &str, taken: &mut Vec<String>) {
     match (value, shape) {
-        (Value::Object(map), Shape::Fields(fields)) => {
+        (Value::Object(map), FieldShape::Fields(fields)) => {
             map.retain(|key, value| {
                 let is_kept = fields.iter().any(|field| field.name == key) || before.get(key) == Some(value);
                 if !is_kept {
@@ -23,18 +23,18 @@ pub(super) fn take(value: &mut Value, before: &Value, shape: &Shape, at: &str, t
                 }
             }
         }
-        (Value::Object(map), Shape::Map(item)) => {
+        (Value::Object(map), FieldShape::Map(item)) => {
             for (key, value) in map {
                 take(value, &before[key], item, &join(at, key), taken);
             }
         }
-        (Value::Array(items), Shape::List(item)) => {
+        (Value::Array(items), FieldShape::List(item)) => {
             for (place, value) in items.iter_mut().enumerate() {
                 take(value, &before[place], item, &format!("{at}[{place}]"), taken);
             }
         }
-        (value @ Value::Object(_), Shape::Selector) => {
-            take(value, before, &Shape::Fields(SELECTOR_FIELDS), at, taken);
+        (value @ Value::Object(_), FieldShape::Selector) => {
+            take(value, before, &FieldShape::Fields(SELECTOR_FIELDS), at, taken);
         }
         _ => {}
     }

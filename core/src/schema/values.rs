@@ -27,7 +27,7 @@ pub const REPLACE: &str = "$replace";
 
 /// The position of a value in its parent. It determines which markers are valid.
 #[derive(Clone, Copy, PartialEq)]
-enum Place {
+enum ValueContext {
     /// The root, or the value of a key.
     Value,
     /// An element of a list.
@@ -52,8 +52,8 @@ pub(super) fn depth_exceeds(value: &Value, limit: usize) -> bool {
 
 /// Returns the size of the compact JSON in bytes. The caller must have checked the nesting.
 pub(super) fn json_bytes(value: &Value) -> usize {
-    struct Count(usize);
-    impl std::io::Write for Count {
+    struct ByteCounter(usize);
+    impl std::io::Write for ByteCounter {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             self.0 += bytes.len();
             Ok(bytes.len())
@@ -62,7 +62,7 @@ pub(super) fn json_bytes(value: &Value) -> usize {
             Ok(())
         }
     }
-    let mut count = Count(0);
+    let mut count = ByteCounter(0);
     match serde_json::to_writer(&mut count, value) {
         Ok(()) => count.0,
         Err(_) => usize::MAX,
@@ -86,12 +86,12 @@ fn check_entries(map: &Map<String, Value>, at: &mut String, errors: &mut Errors)
     let end = at.len();
     for (key, value) in map {
         push_key(at, key);
-        check_value(value, Place::Value, at, errors);
+        check_value(value, ValueContext::Value, at, errors);
         at.truncate(end);
     }
 }
 
-fn check_value(value: &Value, place: Place, at: &mut String, errors: &mut Errors) {
+fn check_value(value: &Value, context: ValueContext, at: &mut String, errors: &mut Errors) {
     match value {
         Value::Null => errors.push(
             &*at,
@@ -118,11 +118,11 @@ fn check_value(value: &Value, place: Place, at: &mut String, errors: &mut Errors
                 errors.push(&*at, format!("{bytes} bytes; the limit of a value is {VALUE_BYTES_MAX}"));
             }
             for (index, item) in items.iter().enumerate() {
-                check_value(item, Place::Element, &mut format!("{at}[{index}]"), errors);
+                check_value(item, ValueContext::Element, &mut format!("{at}[{index}]"), errors);
             }
         }
         Value::Object(map) => {
-            if let Err(reason) = check_markers(value, place) {
+            if let Err(reason) = check_markers(value, context) {
                 errors.push(&*at, reason);
             }
             check_entries(map, at, errors);
@@ -141,18 +141,18 @@ fn has_private_key(text: &str) -> bool {
 }
 
 /// Checks that each marker is alone in its map and has the value `true`.
-fn check_markers(value: &Value, place: Place) -> Result<(), String> {
+fn check_markers(value: &Value, context: ValueContext) -> Result<(), String> {
     let Value::Object(map) = value else { return Ok(()) };
     let markers = [DELETE, NULL, REPLACE].into_iter().filter(|marker| map.contains_key(*marker));
     for marker in markers {
-        let is_element_delete = place == Place::Element && marker == DELETE && map.len() > 1;
+        let is_element_delete = context == ValueContext::Element && marker == DELETE && map.len() > 1;
         if map.len() > 1 && !is_element_delete {
             return Err(format!("{marker} stands alone in its map"));
         }
-        if place == Place::Element && marker == DELETE && map.len() == 1 {
+        if context == ValueContext::Element && marker == DELETE && map.len() == 1 {
             return Err("an element is deleted by its key: {<key>: …, $delete: true}".into());
         }
-        if place == Place::Element && marker == REPLACE {
+        if context == ValueContext::Element && marker == REPLACE {
             return Err("$replace must be nested under a key, not used as a list element".into());
         }
         if marker != REPLACE && map.get(marker) != Some(&Value::Bool(true)) {

@@ -4,13 +4,13 @@ use serde_json::Value;
 
 use super::FieldError;
 use super::names::type_name;
-use crate::resolve::path::{Path, print_keys};
+use crate::resolve::path::{ValuePath, print_keys};
 
 /// One declaration of a variable, as a profile contains it.
 #[derive(Debug, Clone)]
 pub(crate) struct Declaration<'a> {
     pub(crate) name: &'a str,
-    kind: Kind,
+    kind: VariableType,
     pub(crate) default: Option<&'a Value>,
     min: Option<f64>,
     max: Option<f64>,
@@ -25,10 +25,10 @@ impl<'a> Declaration<'a> {
         let text = |key: &str| value.get(key).and_then(Value::as_str);
         let name = text("name").ok_or_else(|| wrong("name", "is required".into()))?;
         let kind = match text("type") {
-            Some("string") => Kind::String,
-            Some("integer") => Kind::Integer,
-            Some("number") => Kind::Number,
-            Some("boolean") => Kind::Boolean,
+            Some("string") => VariableType::String,
+            Some("integer") => VariableType::Integer,
+            Some("number") => VariableType::Number,
+            Some("boolean") => VariableType::Boolean,
             _ => return Err(wrong("type", "must be string, integer, number or boolean".into())),
         };
         let bound = |key: &str| value.get(key).and_then(Value::as_f64);
@@ -36,7 +36,8 @@ impl<'a> Declaration<'a> {
         let required = value.get("required") == Some(&Value::Bool(true));
         let default = value.get("default");
         let declared = Self { name, kind, default, min: bound("min"), max: bound("max"), from, required };
-        if matches!(kind, Kind::String | Kind::Boolean) && (declared.min.is_some() || declared.max.is_some())
+        if matches!(kind, VariableType::String | VariableType::Boolean)
+            && (declared.min.is_some() || declared.max.is_some())
         {
             return Err(wrong("min", "min and max are for integers and numbers".into()));
         }
@@ -64,10 +65,10 @@ impl<'a> Declaration<'a> {
 
     pub(crate) fn check(&self, value: &Value) -> Result<(), String> {
         let fits = match self.kind {
-            Kind::String => value.is_string(),
-            Kind::Integer => value.is_i64() || value.is_u64(),
-            Kind::Number => value.is_number(),
-            Kind::Boolean => value.is_boolean(),
+            VariableType::String => value.is_string(),
+            VariableType::Integer => value.is_i64() || value.is_u64(),
+            VariableType::Number => value.is_number(),
+            VariableType::Boolean => value.is_boolean(),
         };
         if !fits {
             return Err(format!(
@@ -90,22 +91,22 @@ impl<'a> Declaration<'a> {
     pub(crate) fn convert(&self, text: &str) -> Result<Value, String> {
         let wrong = || format!("{text:?} is not a value of type {}", self.kind.name());
         match self.kind {
-            Kind::String => Ok(Value::from(text)),
-            Kind::Integer => text.parse::<i64>().map(Value::from).map_err(|_| wrong()),
-            Kind::Number => match text.parse::<i64>() {
+            VariableType::String => Ok(Value::from(text)),
+            VariableType::Integer => text.parse::<i64>().map(Value::from).map_err(|_| wrong()),
+            VariableType::Number => match text.parse::<i64>() {
                 Ok(integer) => Ok(Value::from(integer)),
                 Err(_) => {
                     text.parse::<f64>().ok().filter(|n| n.is_finite()).map(Value::from).ok_or_else(wrong)
                 }
             },
-            Kind::Boolean => text.parse::<bool>().map(Value::from).map_err(|_| wrong()),
+            VariableType::Boolean => text.parse::<bool>().map(Value::from).map_err(|_| wrong()),
         }
     }
 }
 
 /// The type of a variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum VariableType {
     String,
     Integer,
     Number,
@@ -122,7 +123,7 @@ pub(crate) enum Fact {
     Claim(String),
 }
 
-impl Kind {
+impl VariableType {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::String => "string",
@@ -135,7 +136,7 @@ impl Kind {
 
 impl Fact {
     pub(crate) fn read(text: &str) -> Result<Self, String> {
-        let path = Path::parse(text).map_err(|error| error.to_string())?;
+        let path = ValuePath::parse(text).map_err(|error| error.to_string())?;
         let keys: Vec<&str> = path.keys().iter().map(String::as_str).collect();
         match keys.as_slice() {
             ["site", "name"] => Ok(Self::Name),

@@ -36,12 +36,12 @@ mod recovery;
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
-use self::compact::Rewrite;
-use self::directory::Directory;
-use self::engine::Change;
-use self::generation::{Generation, Sizes};
-use self::record::Head;
-use super::{Batch, Order, PowerLossRisk, Rewriting, Space, Store, StoreError, Visit};
+use self::compact::GenerationCopy;
+use self::directory::StoreDirectory;
+use self::engine::EngineChange;
+use self::generation::{Generation, SizeChange};
+use self::record::RecordHead;
+use super::{CompactionStatus, PowerLossRisk, ScanOrder, Store, StoreError, StoreUsage, Visit, WriteBatch};
 
 pub use self::directory::STORE_FORMAT;
 pub use self::engine::{BACKGROUND_MS, StoreEngine, UnknownEngine};
@@ -71,16 +71,16 @@ impl Default for DiskOptions {
 }
 
 /// Upper bound on a new generation's size as a multiple of the live bytes, excluding a few segments of overhead.
-const NEW_TIMES: u64 = 2;
+const NEW_GENERATION_FACTOR: u64 = 2;
 /// Compaction starts once the disk holds more than this multiple of the live bytes, plus [`GARBAGE_BYTES`].
 ///
 /// Sled's own garbage collection leaves a store at two to four times its live bytes.
-const GARBAGE_TIMES: u64 = 3;
+const GARBAGE_FACTOR: u64 = 3;
 const GARBAGE_BYTES: u64 = 8 << 20;
 /// Minimum amount written between two automatic compactions, as a multiple of the live bytes.
 ///
 /// This keeps the write amplification of compaction small compared with sled's own.
-const WRITTEN_TIMES: u64 = 4;
+const WRITTEN_FACTOR: u64 = 4;
 
 /// A durable [`Store`] in a dedicated directory.
 ///
@@ -91,18 +91,18 @@ const WRITTEN_TIMES: u64 = 4;
 #[derive(Debug)]
 pub struct DiskStore {
     /// The generation that serves reads and writes.
-    held: Generation,
+    current: Generation,
     /// The running compaction, if any. Its generation replaces `current` when it finishes.
-    rewrite: Option<Rewrite>,
+    compaction: Option<GenerationCopy>,
     /// The thread that closes and removes the previous generation.
-    retired: Option<JoinHandle<()>>,
+    cleanup_thread: Option<JoinHandle<()>>,
     options: DiskOptions,
     /// Bytes of keys and values put since the last compaction. `None` if the store was not compacted since it
     /// opened.
     put_bytes: Option<u64>,
     poisoned: bool,
     /// Declared last, so that the lock outlives the engines.
-    directory: Directory,
+    directory: StoreDirectory,
 }
 
 impl DiskStore {
@@ -112,7 +112,7 @@ impl DiskStore {
     /// whose reason says how to recover. A store of an older format migrates to the present one, which copies
     /// the whole store once. The old files stay as a backup: see [`DiskStore::backups`].
     pub fn open(dir: &Path, options: DiskOptions) -> Result<DiskStore, StoreError> {
-        let mut directory = Directory::claim(dir, options.engine.unwrap_or_default())?;
+        let mut directory = StoreDirectory::claim(dir, options.engine.unwrap_or_default())?;
         let engine = directory.engine();
         if let Some(wanted) = options.engine.filter(|wanted| *wanted != engine) {
             return Err(StoreError::OtherEngine { dir: dir.to_path_buf(), found: engine, wanted });
@@ -130,9 +130,9 @@ impl DiskStore {
             tracing::warn!("{risk}");
         }
         Ok(DiskStore {
-            held,
-            rewrite: None,
-            retired: None,
+            current: held,
+            compaction: None,
+            cleanup_thread: None,
             options,
             put_bytes: None,
             poisoned: false,
@@ -145,7 +145,7 @@ impl DiskStore {
     /// Returns `None` if it already uses that engine. Migration copies the whole store once, and no process may have it
     /// open. An interrupted migration leaves the store unchanged.
     pub fn migrate(dir: &Path, to: StoreEngine) -> Result<Option<PathBuf>, StoreError> {
-        let mut directory = Directory::claim(dir, to)?;
+        let mut directory = StoreDirectory::claim(dir, to)?;
         if directory.engine() == to {
             return Ok(None);
         }
@@ -180,7 +180,7 @@ impl DiskStore {
     }
 
     fn close_once(&mut self) -> Result<(), StoreError> {
-        if std::mem::replace(&mut self.poisoned, true) { Ok(()) } else { self.held.close() }
+        if std::mem::replace(&mut self.poisoned, true) { Ok(()) } else { self.current.close() }
     }
 
     fn check_open(&self) -> Result<(), StoreError> {
@@ -208,8 +208,8 @@ impl DiskStore {
         };
         match record::decode_head(key, head) {
             None => Err(broken("the record does not match its checksum")),
-            Some(Head::Whole(value)) => Ok(value.to_vec()),
-            Some(Head::Split { bytes, digest }) => {
+            Some(RecordHead::Whole(value)) => Ok(value.to_vec()),
+            Some(RecordHead::Split { bytes, digest }) => {
                 let mut value = Vec::with_capacity(bytes);
                 for number in 0..record::pieces(bytes) {
                     let piece = self.read(key, &record::piece_key(key, number))?;
@@ -226,19 +226,19 @@ impl DiskStore {
 
     /// Reads one engine entry (head or piece) of the record `key`.
     fn read(&self, key: &[u8], entry_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.held.get(entry_key, key)
+        self.current.get(entry_key, key)
     }
 
     /// Adds the change of one record to `changes`, pieces included, and removes the pieces of its old value.
     fn change(
         &self,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<EngineChange>,
         key: &[u8],
         value: Option<&[u8]>,
-    ) -> Result<Sizes, StoreError> {
+    ) -> Result<SizeChange, StoreError> {
         let head_key = record::head_key(key);
         let old_head = self.read(key, &head_key)?;
-        let mut sizes = Sizes { head_key: head_key.clone(), before: 0, after: 0 };
+        let mut sizes = SizeChange { head_key: head_key.clone(), before: 0, after: 0 };
         sizes.before = old_head.as_deref().map_or(0, |head| record::live_bytes(key, head));
         let mut number = 0;
         match value {
@@ -254,8 +254,8 @@ impl DiskStore {
             }
         }
         let old_pieces = match old_head.as_deref().map(|head| record::decode_head(key, head)) {
-            None | Some(Some(Head::Whole(_))) => 0,
-            Some(Some(Head::Split { bytes, .. })) => record::pieces(bytes),
+            None | Some(Some(RecordHead::Whole(_))) => 0,
+            Some(Some(RecordHead::Split { bytes, .. })) => record::pieces(bytes),
             // A damaged head gives no piece count, so the loop below probes each number in turn.
             Some(None) => u16::MAX,
         };
@@ -271,41 +271,41 @@ impl DiskStore {
     }
 
     /// Returns whether most of the store is garbage, so that compaction is worth its cost.
-    fn is_wasteful(&self) -> bool {
-        let Space { live_bytes, disk_bytes } = self.space();
-        let is_early = self.put_bytes.is_some_and(|bytes| bytes < live_bytes.saturating_mul(WRITTEN_TIMES));
-        !is_early && disk_bytes > live_bytes.saturating_mul(GARBAGE_TIMES).saturating_add(GARBAGE_BYTES)
+    fn needs_compaction(&self) -> bool {
+        let StoreUsage { live_bytes, disk_bytes } = self.space();
+        let is_early = self.put_bytes.is_some_and(|bytes| bytes < live_bytes.saturating_mul(WRITTEN_FACTOR));
+        !is_early && disk_bytes > live_bytes.saturating_mul(GARBAGE_FACTOR).saturating_add(GARBAGE_BYTES)
     }
 
-    fn rewrite_part(&mut self, is_wanted: bool) -> Result<Rewriting, StoreError> {
-        if self.rewrite.is_none() && !is_wanted && !self.is_wasteful() {
-            return Ok(Rewriting::Idle);
+    fn compaction_step(&mut self, is_wanted: bool) -> Result<CompactionStatus, StoreError> {
+        if self.compaction.is_none() && !is_wanted && !self.needs_compaction() {
+            return Ok(CompactionStatus::Idle);
         }
-        let copied_bytes = self.rewrite.as_ref().map_or(0, Rewrite::copied_bytes);
-        let left_bytes = self.held.live_bytes.saturating_sub(copied_bytes);
-        self.directory.check_room(left_bytes.saturating_mul(NEW_TIMES))?;
-        let mut rewrite = match self.rewrite.take() {
+        let copied_bytes = self.compaction.as_ref().map_or(0, GenerationCopy::copied_bytes);
+        let left_bytes = self.current.live_bytes.saturating_sub(copied_bytes);
+        self.directory.check_free_space(left_bytes.saturating_mul(NEW_GENERATION_FACTOR))?;
+        let mut rewrite = match self.compaction.take() {
             Some(rewrite) => rewrite,
-            None => Rewrite::begin(&self.directory, self.engine(), &self.options)?,
+            None => GenerationCopy::begin(&self.directory, self.engine(), &self.options)?,
         };
-        if !rewrite.copy(&self.held)? {
-            self.rewrite = Some(rewrite);
-            return Ok(Rewriting::UnderWay);
+        if !rewrite.copy(&self.current)? {
+            self.compaction = Some(rewrite);
+            return Ok(CompactionStatus::UnderWay);
         }
-        let anew = rewrite.finish()?;
+        let new_generation = rewrite.finish()?;
         let engine = self.engine();
         self.poisoning(|store| store.directory.switch(engine))?;
         self.put_bytes = Some(0);
-        self.retire(anew);
-        Ok(Rewriting::Done)
+        self.replace_generation(new_generation);
+        Ok(CompactionStatus::Done)
     }
 
     /// Replaces the current generation. A thread closes and removes the old one, because closing an engine
     /// takes a while.
-    fn retire(&mut self, anew: Generation) {
-        self.wait_for_retired();
-        let former = std::mem::replace(&mut self.held, anew);
-        self.retired = Some(thread::spawn(move || {
+    fn replace_generation(&mut self, new_generation: Generation) {
+        self.join_cleanup_thread();
+        let former = std::mem::replace(&mut self.current, new_generation);
+        self.cleanup_thread = Some(thread::spawn(move || {
             if let Err(error) = former.remove() {
                 tracing::warn!(%error, "cannot remove the store's old generation; it stays on disk until the next start");
             }
@@ -313,9 +313,9 @@ impl DiskStore {
     }
 
     /// Aborts compaction and deletes its files. The current generation stays in use.
-    fn abandon_rewrite(&mut self) {
-        self.rewrite = None;
-        self.wait_for_retired();
+    fn abort_compaction(&mut self) {
+        self.compaction = None;
+        self.join_cleanup_thread();
         // After a failed switch, the format record may name either generation.
         if !self.poisoned
             && let Err(error) = self.directory.remove_others()
@@ -324,8 +324,8 @@ impl DiskStore {
         }
     }
 
-    fn wait_for_retired(&mut self) {
-        if let Some(Err(_)) = self.retired.take().map(JoinHandle::join) {
+    fn join_cleanup_thread(&mut self) {
+        if let Some(Err(_)) = self.cleanup_thread.take().map(JoinHandle::join) {
             tracing::error!(dir = %self.dir().display(), "the old generation of the store was not removed; the next start removes it");
         }
     }
@@ -338,12 +338,18 @@ impl Store for DiskStore {
         head.map(|head| self.value(key, &head)).transpose()
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
         self.check_open()?;
         if start >= end {
             return Ok(());
         }
-        let mut heads = self.held.entries(record::head_key(start)..record::head_key(end), order)?;
+        let mut heads = self.current.entries(record::head_key(start)..record::head_key(end), order)?;
         while let Some((entry_key, head)) = heads.next()? {
             let key = record::key_of_head(&entry_key).expect("the range holds heads alone");
             if visit(key, &self.value(key, &head)?).is_break() {
@@ -353,7 +359,7 @@ impl Store for DiskStore {
         Ok(())
     }
 
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
         self.check_open()?;
         batch.check_limits()?;
         if batch.is_empty() {
@@ -368,35 +374,35 @@ impl Store for DiskStore {
         if let Some(bytes) = &mut self.put_bytes {
             *bytes += sizes.iter().map(|sizes| sizes.after).sum::<u64>();
         }
-        self.poisoning(|store| store.held.apply(&changes, &sizes))?;
-        if let Some(Err(error)) = self.rewrite.as_mut().map(|rewrite| rewrite.repeat(&changes, &sizes)) {
+        self.poisoning(|store| store.current.apply(&changes, &sizes))?;
+        if let Some(Err(error)) = self.compaction.as_mut().map(|rewrite| rewrite.mirror(&changes, &sizes)) {
             tracing::error!(%error, "compaction of the store failed; the current generation stays in use");
-            self.abandon_rewrite();
+            self.abort_compaction();
         }
         Ok(())
     }
 
     fn flush(&mut self) -> Result<(), StoreError> {
-        self.poisoning(|store| store.held.flush())
+        self.poisoning(|store| store.current.flush())
     }
 
     fn power_loss_risk(&self) -> Option<PowerLossRisk> {
-        self.held.power_loss_risk().cloned()
+        self.current.power_loss_risk().cloned()
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> StoreUsage {
         let disk_bytes = self.directory.bytes().unwrap_or_else(|error| {
             tracing::warn!(dir = %self.dir().display(), %error, "cannot determine the store's size on disk");
             0
         });
-        Space { live_bytes: self.held.live_bytes, disk_bytes }
+        StoreUsage { live_bytes: self.current.live_bytes, disk_bytes }
     }
 
-    fn rewrite(&mut self, is_wanted: bool) -> Result<Rewriting, StoreError> {
+    fn rewrite(&mut self, is_wanted: bool) -> Result<CompactionStatus, StoreError> {
         self.check_open()?;
-        let outcome = self.rewrite_part(is_wanted);
+        let outcome = self.compaction_step(is_wanted);
         if outcome.is_err() {
-            self.abandon_rewrite();
+            self.abort_compaction();
         }
         outcome
     }
@@ -407,7 +413,7 @@ impl Drop for DiskStore {
         if let Err(error) = self.close_once() {
             tracing::error!(%error, "the store did not close cleanly; the next start replays its journal");
         }
-        self.wait_for_retired();
+        self.join_cleanup_thread();
     }
 }
 

@@ -17,7 +17,7 @@ pub enum StoreError {
     },
 
     /// A value exceeds [`VALUE_BYTES_MAX`]. The store is unchanged and usable.
-    #[error("value of {bytes} bytes under key {} exceeds the limit of {VALUE_BYTES_MAX}", Key(key))]
+    #[error("value of {bytes} bytes under key {} exceeds the limit of {VALUE_BYTES_MAX}", DisplayKey(key))]
     ValueTooLarge {
         /// Key of the value.
         key: Vec<u8>,
@@ -62,7 +62,7 @@ pub enum StoreError {
 
     /// Free space on the disk has fallen below the reserve. The store changed nothing.
     #[error(transparent)]
-    NoRoom(#[from] NoRoom),
+    NoRoom(#[from] LowDiskSpace),
 
     /// The disk has no space for the second copy that compaction or migration writes. The store is unchanged.
     #[error(
@@ -89,7 +89,7 @@ pub enum StoreError {
     #[error(
         "{} is in use{}; is a daemon running there? Ask that daemon, stop it, or choose another directory",
         dir.display(),
-        Holder(*holder)
+        HolderNote(*holder)
     )]
     Locked {
         /// The directory.
@@ -165,7 +165,7 @@ impl StoreError {
      writes until there is room; free some, or move the data directory to a larger disk",
     dir.display()
 )]
-pub struct NoRoom {
+pub struct LowDiskSpace {
     /// A directory on that disk.
     pub dir: PathBuf,
     /// Bytes that are free.
@@ -175,9 +175,9 @@ pub struct NoRoom {
 }
 
 /// Formats a key for messages: escapes bytes that are not text, and bounds the length.
-struct Key<'a>(&'a [u8]);
+struct DisplayKey<'a>(&'a [u8]);
 
-impl fmt::Display for Key<'_> {
+impl fmt::Display for DisplayKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const SHOWN_BYTES_MAX: usize = 80;
         let shown = &self.0[..self.0.len().min(SHOWN_BYTES_MAX)];
@@ -190,13 +190,13 @@ struct KeyNote<'a>(Option<&'a [u8]>);
 
 impl fmt::Display for KeyNote<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.map_or(Ok(()), |key| write!(f, " at key {}", Key(key)))
+        self.0.map_or(Ok(()), |key| write!(f, " at key {}", DisplayKey(key)))
     }
 }
 
-struct Holder(Option<u32>);
+struct HolderNote(Option<u32>);
 
-impl fmt::Display for Holder {
+impl fmt::Display for HolderNote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.map_or(Ok(()), |process| write!(f, " by process {process}"))
     }

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fmt, io};
 
-use super::memory::Bytes;
-use super::{Batch, MemoryReads, MemoryStore, Order, Space, Store, StoreError, Visit};
+use super::memory::SharedBytes;
+use super::{MemoryReads, MemoryStore, ScanOrder, Store, StoreError, StoreUsage, Visit, WriteBatch};
 
 /// A kind of injected disk fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,13 +105,13 @@ pub struct FaultyStore {
     disk: MemoryStore,
     rates: Cell<FailureRates>,
     /// State of the random number generator. It is a cell because reads also advance it.
-    drawn: Cell<u64>,
+    rng_state: Cell<u64>,
     is_full: Cell<bool>,
     /// Values that rotted, identified by their address in memory. A rewritten record is sound, even with
     /// equal bytes.
     ///
     /// The list only grows, because a loss of power may bring a rotten value back.
-    rotten: RefCell<Vec<Bytes>>,
+    rotten: RefCell<Vec<SharedBytes>>,
     counts: FaultCounts,
     poisoned: bool,
 }
@@ -119,7 +119,7 @@ pub struct FaultyStore {
 impl FaultyStore {
     /// Creates a store on this disk. The seed determines its failures.
     pub fn new(disk: MemoryStore, seed: u64, counts: FaultCounts) -> Self {
-        Self { disk, drawn: Cell::new(seed), counts, ..Self::default() }
+        Self { disk, rng_state: Cell::new(seed), counts, ..Self::default() }
     }
 
     /// Sets the failure rates of all later calls.
@@ -135,8 +135,8 @@ impl FaultyStore {
     /// Corrupts the record at index `number` (in key order, modulo the number of records) if `may_rot` accepts its key,
     /// and returns the key.
     pub fn rot(&self, number: u64, may_rot: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
-        let place = number.checked_rem(self.disk.len() as u64)?;
-        let (key, value) = self.disk.records().nth(usize::try_from(place).ok()?)?;
+        let index = number.checked_rem(self.disk.len() as u64)?;
+        let (key, value) = self.disk.records().nth(usize::try_from(index).ok()?)?;
         if !may_rot(key) {
             return None;
         }
@@ -190,7 +190,7 @@ impl FaultyStore {
             rates: self.rates.clone(),
             // The new store needs other random numbers. Otherwise a failure at its start would repeat without
             // end.
-            drawn: Cell::new(self.draw()),
+            rng_state: Cell::new(self.draw()),
             is_full: self.is_full.clone(),
             rotten: self.rotten.clone(),
             counts: self.counts.clone(),
@@ -200,8 +200,8 @@ impl FaultyStore {
 
     /// Draws the next number with SplitMix64 (Steele, Lea and Flood, 2014).
     fn draw(&self) -> u64 {
-        let state = self.drawn.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
-        self.drawn.set(state);
+        let state = self.rng_state.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
+        self.rng_state.set(state);
         let mut mixed = state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -262,7 +262,13 @@ impl Store for FaultyStore {
         self.disk.get(key)
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
         const SEEN_MAX: u64 = 4;
         self.check_open()?;
         // A failing scan stops at its start or after up to three entries.
@@ -280,7 +286,7 @@ impl Store for FaultyStore {
         outcome
     }
 
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
         self.check_open()?;
         batch.check_limits()?;
         if batch.is_empty() {
@@ -312,7 +318,7 @@ impl Store for FaultyStore {
         self.disk.flush()
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> StoreUsage {
         self.disk.space()
     }
 }
@@ -335,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_that_fails_poisons_and_promises_nothing() {
+    fn failed_flush_poisons_and_may_lose_the_batch() {
         let mut kept = 0;
         let mut lost = 0;
         for seed in 0..64 {
@@ -352,13 +358,13 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_was_refused_may_be_there_and_is_whole() {
+    fn failed_batch_is_either_absent_or_complete() {
         let mut there = 0;
         let mut absent = 0;
         for seed in 0..64 {
             let mut store = filled(seed);
             store.set_rates(FailureRates { writes: 1_000_000, ..FailureRates::default() });
-            let mut batch = Batch::default();
+            let mut batch = WriteBatch::default();
             batch.put("a", "new");
             batch.put("b", "new");
             assert!(matches!(store.apply(batch), Err(StoreError::Io { .. })));
@@ -374,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn power_that_fails_keeps_what_was_flushed_and_the_oldest_of_the_rest() {
+    fn power_loss_keeps_flushed_batches_and_a_prefix_of_the_rest() {
         let counts = FaultCounts::default();
         let mut lengths = std::collections::BTreeSet::new();
         for seed in 0..256 {
@@ -393,10 +399,10 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_takes_writes_again_once_it_has_room_and_was_reopened() {
+    fn full_disk_accepts_writes_after_it_is_freed_and_reopened() {
         let mut store = filled(1);
         store.set_full(true);
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         batch.put("a", "new");
         let refused = store.apply(batch);
         let kind = |error: StoreError| match error {
@@ -413,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rotten_record_is_named_until_it_is_written_again() {
+    fn corrupt_record_is_reported_until_it_is_rewritten() {
         let mut store = filled(1);
         assert_eq!(store.rot(7, |_| true).unwrap(), b"b");
         let named = |outcome: Result<_, StoreError>| match outcome {
@@ -422,7 +428,7 @@ mod tests {
         };
         assert_eq!(named(store.get(b"b").map(drop)).unwrap(), b"b");
         let mut seen = vec![];
-        let scanned = store.scan(b"", b"z", Order::Ascending, &mut |key, _| {
+        let scanned = store.scan(b"", b"z", ScanOrder::Ascending, &mut |key, _| {
             seen.push(key.to_vec());
             ControlFlow::Continue(())
         });
@@ -436,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn rot_comes_back_with_the_record_that_a_lost_write_had_replaced() {
+    fn corruption_returns_if_the_overwrite_is_lost() {
         let rotten = (0..64).any(|seed| {
             let mut store = filled(seed);
             store.rot(0, |_| true).unwrap();
@@ -447,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_fail_by_chance_and_alike_for_a_seed() {
+    fn read_failures_are_deterministic_per_seed() {
         let run = |seed| {
             let store = filled(seed);
             store.set_rates(FailureRates { reads: 300_000, ..FailureRates::default() });
@@ -467,7 +473,7 @@ mod tests {
     }
 
     fn put(store: &mut FaultyStore, key: &str, value: &str) {
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         batch.put(key, value);
         store.apply(batch).unwrap();
     }

@@ -42,7 +42,7 @@ pub(crate) const EVICTION: PerScope = PerScope(b"f");
 /// Keys of the markers of log rewrites in progress.
 pub(crate) const REWRITE: PerScope = PerScope(b"w");
 /// Keys of the scopes' version vectors from before a quarantine.
-pub(crate) const HELD_BEFORE: PerScope = PerScope(b"xl");
+pub(crate) const VECTOR_BEFORE_QUARANTINE: PerScope = PerScope(b"xl");
 /// Keys of the markers of quarantines in progress.
 pub(crate) const QUARANTINE: PerScope = PerScope(b"xs");
 
@@ -111,32 +111,32 @@ pub(crate) fn documents_in(scope: &Scope) -> KeyRange {
 }
 
 /// Returns the key of a shared log record, by its last position.
-pub(crate) fn tail(last: u64) -> Vec<u8> {
+pub(crate) fn shared_log_record(last: u64) -> Vec<u8> {
     [b"t".as_slice(), &last.to_be_bytes()].concat()
 }
 
 /// Returns the key range of the shared log.
-pub(crate) fn whole_tail() -> KeyRange {
+pub(crate) fn shared_log() -> KeyRange {
     with_prefix(b"t")
 }
 
 /// Returns the key of a segment of a scope's log, by its last position.
-pub(crate) fn run(scope: &Scope, last: u64) -> Vec<u8> {
+pub(crate) fn segment(scope: &Scope, last: u64) -> Vec<u8> {
     [b"r".as_slice(), scope.as_str().as_bytes(), &[0], &last.to_be_bytes()].concat()
 }
 
 /// Returns the key range of a scope's segments.
-pub(crate) fn runs_in(scope: &Scope) -> KeyRange {
+pub(crate) fn segments_in(scope: &Scope) -> KeyRange {
     within(b"r", scope)
 }
 
 /// Returns the key range of all segments.
-pub(crate) fn all_runs() -> KeyRange {
+pub(crate) fn all_segments() -> KeyRange {
     with_prefix(b"r")
 }
 
 /// Parses the scope from a segment's key.
-pub(crate) fn scope_of_run(key: &[u8]) -> Option<Scope> {
+pub(crate) fn scope_of_segment(key: &[u8]) -> Option<Scope> {
     let name = key.get(1..)?.split(|byte| *byte == 0).next()?;
     std::str::from_utf8(name).ok()?.parse().ok()
 }

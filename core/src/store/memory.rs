@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::{Batch, Order, Space, Store, StoreError, Visit};
+use super::{ScanOrder, Store, StoreError, StoreUsage, Visit, WriteBatch};
 
 /// Keeps records in memory. A crash drops unflushed batches.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
-    visible: Map,
+    visible: RecordMap,
     /// The replaced values of each batch since the last flush, oldest batch first.
-    undo: Vec<Vec<(Bytes, Option<Bytes>)>>,
+    undo: Vec<Vec<(SharedBytes, Option<SharedBytes>)>>,
     flushes: u64,
     reads: Cell<MemoryReads>,
 }
@@ -29,8 +29,8 @@ pub struct MemoryReads {
     pub bytes: u64,
 }
 
-pub(crate) type Bytes = Arc<[u8]>;
-type Map = BTreeMap<Bytes, Bytes>;
+pub(crate) type SharedBytes = Arc<[u8]>;
+type RecordMap = BTreeMap<SharedBytes, SharedBytes>;
 
 impl MemoryStore {
     /// Creates an empty store.
@@ -79,12 +79,12 @@ impl MemoryStore {
     }
 
     /// Returns the visible records in key order.
-    pub(crate) fn records(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+    pub(crate) fn records(&self) -> impl Iterator<Item = (&SharedBytes, &SharedBytes)> {
         self.visible.iter()
     }
 
     /// Returns the stored value of a key without copying it.
-    pub(super) fn value(&self, key: &[u8]) -> Option<&Bytes> {
+    pub(super) fn value(&self, key: &[u8]) -> Option<&SharedBytes> {
         self.visible.get(key)
     }
 
@@ -98,7 +98,7 @@ impl MemoryStore {
         self.reads.get()
     }
 
-    fn note_read(&self, value: &Bytes) {
+    fn note_read(&self, value: &SharedBytes) {
         let MemoryReads { records, bytes } = self.reads.get();
         self.reads.set(MemoryReads { records: records + 1, bytes: bytes + value.len() as u64 });
     }
@@ -115,31 +115,37 @@ impl Store for MemoryStore {
         Ok(value.map(|value| value.to_vec()))
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
         if start >= end {
             return Ok(());
         }
         let entries = self.visible.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
-        let mut visit = |(key, value): (&Bytes, &Bytes)| {
+        let mut visit = |(key, value): (&SharedBytes, &SharedBytes)| {
             self.note_read(value);
             visit(key, value)
         };
         // A visitor may stop the scan, which is no failure.
         let _stopped = match order {
-            Order::Ascending => entries.into_iter().try_for_each(&mut visit),
-            Order::Descending => entries.into_iter().rev().try_for_each(&mut visit),
+            ScanOrder::Ascending => entries.into_iter().try_for_each(&mut visit),
+            ScanOrder::Descending => entries.into_iter().rev().try_for_each(&mut visit),
         };
         Ok(())
     }
 
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
         batch.check_limits()?;
         if batch.is_empty() {
             return Ok(());
         }
         let mut replaced = Vec::with_capacity(batch.len());
         for (key, value) in batch.changes() {
-            let key: Bytes = key.into();
+            let key: SharedBytes = key.into();
             let old = match value {
                 Some(value) => self.visible.insert(Arc::clone(&key), value.into()),
                 None => self.visible.remove(&key),
@@ -156,13 +162,13 @@ impl Store for MemoryStore {
         Ok(())
     }
 
-    fn space(&self) -> Space {
-        Space::default()
+    fn space(&self) -> StoreUsage {
+        StoreUsage::default()
     }
 }
 
 /// Undoes one batch. A batch changes a key at most once, so the order does not matter.
-fn restore(map: &mut Map, replaced: &[(Bytes, Option<Bytes>)]) {
+fn restore(map: &mut RecordMap, replaced: &[(SharedBytes, Option<SharedBytes>)]) {
     for (key, old) in replaced {
         match old {
             Some(value) => map.insert(Arc::clone(key), Arc::clone(value)),
@@ -194,7 +200,7 @@ mod tests {
         store.flush().unwrap();
         put(&mut store, "till", "closed");
         put(&mut store, "till", "locked");
-        let mut later = Batch::default();
+        let mut later = WriteBatch::default();
         later.delete("door");
         store.apply(later).unwrap();
         assert_eq!(store.unflushed(), 3);
@@ -220,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fork_holds_the_durable_state_and_lives_its_own_life() {
+    fn fork_copies_the_durable_state_and_is_independent() {
         let mut disk = MemoryStore::new();
         put(&mut disk, "till", "open");
         disk.flush().unwrap();
@@ -246,12 +252,14 @@ mod tests {
         }
         let _ = store.get(b"a").unwrap();
         let _ = store.get(b"nothing").unwrap();
-        store.scan(b"a", b"c", Order::Ascending, &mut |_, _| std::ops::ControlFlow::Continue(())).unwrap();
+        store
+            .scan(b"a", b"c", ScanOrder::Ascending, &mut |_, _| std::ops::ControlFlow::Continue(()))
+            .unwrap();
         assert_eq!(store.reads(), MemoryReads { records: 3, bytes: 12 });
     }
 
     fn put(store: &mut MemoryStore, key: &str, value: &str) {
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         batch.put(key, value);
         store.apply(batch).unwrap();
     }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 
-use super::{Batch, Order, PowerLossRisk, Space, Store, StoreError, Visit, scan_around};
+use super::{PowerLossRisk, ScanOrder, Store, StoreError, StoreUsage, Visit, WriteBatch, scan_around};
 
 /// A store that buffers changes in memory, and reads unchanged records from the underlying store. Its memory use grows
 /// with the changes.
@@ -35,18 +35,24 @@ impl<S: Store> Store for OverlayStore<S> {
         }
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
         if start >= end {
             return Ok(());
         }
         let changed = self.changes.range(start.to_vec()..end.to_vec());
         let mut changed: VecDeque<(&Vec<u8>, &Option<Vec<u8>>)> = match order {
-            Order::Ascending => changed.collect(),
-            Order::Descending => changed.rev().collect(),
+            ScanOrder::Ascending => changed.collect(),
+            ScanOrder::Descending => changed.rev().collect(),
         };
         let comes_before = |a: &[u8], b: &[u8]| match order {
-            Order::Ascending => a < b,
-            Order::Descending => a > b,
+            ScanOrder::Ascending => a < b,
+            ScanOrder::Descending => a > b,
         };
         let mut outcome = Ok(());
         let range = (start.to_vec(), end.to_vec());
@@ -85,7 +91,7 @@ impl<S: Store> Store for OverlayStore<S> {
         outcome
     }
 
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
         batch.check_limits()?;
         for (key, value) in batch.changes() {
             self.changes.insert(key.to_vec(), value.map(<[u8]>::to_vec));
@@ -101,7 +107,7 @@ impl<S: Store> Store for OverlayStore<S> {
         self.below.power_loss_risk()
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> StoreUsage {
         self.below.space()
     }
 }
@@ -114,7 +120,7 @@ mod tests {
     use crate::store::{FaultCounts, FaultyStore, MemoryStore};
 
     fn put(store: &mut impl Store, key: &str, value: Option<&str>) {
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         match value {
             Some(value) => batch.put(key, value),
             None => batch.delete(key),
@@ -122,7 +128,7 @@ mod tests {
         store.apply(batch).unwrap();
     }
 
-    fn shown(store: &impl Store, order: Order) -> Vec<(String, Option<String>)> {
+    fn shown(store: &impl Store, order: ScanOrder) -> Vec<(String, Option<String>)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         let mut shown = vec![];
         let _all = scan_around(store, (b"a".to_vec(), b"z".to_vec()), order, &mut |key, value| {
@@ -134,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_show_in_order_among_what_is_below_and_leave_it_alone() {
+    fn scan_merges_changes_in_order_without_modifying_the_base() {
         let mut below = FaultyStore::new(MemoryStore::new(), 1, FaultCounts::default());
         for key in ["b", "d", "f", "h"] {
             put(&mut below, key, Some("old"));
@@ -156,11 +162,11 @@ mod tests {
             row("h", None),
             row("y", Some("new")),
         ];
-        assert_eq!(shown(&over, Order::Ascending), expected);
+        assert_eq!(shown(&over, ScanOrder::Ascending), expected);
         expected.reverse();
-        assert_eq!(shown(&over, Order::Descending), expected);
+        assert_eq!(shown(&over, ScanOrder::Descending), expected);
         assert_eq!((over.get(b"b").unwrap(), over.get(b"f").unwrap()), (None, Some(b"old".to_vec())));
-        assert_eq!(shown(over.below(), Order::Ascending).len(), 4);
+        assert_eq!(shown(over.below(), ScanOrder::Ascending).len(), 4);
         crate::store::conformance::run(|| OverlayStore::new(MemoryStore::new()), |store| store);
     }
 }

@@ -6,11 +6,11 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::{Batch, Order, PowerLossRisk, Space, Store, StoreError, Visit};
+use super::{PowerLossRisk, ScanOrder, Store, StoreError, StoreUsage, Visit, WriteBatch};
 
 /// One entry of an [`OperationLog`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Operation {
+pub enum StoreOperation {
     /// A batch was applied.
     Apply {
         /// Keys in the batch.
@@ -30,27 +30,27 @@ pub enum Operation {
 ///
 /// It grows without limit, so only tests should use it.
 #[derive(Debug, Default, Clone)]
-pub struct OperationLog(Arc<Mutex<Vec<Operation>>>);
+pub struct OperationLog(Arc<Mutex<Vec<StoreOperation>>>);
 
 impl OperationLog {
     /// Records an event outside of the store, for example an acknowledgement.
     pub fn note(&self, what: impl Into<String>) {
-        self.push(Operation::Note(what.into()));
+        self.push(StoreOperation::Note(what.into()));
     }
 
     /// Returns all entries so far, oldest first.
-    pub fn operations(&self) -> Vec<Operation> {
+    pub fn operations(&self) -> Vec<StoreOperation> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn push(&self, operation: Operation) {
+    fn push(&self, operation: StoreOperation) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(operation);
     }
 }
 
 /// Which calls of a [`RecordingStore`] fail, by their number counted from 1.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Faults {
+pub struct ScriptedFailures {
     /// Number of the `apply` call that fails, without applying any of its batch.
     pub apply: Option<u64>,
     /// Number of the `flush` call that fails, without making anything durable.
@@ -64,7 +64,7 @@ pub struct Faults {
 pub struct RecordingStore<S> {
     inner: S,
     log: OperationLog,
-    faults: Faults,
+    faults: ScriptedFailures,
     applies: u64,
     flushes: u64,
     poisoned: bool,
@@ -73,11 +73,11 @@ pub struct RecordingStore<S> {
 impl<S: Store> RecordingStore<S> {
     /// Wraps `inner` and records its operations in `log`.
     pub fn new(inner: S, log: OperationLog) -> RecordingStore<S> {
-        RecordingStore::with_faults(inner, log, Faults::default())
+        RecordingStore::with_faults(inner, log, ScriptedFailures::default())
     }
 
     /// Wraps `inner`. The operations in `faults` fail with [`StoreError::Io`].
-    pub fn with_faults(inner: S, log: OperationLog, faults: Faults) -> RecordingStore<S> {
+    pub fn with_faults(inner: S, log: OperationLog, faults: ScriptedFailures) -> RecordingStore<S> {
         RecordingStore { inner, log, faults, applies: 0, flushes: 0, poisoned: false }
     }
 
@@ -100,8 +100,12 @@ impl<S: Store> RecordingStore<S> {
         if self.poisoned { Err(StoreError::Poisoned) } else { Ok(()) }
     }
 
-    fn record(&mut self, operation: Operation, result: Result<(), StoreError>) -> Result<(), StoreError> {
-        self.log.push(if result.is_ok() { operation } else { Operation::Failed });
+    fn record(
+        &mut self,
+        operation: StoreOperation,
+        result: Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        self.log.push(if result.is_ok() { operation } else { StoreOperation::Failed });
         result
     }
 
@@ -121,15 +125,21 @@ impl<S: Store> Store for RecordingStore<S> {
         self.inner.get(key)
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
         self.check_open()?;
         self.inner.scan(start, end, order, visit)
     }
 
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
         self.check_open()?;
         self.applies += 1;
-        let operation = Operation::Apply { keys: batch.len(), bytes: batch.bytes() };
+        let operation = StoreOperation::Apply { keys: batch.len(), bytes: batch.bytes() };
         let result = if self.faults.apply == Some(self.applies) {
             Err(self.injected("apply"))
         } else {
@@ -146,14 +156,14 @@ impl<S: Store> Store for RecordingStore<S> {
         } else {
             self.inner.flush()
         };
-        self.record(Operation::Flush, result)
+        self.record(StoreOperation::Flush, result)
     }
 
     fn power_loss_risk(&self) -> Option<PowerLossRisk> {
         self.inner.power_loss_risk()
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> StoreUsage {
         self.inner.space()
     }
 }
@@ -166,7 +176,7 @@ mod tests {
     use crate::store::{MemoryStore, conformance};
 
     #[test]
-    fn a_recording_store_is_a_store() {
+    fn recording_store_passes_the_conformance_suite() {
         let make = || RecordingStore::new(MemoryStore::new(), OperationLog::default());
         conformance::run(make, |store| {
             let mut disk = store.into_inner();
@@ -185,16 +195,16 @@ mod tests {
         log.note("acknowledged");
 
         let expected = [
-            Operation::Apply { keys: 1, bytes: 9 },
-            Operation::Flush,
-            Operation::Note("acknowledged".into()),
+            StoreOperation::Apply { keys: 1, bytes: 9 },
+            StoreOperation::Flush,
+            StoreOperation::Note("acknowledged".into()),
         ];
         assert_eq!(store.log().operations(), expected);
     }
 
     #[test]
     fn an_injected_apply_failure_changes_nothing_on_disk() {
-        let faults = Faults { apply: Some(2), ..Faults::default() };
+        let faults = ScriptedFailures { apply: Some(2), ..ScriptedFailures::default() };
         let mut store = RecordingStore::with_faults(MemoryStore::new(), OperationLog::default(), faults);
         store.apply(price("1.00")).unwrap();
         store.flush().unwrap();
@@ -208,7 +218,7 @@ mod tests {
 
     #[test]
     fn an_injected_flush_failure_poisons() {
-        let faults = Faults { flush: Some(1), ..Faults::default() };
+        let faults = ScriptedFailures { flush: Some(1), ..ScriptedFailures::default() };
         let log = OperationLog::default();
         let store = RecordingStore::with_faults(MemoryStore::new(), log.clone(), faults);
 
@@ -216,11 +226,11 @@ mod tests {
 
         disk.crash();
         assert_eq!(disk.get(b"price").unwrap(), None);
-        assert!(!log.operations().contains(&Operation::Flush));
+        assert!(!log.operations().contains(&StoreOperation::Flush));
     }
 
-    fn price(amount: &str) -> Batch {
-        let mut batch = Batch::default();
+    fn price(amount: &str) -> WriteBatch {
+        let mut batch = WriteBatch::default();
         batch.put("price", amount);
         batch
     }

@@ -8,7 +8,7 @@ use super::*;
 
 #[test]
 fn a_batch_counts_the_bytes_of_its_final_changes() {
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     batch.put("till-1", "open");
     batch.put("till-1", "shut down");
     batch.delete("till-2");
@@ -28,7 +28,7 @@ fn the_end_of_a_prefix_follows_every_key_with_that_prefix() {
 }
 
 #[test]
-fn errors_name_the_key_and_the_way_out() {
+fn errors_include_the_key_and_a_remedy() {
     let damaged = StoreError::Damaged { key: Some(b"till\0\x01".to_vec()), reason: "gone".into() };
     assert_eq!(damaged.to_string(), r#"stored state is damaged at key "till\x00\x01": gone"#);
     let locked = StoreError::Locked { dir: "/srv/store".into(), holder: Some(7) };
@@ -37,11 +37,11 @@ fn errors_name_the_key_and_the_way_out() {
 
 /// One step of a generated history.
 #[derive(Debug, Clone)]
-enum Step {
+enum StoreAction {
     Apply(Vec<(Vec<u8>, Option<Value>)>),
     Flush,
     FlushAndReopen,
-    Scan { start: Vec<u8>, end: Vec<u8>, order: Order, entries: usize },
+    Scan { start: Vec<u8>, end: Vec<u8>, order: ScanOrder, entries: usize },
 }
 
 /// A value described by its first byte and its length, so that failures print short.
@@ -55,7 +55,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(256)))]
     #[test]
     fn memory_matches_the_model(steps in history(40)) {
-        follow(steps, MemoryStore::new(), |mut store| {
+        check_against_model(steps, MemoryStore::new(), |mut store| {
             store.crash();
             store
         });
@@ -70,7 +70,7 @@ proptest! {
             let dir = tempfile::tempdir().unwrap();
             let options = DiskOptions { engine: Some(engine), ..DiskOptions::default() };
             let open = || DiskStore::open(dir.path(), options.clone()).unwrap();
-            follow(steps.clone(), open(), |store| {
+            check_against_model(steps.clone(), open(), |store| {
                 store.close().unwrap();
                 open()
             });
@@ -81,12 +81,12 @@ proptest! {
 }
 
 /// Runs a history on a store and on the model, and compares every result.
-fn follow<S: Store>(steps: Vec<Step>, mut store: S, mut reopen: impl FnMut(S) -> S) {
+fn check_against_model<S: Store>(steps: Vec<StoreAction>, mut store: S, mut reopen: impl FnMut(S) -> S) {
     let mut model: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     for step in steps {
         match step {
-            Step::Apply(changes) => {
-                let mut batch = Batch::default();
+            StoreAction::Apply(changes) => {
+                let mut batch = WriteBatch::default();
                 for (key, value) in changes {
                     match value.map(Value::to_bytes) {
                         Some(value) => {
@@ -101,12 +101,12 @@ fn follow<S: Store>(steps: Vec<Step>, mut store: S, mut reopen: impl FnMut(S) ->
                 }
                 store.apply(batch).unwrap();
             }
-            Step::Flush => store.flush().unwrap(),
-            Step::FlushAndReopen => {
+            StoreAction::Flush => store.flush().unwrap(),
+            StoreAction::FlushAndReopen => {
                 store.flush().unwrap();
                 store = reopen(store);
             }
-            Step::Scan { start, end, order, entries } => {
+            StoreAction::Scan { start, end, order, entries } => {
                 compare_scan(&store, &model, (&start, &end), order, entries);
             }
         }
@@ -114,19 +114,19 @@ fn follow<S: Store>(steps: Vec<Step>, mut store: S, mut reopen: impl FnMut(S) ->
             assert!(store.get(key).unwrap().as_ref() == Some(value), "value of {key:?}");
         }
     }
-    compare_scan(&store, &model, (b"", b"\xff"), Order::Ascending, usize::MAX);
+    compare_scan(&store, &model, (b"", b"\xff"), ScanOrder::Ascending, usize::MAX);
 }
 
 fn compare_scan(
     store: &impl Store,
     model: &BTreeMap<Vec<u8>, Vec<u8>>,
     (start, end): (&[u8], &[u8]),
-    order: Order,
+    order: ScanOrder,
     entries_max: usize,
 ) {
     let mut expected: Vec<_> =
         model.iter().filter(|(key, _)| start <= key.as_slice() && key.as_slice() < end).collect();
-    if order == Order::Descending {
+    if order == ScanOrder::Descending {
         expected.reverse();
     }
     expected.truncate(entries_max);
@@ -145,15 +145,15 @@ impl Value {
     }
 }
 
-fn history(steps_max: usize) -> impl Strategy<Value = Vec<Step>> {
+fn history(steps_max: usize) -> impl Strategy<Value = Vec<StoreAction>> {
     let changes = prop::collection::vec((key(), prop::option::weighted(0.7, value())), 0..8);
-    let order = prop_oneof![Just(Order::Ascending), Just(Order::Descending)];
+    let order = prop_oneof![Just(ScanOrder::Ascending), Just(ScanOrder::Descending)];
     let step = prop_oneof![
-        6 => changes.prop_map(Step::Apply),
-        1 => Just(Step::Flush),
-        1 => Just(Step::FlushAndReopen),
+        6 => changes.prop_map(StoreAction::Apply),
+        1 => Just(StoreAction::Flush),
+        1 => Just(StoreAction::FlushAndReopen),
         3 => (key(), key(), order, 1_usize..6)
-            .prop_map(|(start, end, order, entries)| Step::Scan { start, end, order, entries }),
+            .prop_map(|(start, end, order, entries)| StoreAction::Scan { start, end, order, entries }),
     ];
     prop::collection::vec(step, 1..steps_max)
 }

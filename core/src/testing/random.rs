@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn chances_come_about_as_often_as_they_should() {
+    fn chance_matches_its_probability() {
         let mut random = Random::new(7);
         let hits = (0..10_000).filter(|_| random.chance(250)).count();
         assert!((2_300..2_700).contains(&hits), "{hits}");

@@ -11,13 +11,13 @@ use axum::Router;
 use axum::handler::Handler;
 use axum::http::Method;
 use axum::routing::{MethodFilter, MethodRouter, on};
-use driftless_identity::caller::{Local, Right};
+use driftless_identity::caller::{Right, ServingNode};
 
 use crate::{Api, Caller};
 
 /// Permission that a route requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Needs {
+pub enum RoutePermission {
     /// Callers need no credential.
     Nothing,
     /// Callers need any credential of the fleet.
@@ -32,16 +32,16 @@ pub enum Needs {
 
 /// A route and the permission that it requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rule {
+pub struct RouteRule {
     /// HTTP method. `HEAD` requests use the rule for `GET`.
     pub method: Method,
     /// The path, with parameter names in braces.
     pub path: &'static str,
     /// Permission that the route requires.
-    pub needs: Needs,
+    pub needs: RoutePermission,
 }
 
-impl Rule {
+impl RouteRule {
     /// Looks up a rule by method and registered route pattern, ignoring a trailing slash.
     pub(crate) fn of_route(method: &Method, route: &str) -> Option<&'static Self> {
         let route = route.strip_suffix('/').unwrap_or(route);
@@ -52,7 +52,7 @@ impl Rule {
     /// Looks up the rule of the route that matches a concrete request path.
     pub(crate) fn of_path(method: &Method, path: &str) -> Option<&'static Self> {
         let path = path.strip_suffix('/').unwrap_or(path);
-        let leads = |rule: &&Self| {
+        let matches_path = |rule: &&Self| {
             let mut parts = path.split('/');
             let mut wanted = rule.path.split('/');
             let same = wanted.by_ref().all(|want| {
@@ -60,21 +60,21 @@ impl Rule {
             });
             same && (parts.next().is_none() || has_wildcard(rule.path))
         };
-        let found = crate::rules().iter().filter(|rule| rule.method == *method).filter(leads);
+        let found = crate::rules().iter().filter(|rule| rule.method == *method).filter(matches_path);
         // A literal path takes precedence over one with parameters.
         found.min_by_key(|rule| rule.path.matches('{').count())
     }
 
     /// Checks that the caller has the route's permission, regardless of the specific documents requested. The error
     /// gives the reason.
-    pub(crate) fn allows(&self, caller: &Caller, local: &Local) -> Result<(), String> {
+    pub(crate) fn allows(&self, caller: &Caller, local: &ServingNode) -> Result<(), String> {
         match self.needs {
-            Needs::Nothing | Needs::Credential => Ok(()),
-            Needs::Glance if caller.site.is_some() => Ok(()),
-            Needs::Glance => caller.may(Right::Read, None),
-            Needs::Everywhere(Right::Read) => caller.may(Right::Read, None),
-            Needs::Everywhere(right) => caller.may_at_home(local, right, None),
-            Needs::There(right) => caller.may_somewhere(local, right),
+            RoutePermission::Nothing | RoutePermission::Credential => Ok(()),
+            RoutePermission::Glance if caller.site.is_some() => Ok(()),
+            RoutePermission::Glance => caller.may(Right::Read, None),
+            RoutePermission::Everywhere(Right::Read) => caller.may(Right::Read, None),
+            RoutePermission::Everywhere(right) => caller.may_at_home(local, right, None),
+            RoutePermission::There(right) => caller.may_somewhere(local, right),
         }
     }
 }
@@ -83,14 +83,14 @@ impl Rule {
 #[derive(Default)]
 pub(crate) struct Routes {
     pub(crate) router: Router<Api>,
-    pub(crate) rules: Vec<Rule>,
+    pub(crate) rules: Vec<RouteRule>,
 }
 
 impl Routes {
     pub(crate) fn get<T: 'static>(
         self,
         path: &'static str,
-        needs: Needs,
+        needs: RoutePermission,
         handler: impl Handler<T, Api>,
     ) -> Self {
         self.add(Method::GET, path, needs, handler)
@@ -99,7 +99,7 @@ impl Routes {
     pub(crate) fn post<T: 'static>(
         self,
         path: &'static str,
-        needs: Needs,
+        needs: RoutePermission,
         handler: impl Handler<T, Api>,
     ) -> Self {
         self.add(Method::POST, path, needs, handler)
@@ -110,7 +110,7 @@ impl Routes {
         mut self,
         method: Method,
         path: &'static str,
-        needs: Needs,
+        needs: RoutePermission,
         handler: impl Handler<T, Api>,
     ) -> Self {
         let filter = MethodFilter::try_from(method.clone()).expect("routes use standard HTTP methods");
@@ -118,7 +118,7 @@ impl Routes {
             self.router = self.router.route(&format!("{path}/"), on(filter, handler.clone()));
         }
         self.router = self.router.route(path, on(filter, handler));
-        self.rules.push(Rule { method, path, needs });
+        self.rules.push(RouteRule { method, path, needs });
         self
     }
 

@@ -2,36 +2,38 @@
 
 use std::sync::Arc;
 
-use driftless_content::Content;
+use driftless_content::ContentStore;
 use driftless_control::error::StatusError;
-use driftless_control::{Command, Freshness, LocalNode, Pending, Presence, Query, Stopping};
+use driftless_control::{
+    BackendFuture, Freshness, LocalNode, ReplicaCommand, ReplicaQuery, SitePresence, Stopping,
+};
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
-use driftless_fleet::held::Held;
-use driftless_fleet::hub_answers::{Deliveries, Told};
-use driftless_identity::caller::{Local, Shown, Voucher};
+use driftless_fleet::hub_answers::{Deliveries, HubResponse};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::caller::{CallerCredential, CredentialOrigin, ServingNode};
 use driftless_identity::{AccessError, NodeIdentity, PeerIdentity};
-use driftless_sync::bundle::{Holdings, Record};
-use driftless_sync::proto::{EventPlace, SiteReach};
+use driftless_sync::bundle::{AuxiliaryRecord, ScopeVectors};
+use driftless_sync::proto::{EventLocator, SiteReach};
 use serde_json::Value;
 use tokio::sync::watch as signal;
 
-use crate::{ClusterLine, Metric, PeopleOperation, server};
+use crate::{ClusterChannel, CredentialOperation, Metric, server};
 
 /// Interface through which the API accesses the node that hosts it.
 pub trait Backend: Send + Sync + 'static {
     /// Runs a read on durable state.
-    fn read(&self, query: Query) -> Pending<'_, Result<(), Stopping>>;
+    fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>>;
 
     /// Runs a short read of durable state on the calling thread if that is possible without waiting, and otherwise does
     /// not call the closure. The default never calls it.
-    fn try_read(&self, _query: &mut dyn FnMut(&Held)) {}
+    fn try_read(&self, _query: &mut dyn FnMut(&NodeReplica)) {}
 
     /// Runs a write. Returns once the staged events are durable.
-    fn write(&self, command: Command) -> Pending<'_, Result<(), Stopping>>;
+    fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>>;
 
     /// Returns the identity of this node, which is constant until the node stops.
-    fn local(&self) -> &Local;
+    fn local(&self) -> &ServingNode;
 
     /// Returns the wall clock, in milliseconds since 1970.
     fn now_ms(&self) -> u64;
@@ -43,13 +45,13 @@ pub trait Backend: Send + Sync + 'static {
     fn freshness(&self) -> Freshness;
 
     /// Refreshes the data behind [`Backend::presence`], so that it reflects all durable events.
-    fn look_again(&self) -> Pending<'_, ()> {
+    fn look_again(&self) -> BackendFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 
     /// Returns a site's connectivity and sync state. The default reports them as unknown.
-    fn presence(&self, _namespace: &str, _site: &str) -> Presence {
-        Presence::default()
+    fn presence(&self, _namespace: &str, _site: &str) -> SitePresence {
+        SitePresence::default()
     }
 
     /// Returns whether this node has a session with the hub identified by `key`. The default is `false`.
@@ -59,7 +61,7 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns the rows of [`NodeOperation::Peers`] that concern a site, without byte counts and ages. The default is
     /// empty.
-    fn links(&self, _site: Scope) -> Pending<'_, Result<Vec<Value>, StatusError>> {
+    fn links(&self, _site: Scope) -> BackendFuture<'_, Result<Vec<Value>, StatusError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
@@ -69,21 +71,21 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Authenticates a bearer token and returns its holder. The default rejects every token.
-    fn bearer(&self, _token: &str) -> Result<server::Holder, AccessError> {
+    fn bearer(&self, _token: &str) -> Result<server::CredentialHolder, AccessError> {
         Err(AccessError::NotAToken)
     }
 
     /// Returns who issued a presented credential. The default reports another hub.
-    fn voucher(&self, _shown: Shown<'_>) -> Voucher {
-        Voucher::Elsewhere
+    fn voucher(&self, _shown: CallerCredential<'_>) -> CredentialOrigin {
+        CredentialOrigin::Elsewhere
     }
 
     /// Runs an administrative operation on the node: see [`NodeOperation`].
-    fn operate(&self, operation: Operation) -> Pending<'_, Result<Value, StatusError>>;
+    fn operate(&self, operation: NodeOperation) -> BackendFuture<'_, Result<Value, StatusError>>;
 
     /// Lists the credentials of users and service accounts, or revokes those of one holder. The default fails as
     /// unavailable.
-    fn people(&self, _operation: PeopleOperation) -> Pending<'_, Result<Value, StatusError>> {
+    fn people(&self, _operation: CredentialOperation) -> BackendFuture<'_, Result<Value, StatusError>> {
         let why = "this node keeps no list of users and service accounts";
         Box::pin(std::future::ready(Err(StatusError::unavailable(why))))
     }
@@ -94,12 +96,12 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Returns an edge's channel to its `driftless cluster` process; `None` on a hub.
-    fn cluster(&self) -> Option<&ClusterLine> {
+    fn cluster(&self) -> Option<&ClusterChannel> {
         None
     }
 
     /// Returns the node's blob store. The default is `None`.
-    fn content(&self) -> Option<&Content> {
+    fn content(&self) -> Option<&ContentStore> {
         None
     }
 
@@ -111,7 +113,7 @@ pub trait Backend: Send + Sync + 'static {
         _namespace: &'a str,
         _site: &'a str,
         _allow_incomplete: bool,
-    ) -> Pending<'a, Result<driftless_store::Store, StatusError>> {
+    ) -> BackendFuture<'a, Result<driftless_store::Store, StatusError>> {
         Box::pin(std::future::ready(Err(StatusError::unavailable("this node serves no entries"))))
     }
 
@@ -120,14 +122,17 @@ pub trait Backend: Send + Sync + 'static {
     /// Queries every reachable hub. The default returns an empty result.
     fn deliveries(
         &self,
-        _place: EventPlace,
+        _place: EventLocator,
         _site: Option<(String, String)>,
-    ) -> Pending<'_, Result<Deliveries, StatusError>> {
+    ) -> BackendFuture<'_, Result<Deliveries, StatusError>> {
         Box::pin(std::future::ready(Ok(Deliveries::default())))
     }
 
     /// Queries every reachable hub for which sites have stored the given events. The default returns no responses.
-    fn reach(&self, _places: Vec<EventPlace>) -> Pending<'_, Result<Vec<Told<Vec<SiteReach>>>, StatusError>> {
+    fn reach(
+        &self,
+        _places: Vec<EventLocator>,
+    ) -> BackendFuture<'_, Result<Vec<HubResponse<Vec<SiteReach>>>, StatusError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
@@ -138,30 +143,36 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns whether the node that created a bundle has been revoked. The default is `false`, which leaves the check
     /// to the importer.
-    fn refuses_bundle_of(&self, _maker: PeerIdentity) -> Pending<'_, Result<bool, Stopping>> {
+    fn refuses_bundle_of(&self, _maker: PeerIdentity) -> BackendFuture<'_, Result<bool, Stopping>> {
         Box::pin(std::future::ready(Ok(false)))
     }
 
     /// Returns additional records to include in a snapshot of the node. The default is empty.
-    fn snapshot_records(&self, _with_keys: bool) -> Pending<'_, Result<Vec<Record>, StatusError>> {
+    fn snapshot_records(
+        &self,
+        _with_keys: bool,
+    ) -> BackendFuture<'_, Result<Vec<AuxiliaryRecord>, StatusError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
     /// Returns the events that each peer has acknowledged, for the nodes of `site`, or for hubs if it is `None`. The
     /// default is empty.
-    fn acknowledged(&self, _site: Option<Scope>) -> Pending<'_, Result<Vec<(Author, Holdings)>, Stopping>> {
+    fn acknowledged(
+        &self,
+        _site: Option<Scope>,
+    ) -> BackendFuture<'_, Result<Vec<(Author, ScopeVectors)>, Stopping>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
     /// Returns the node's own metrics, without those of the API.
-    fn metrics(&self) -> Pending<'_, Vec<Metric>> {
+    fn metrics(&self) -> BackendFuture<'_, Vec<Metric>> {
         Box::pin(std::future::ready(Vec::new()))
     }
 }
 
 /// Administrative operation that the node executes. The API forwards its JSON result unchanged.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Operation {
+pub enum NodeOperation {
     /// Return an overview of the fleet.
     Status,
     /// Return peers and links.
@@ -237,19 +248,19 @@ pub enum Operation {
 pub(crate) struct BackendNode(pub(crate) Arc<dyn Backend>);
 
 impl LocalNode for BackendNode {
-    fn read(&self, query: Query) -> Pending<'_, Result<(), Stopping>> {
+    fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>> {
         self.0.read(query)
     }
 
-    fn try_read(&self, query: &mut dyn FnMut(&Held)) {
+    fn try_read(&self, query: &mut dyn FnMut(&NodeReplica)) {
         self.0.try_read(query);
     }
 
-    fn write(&self, command: Command) -> Pending<'_, Result<(), Stopping>> {
+    fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
         self.0.write(command)
     }
 
-    fn local(&self) -> &Local {
+    fn local(&self) -> &ServingNode {
         self.0.local()
     }
 
@@ -265,11 +276,11 @@ impl LocalNode for BackendNode {
         self.0.freshness()
     }
 
-    fn refresh_presence(&self) -> Pending<'_, ()> {
+    fn refresh_presence(&self) -> BackendFuture<'_, ()> {
         self.0.look_again()
     }
 
-    fn presence(&self, namespace: &str, site: &str) -> Presence {
+    fn presence(&self, namespace: &str, site: &str) -> SitePresence {
         self.0.presence(namespace, site)
     }
 
@@ -279,13 +290,16 @@ impl LocalNode for BackendNode {
 
     fn deliveries(
         &self,
-        event: EventPlace,
+        event: EventLocator,
         site: Option<(String, String)>,
-    ) -> Pending<'_, Result<Deliveries, StatusError>> {
+    ) -> BackendFuture<'_, Result<Deliveries, StatusError>> {
         self.0.deliveries(event, site)
     }
 
-    fn reach(&self, events: Vec<EventPlace>) -> Pending<'_, Result<Vec<Told<Vec<SiteReach>>>, StatusError>> {
+    fn reach(
+        &self,
+        events: Vec<EventLocator>,
+    ) -> BackendFuture<'_, Result<Vec<HubResponse<Vec<SiteReach>>>, StatusError>> {
         self.0.reach(events)
     }
 }

@@ -14,6 +14,7 @@
 
 mod access;
 mod backend;
+mod compat;
 pub mod http;
 mod kubernetes;
 mod registry;
@@ -25,40 +26,35 @@ use std::sync::{Arc, LazyLock, Mutex};
 
 use axum::Router;
 use driftless_control::Control;
-use driftless_identity::quota::Shares;
+use driftless_identity::quota::KeyedQuota;
 use tokio::sync::Semaphore;
 
 use backend::BackendNode;
 
-// Deprecated re-exports, kept for source compatibility.
-#[doc(hidden)]
-pub use driftless_control::threads;
-#[doc(hidden)]
-pub use driftless_format::time;
-#[doc(hidden)]
-pub use driftless_identity::caller;
-#[doc(hidden)]
-pub use http::server;
-
-pub use access::{Needs, Rule};
-pub use backend::{Backend, Operation};
-pub use driftless_control::error::{Cause, Named, StatusError};
+pub use access::{RoutePermission, RouteRule};
+pub use backend::{Backend, NodeOperation};
+pub use driftless_control::error::{ResourceName, StatusCause, StatusError};
 pub use driftless_control::impact::concerns_many;
-pub use driftless_control::kinds::{SERVED, Served};
+pub use driftless_control::kinds::{SERVED, ServedKind};
 pub use driftless_control::read_model::presence::phase;
 pub use driftless_control::recent_changes::RECENT_MAX;
 pub use driftless_control::resource_version::is_same_log;
 pub use driftless_control::trace::{ChangeName, node_of};
-pub use driftless_control::{Command, Freshness, GROUP, GROUP_VERSION, Pending, Presence, Query, Stopping};
-pub use driftless_fleet::held::Held;
-pub use driftless_identity::caller::{Caller, Local, Right, Shown, Voucher};
+pub use driftless_control::{
+    BackendFuture, Freshness, GROUP, GROUP_VERSION, ReplicaCommand, ReplicaQuery, SitePresence, Stopping,
+};
+pub use driftless_fleet::node_replica::NodeReplica;
+pub use driftless_identity::caller::{Caller, CallerCredential, CredentialOrigin, Right, ServingNode};
 pub use http::metric::{Metric, MetricKind};
 pub use kubernetes::discovery::COMMIT;
 pub use kubernetes::openapi::schemas;
-pub use v1::access::PeopleOperation;
+pub use v1::access::CredentialOperation;
 pub use v1::bundle::{IDENTITY_PREFIX, KEPT_RECORDS, RECORD_PREFIX, check_maker};
-pub use v1::cluster::{ClusterLine, Heard};
+pub use v1::cluster::{ClusterChannel, ClusterReports};
 pub use v1::entries::messages as entries;
+
+#[doc(hidden)]
+pub use compat::root::*;
 
 /// Maximum size of a request body, in bytes.
 pub const BODY_BYTES_MAX: usize = 3 << 20;
@@ -72,54 +68,54 @@ const BUNDLES_MAX: usize = 4;
 pub const WAITERS_MAX: usize = 1_024;
 
 /// Access rules of all routes.
-static RULES: LazyLock<Vec<Rule>> = LazyLock::new(|| http::router::routes().rules);
+static RULES: LazyLock<Vec<RouteRule>> = LazyLock::new(|| http::router::routes().rules);
 
 /// Returns every route with its access rule.
-pub fn rules() -> &'static [Rule] {
+pub fn rules() -> &'static [RouteRule] {
     &RULES
 }
 
 /// The API of one node: its control plane, to which it dereferences, and the state of HTTP. Clones share all state.
 #[derive(Clone)]
-pub struct Api(Arc<Shared>);
+pub struct Api(Arc<ApiState>);
 
-struct Shared {
+struct ApiState {
     backend: Arc<dyn Backend>,
     control: Control,
     requests: Arc<Semaphore>,
-    callers: Shares<String>,
+    callers: KeyedQuota<String>,
     waiters: Arc<Semaphore>,
-    examinations: Arc<Semaphore>,
+    verifications: Arc<Semaphore>,
     /// Limits concurrent exports and imports of bundles and snapshots.
     bundles: Arc<Semaphore>,
     /// Single permit for queries whose body may exceed the normal size limit.
-    large_questions: Semaphore,
+    large_queries: Semaphore,
     listings: v1::sites::Listings,
     activity: v1::progress::activity::LastCount,
-    sessions: ui::session::Sessions,
-    registry: registry::Registry,
+    sessions: ui::session::WebSessions,
+    registry: registry::RegistryState,
     recent: Mutex<v1::progress::CachedProgress>,
-    counters: http::metrics::Counters,
+    counters: http::metrics::ApiCounters,
 }
 
 impl Api {
     /// Creates the API for a node.
     pub fn new(backend: Arc<dyn Backend>) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(ApiState {
             control: Control::new(Arc::new(BackendNode(Arc::clone(&backend)))),
             backend,
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            callers: Shares::new(REQUESTS_PER_CALLER_MAX),
+            callers: KeyedQuota::new(REQUESTS_PER_CALLER_MAX),
             waiters: Arc::new(Semaphore::new(WAITERS_MAX)),
-            examinations: Arc::new(Semaphore::new(1)),
+            verifications: Arc::new(Semaphore::new(1)),
             bundles: Arc::new(Semaphore::new(BUNDLES_MAX)),
-            large_questions: Semaphore::new(1),
+            large_queries: Semaphore::new(1),
             listings: Default::default(),
             activity: Default::default(),
             sessions: Default::default(),
             registry: Default::default(),
             recent: Mutex::default(),
-            counters: http::metrics::Counters::default(),
+            counters: http::metrics::ApiCounters::default(),
         }))
     }
 

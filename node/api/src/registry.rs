@@ -20,14 +20,14 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use driftless_content::registry::Released;
+use driftless_content::registry::ReleaseRepositories;
 
 use self::error::Error;
-use self::route::{Route, Target};
+use self::route::{RegistryEndpoint, RegistryRoute};
 use crate::http::gate::holder_of;
-use crate::http::metrics::Timed;
+use crate::http::metrics::RequestTimer;
 use crate::http::request::bearer;
-use crate::http::server::Stop;
+use crate::http::server::RequestStop;
 use crate::{Api, Caller};
 use driftless_control::error::StatusError;
 
@@ -35,9 +35,9 @@ const API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api
 
 /// State of the OCI registry that persists between requests.
 #[derive(Default)]
-pub(crate) struct Registry {
+pub(crate) struct RegistryState {
     /// Repositories derived from the releases, cached for the content plan of the last request.
-    released: Mutex<Option<Arc<Released>>>,
+    released: Mutex<Option<Arc<ReleaseRepositories>>>,
     pub(super) uploads: uploads::Uploads,
 }
 
@@ -49,37 +49,37 @@ pub(crate) fn routes() -> Router<Api> {
 }
 
 async fn serve(State(api): State<Api>, request: Request) -> Response {
-    let timed = Timed::begin(&request);
-    let mut response = answer(&api, request).await.unwrap_or_else(IntoResponse::into_response);
+    let timed = RequestTimer::begin(&request);
+    let mut response = dispatch(&api, request).await.unwrap_or_else(IntoResponse::into_response);
     let headers = response.headers_mut();
     headers.insert(API_VERSION, HeaderValue::from_static("registry/2.0"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    api.0.counters.answered(&timed, response.status());
+    api.0.counters.record_response(&timed, response.status());
     response
 }
 
-async fn answer(api: &Api, request: Request) -> Result<Response, Error> {
+async fn dispatch(api: &Api, request: Request) -> Result<Response, Error> {
     let caller = caller_of(api, &request)?;
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let Some(route) = Route::of(request.uri())? else {
+    let Some(route) = RegistryRoute::of(request.uri())? else {
         return if is_read {
             Ok(axum::Json(serde_json::json!({})).into_response())
         } else {
             Err(Error::method())
         };
     };
-    if is_read && !matches!(route.target, Target::Upload(_)) {
-        return pull::answer(api, &caller, &route, request.method(), request.headers()).await;
+    if is_read && !matches!(route.target, RegistryEndpoint::Upload(_)) {
+        return pull::serve(api, &caller, &route, request.method(), request.headers()).await;
     }
     // Prevent cross-site request forgery: a browser would send its certificate or password on behalf of any page.
     if request.headers().contains_key(header::ORIGIN) {
         return Err(Error::new(StatusCode::FORBIDDEN, "DENIED", "web pages may not push"));
     }
-    let stop = request.extensions().get::<Stop>().cloned();
+    let stop = request.extensions().get::<RequestStop>().cloned();
     // The handler cannot tell a body aborted by a revocation from any other broken one, so check the credential here.
-    let pushed = push::answer(api, &caller, &route, request).await;
-    pushed.map_err(|error| Stop::check(stop.as_ref()).map_or_else(Error::from, |()| error))
+    let pushed = push::serve(api, &caller, &route, request).await;
+    pushed.map_err(|error| RequestStop::check(stop.as_ref()).map_or_else(Error::from, |()| error))
 }
 
 /// Authenticates the caller by client certificate, or by an access token sent as a bearer token or as the Basic
@@ -99,8 +99,8 @@ fn caller_of(api: &Api, request: &Request) -> Result<Caller, Error> {
     };
     let holder = holder_of(api, token, request.extensions().get())?;
     let caller = holder().ok_or_else(StatusError::refused_meanwhile)?;
-    if let Some(stop) = request.extensions().get::<Stop>() {
-        stop.asked_by(holder);
+    if let Some(stop) = request.extensions().get::<RequestStop>() {
+        stop.set_holder(holder);
     }
     Ok(caller)
 }

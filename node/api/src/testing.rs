@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use driftless_core::ids::Boot;
 use driftless_core::ids::FleetId;
-use driftless_core::replica::Config;
+use driftless_core::ids::WriterEpoch;
 use driftless_core::replica::Replica;
+use driftless_core::replica::ReplicaConfig;
 use driftless_core::store::MemoryStore;
 use driftless_core::store::Store;
 use ed25519_dalek::SigningKey;
@@ -19,26 +19,29 @@ use tokio::sync::watch as signal;
 
 use crate::*;
 
+#[doc(hidden)]
+pub use crate::compat::testing::*;
+
 /// 2026-11-22T14:00:00Z.
 pub const NOON_MS: u64 = 1_795_356_000_000;
 
 /// In-memory node that implements [`Backend`] for tests.
-pub struct Bench {
-    held: Mutex<Held>,
+pub struct TestBackend {
+    held: Mutex<NodeReplica>,
     positions: signal::Sender<u64>,
-    local: Local,
+    local: ServingNode,
     now_ms: AtomicU64,
     /// Value that [`Backend::freshness`] returns.
     pub freshness: Mutex<Freshness>,
     /// Operations that [`Backend::operate`] received.
-    pub operations: Mutex<Vec<Operation>>,
+    pub operations: Mutex<Vec<NodeOperation>>,
     /// Active configuration of an edge.
     pub active: Option<signal::Sender<Option<Arc<Value>>>>,
     /// Values that [`Backend::presence`] returns, by site name.
-    pub presences: Mutex<BTreeMap<String, Presence>>,
+    pub presences: Mutex<BTreeMap<String, SitePresence>>,
 }
 
-impl Bench {
+impl TestBackend {
     /// Makes a hub.
     pub fn hub() -> Self {
         Self::with_key(authority())
@@ -50,7 +53,7 @@ impl Bench {
     }
 
     /// Merges the events of another node that this one lacks.
-    pub fn hear(&self, other: &Self) {
+    pub fn merge_from(&self, other: &Self) {
         let expected = "no test panics while it holds the replica";
         let other = other.held.lock().expect(expected);
         let mut held = self.held.lock().expect(expected);
@@ -69,9 +72,9 @@ impl Bench {
 
     fn open(key: SigningKey, store: Box<dyn Store>) -> Self {
         let fleet = FleetId(authority().verifying_key().to_bytes());
-        let config = Config { fleet, key, boot: Boot([1; 16]) };
+        let config = ReplicaConfig { fleet, key, boot: WriterEpoch([1; 16]) };
         let held = Replica::open(store, config).expect("an empty store opens");
-        let local = Local {
+        let local = ServingNode {
             node: "hub-eu-1".into(),
             site: None,
             region: "eu".into(),
@@ -103,7 +106,7 @@ impl Bench {
 
     fn at(self, namespace: &str, site: &str) -> Self {
         let node = format!("{site}-a");
-        let local = Local { node, site: Some((namespace.into(), site.into())), ..self.local };
+        let local = ServingNode { node, site: Some((namespace.into(), site.into())), ..self.local };
         Self { local, active: Some(signal::Sender::new(None)), ..self }
     }
 
@@ -123,13 +126,13 @@ pub fn second_hub() -> SigningKey {
     SigningKey::from_bytes(&[9; 32])
 }
 
-impl Backend for Bench {
-    fn read(&self, query: Query) -> Pending<'_, Result<(), Stopping>> {
+impl Backend for TestBackend {
+    fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>> {
         query(&self.held.lock().expect("no test panics while it holds the replica"));
         Box::pin(std::future::ready(Ok(())))
     }
 
-    fn write(&self, command: Command) -> Pending<'_, Result<(), Stopping>> {
+    fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
         let mut held = self.held.lock().expect("no test panics while it holds the replica");
         command(&mut held);
         let committed = held.commit().expect("memory does not fail");
@@ -137,7 +140,7 @@ impl Backend for Bench {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    fn local(&self) -> &Local {
+    fn local(&self) -> &ServingNode {
         &self.local
     }
 
@@ -153,12 +156,12 @@ impl Backend for Bench {
         *self.freshness.lock().expect("no test panics while it holds this")
     }
 
-    fn presence(&self, _namespace: &str, site: &str) -> Presence {
+    fn presence(&self, _namespace: &str, site: &str) -> SitePresence {
         let presences = self.presences.lock().expect("no test panics while it holds this");
         presences.get(site).cloned().unwrap_or_default()
     }
 
-    fn operate(&self, operation: Operation) -> Pending<'_, Result<Value, StatusError>> {
+    fn operate(&self, operation: NodeOperation) -> BackendFuture<'_, Result<Value, StatusError>> {
         let answer = serde_json::json!({"asked": format!("{operation:?}")});
         self.operations.lock().expect("no test panics while it holds this").push(operation);
         Box::pin(std::future::ready(Ok(answer)))

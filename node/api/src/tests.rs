@@ -27,7 +27,7 @@ use serde_json::json;
 use tokio::sync::watch as signal;
 use tower_service::Service as _;
 
-use crate::testing::{Bench, NOON_MS};
+use crate::testing::{NOON_MS, TestBackend};
 use crate::*;
 
 pub(crate) const PROFILES: &str = "/apis/driftless.dev/v1/namespaces/acme/profiles";
@@ -52,35 +52,35 @@ pub(crate) fn site(name: &str, country: &str) -> Value {
     })
 }
 
-pub(crate) async fn report(rig: &Rig, site: &str, status: Value) {
-    holds(rig, Kind::SiteStatus, site, json!({"status": status})).await;
+pub(crate) async fn report(rig: &ApiHarness, site: &str, status: Value) {
+    put_directly(rig, Kind::SiteStatus, site, json!({"status": status})).await;
 }
 
 /// Writes a document in the namespace `acme` directly to the replica, bypassing the API's checks.
-pub(crate) async fn holds(rig: &Rig, kind: Kind, name: &str, resource: Value) {
-    use driftless_core::replica::{ChangeRequest, Write};
+pub(crate) async fn put_directly(rig: &ApiHarness, kind: Kind, name: &str, resource: Value) {
+    use driftless_core::replica::{ChangeRequest, DocumentWrite};
     let document = Document::new(kind, "acme", name).unwrap();
     let change = ChangeRequest::Put(write::with_identity(&document, resource));
-    let write = Write::new(document, change, "ns/acme/site/store-17/node/a", NOON_MS);
+    let write = DocumentWrite::new(document, change, "ns/acme/site/store-17/node/a", NOON_MS);
     rig.bench.write(Box::new(move |held| drop(held.write(write).unwrap()))).await.unwrap();
 }
 
 /// In-memory node with a client for its API.
-pub(crate) struct Rig {
-    pub(crate) bench: Arc<Bench>,
+pub(crate) struct ApiHarness {
+    pub(crate) bench: Arc<TestBackend>,
     pub(crate) api: Api,
     pub(crate) router: Router,
     pub(crate) caller: Option<Caller>,
 }
 
 /// HTTP response with its body fully read.
-pub(crate) struct Answer {
+pub(crate) struct TestResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) text: String,
 }
 
-impl Answer {
+impl TestResponse {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap()
     }
@@ -90,12 +90,12 @@ impl Answer {
     }
 }
 
-impl Rig {
+impl ApiHarness {
     pub(crate) fn hub() -> Self {
-        Self::of(Bench::hub())
+        Self::of(TestBackend::hub())
     }
 
-    pub(crate) fn of(bench: Bench) -> Self {
+    pub(crate) fn of(bench: TestBackend) -> Self {
         let bench = Arc::new(bench);
         let backend: Arc<dyn Backend> = Arc::clone(&bench) as Arc<dyn Backend>;
         let caller = Caller { name: "user/mia".into(), roles: vec!["admin".into()], site: None };
@@ -110,31 +110,37 @@ impl Rig {
         self.router.clone().call(request).await.unwrap()
     }
 
-    pub(crate) async fn ask(&self, request: Request<Body>) -> Answer {
+    pub(crate) async fn fetch(&self, request: Request<Body>) -> TestResponse {
         let response = self.send(request).await;
         let status = response.status();
         let headers = response.headers().clone();
         let bytes = axum::body::to_bytes(response.into_body(), 64 << 20).await.unwrap();
-        Answer { status, headers, text: String::from_utf8(bytes.to_vec()).unwrap() }
+        TestResponse { status, headers, text: String::from_utf8(bytes.to_vec()).unwrap() }
     }
 
-    pub(crate) async fn get(&self, path: &str) -> Answer {
-        self.ask(Request::get(path).body(Body::empty()).unwrap()).await
+    pub(crate) async fn get(&self, path: &str) -> TestResponse {
+        self.fetch(Request::get(path).body(Body::empty()).unwrap()).await
     }
 
     pub(crate) async fn get_table(&self, path: &str) -> Value {
         let request =
             Request::get(path).header(header::ACCEPT, "application/json;as=Table;v=v1;g=meta.k8s.io");
-        self.ask(request.body(Body::empty()).unwrap()).await.json()
+        self.fetch(request.body(Body::empty()).unwrap()).await.json()
     }
 
-    pub(crate) async fn say(&self, method: Method, path: &str, media_type: &str, body: &Value) -> Answer {
+    pub(crate) async fn send_json(
+        &self,
+        method: Method,
+        path: &str,
+        media_type: &str,
+        body: &Value,
+    ) -> TestResponse {
         let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, media_type);
-        self.ask(request.body(Body::from(body.to_string())).unwrap()).await
+        self.fetch(request.body(Body::from(body.to_string())).unwrap()).await
     }
 
-    pub(crate) async fn post(&self, path: &str, body: &Value) -> Answer {
-        self.say(Method::POST, path, "application/json", body).await
+    pub(crate) async fn post(&self, path: &str, body: &Value) -> TestResponse {
+        self.send_json(Method::POST, path, "application/json", body).await
     }
 
     /// Creates a resource in the namespace acme.

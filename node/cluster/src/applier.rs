@@ -3,11 +3,11 @@
 mod apps;
 mod health;
 mod hooks;
+mod leadership;
 mod object;
 mod planning;
 mod prune;
 mod secrets;
-mod turn;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,69 +15,73 @@ use std::time::Duration;
 
 use driftless_core::schema::objects::ObjectKey;
 use driftless_fleet::drift::Modes;
-use driftless_fleet::site_reports::cluster::{State, Status};
+use driftless_fleet::site_reports::cluster::{ClusterAgentState, ClusterStatus};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::apply_set::{ApplySet, PART_OF};
-use crate::kubernetes::discovery::Resource;
-use crate::kubernetes::{Answer, Kubernetes, Lost, Verb};
-use crate::lease::Lease;
-use crate::live::{Live, Watched};
-use crate::problem::{Pauses, Problem, Retry};
-use crate::{Content, Goal, Options, Report};
+use crate::kubernetes::discovery::KubeApiResource;
+use crate::kubernetes::{ClusterUnavailable, KubeResult, Kubernetes, Verb};
+use crate::lease::LeaderLease;
+use crate::live::{LiveCache, WatchTarget};
+use crate::problem::{BackoffRange, ReconcileProblem, Retry};
+use crate::{BlobReader, ClusterOptions, ClusterReport, DesiredClusterState};
 
 /// Debounce interval, so that a burst of watch events causes a single pass.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 /// Maximum interval between passes. It is needed because the source files of Secrets change without a watch event.
 const PASS_EVERY: Duration = Duration::from_secs(10);
-const RECONNECT: Pauses = (Duration::from_millis(200), Duration::from_secs(5));
+const RECONNECT: BackoffRange = (Duration::from_millis(200), Duration::from_secs(5));
 /// Timeout for releasing the Lease at shutdown.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of drifted fields, and of restorations not yet forwarded to the edge, in a report.
 const DRIFT_MAX: usize = 256;
 
 /// State of the cluster reconciler on one node.
-pub(crate) struct Applier {
-    options: Options,
+pub(crate) struct ClusterReconciler {
+    options: ClusterOptions,
     kubernetes: Arc<dyn Kubernetes>,
-    content: Arc<dyn Content>,
+    content: Arc<dyn BlobReader>,
     /// The id of the ApplySet.
     id: String,
-    goal: Arc<Goal>,
+    goal: Arc<DesiredClusterState>,
     modes: Modes,
-    live: Live,
-    lease: Lease,
+    live: LiveCache,
+    lease: LeaderLease,
     /// The ApplySet's parent Secret (null if it does not exist), and its parsed content.
     parent: Arc<Value>,
     set: ApplySet,
     /// Time since which this node has had a newer desired state than the Lease holder.
     ahead_since: Option<Instant>,
     planning: planning::Planning,
-    objects: BTreeMap<ObjectKey, object::Memory>,
-    troubles: BTreeMap<ObjectKey, health::Trouble>,
+    objects: BTreeMap<ObjectKey, object::ObjectState>,
+    troubles: BTreeMap<ObjectKey, health::PodProblemHistory>,
     /// The last failure of hooks, by app.
-    failed_hooks: BTreeMap<String, hooks::Failed>,
+    failed_hooks: BTreeMap<String, hooks::HookFailure>,
     /// Obsolete objects that could not be pruned yet, with the time of the next attempt.
-    left: BTreeMap<ObjectKey, Retry>,
+    unpruned: BTreeMap<ObjectKey, Retry>,
     /// Time at which the next pass is due.
-    wake: Instant,
+    next_pass_at: Instant,
     /// Report being built by the current pass.
-    report: Report,
+    report: ClusterReport,
 }
 
-impl Applier {
-    pub(crate) fn new(options: Options, kubernetes: Arc<dyn Kubernetes>, content: Arc<dyn Content>) -> Self {
+impl ClusterReconciler {
+    pub(crate) fn new(
+        options: ClusterOptions,
+        kubernetes: Arc<dyn Kubernetes>,
+        content: Arc<dyn BlobReader>,
+    ) -> Self {
         Self {
             id: ApplySet::id(&options.namespace),
-            live: Live::new(Arc::clone(&kubernetes)),
+            live: LiveCache::new(Arc::clone(&kubernetes)),
             options,
             kubernetes,
             content,
             goal: Arc::default(),
             modes: Modes::default(),
-            lease: Lease::default(),
+            lease: LeaderLease::default(),
             parent: Arc::default(),
             set: ApplySet::default(),
             ahead_since: None,
@@ -85,41 +89,48 @@ impl Applier {
             objects: BTreeMap::new(),
             troubles: BTreeMap::new(),
             failed_hooks: BTreeMap::new(),
-            left: BTreeMap::new(),
-            wake: Instant::now(),
-            report: Report::default(),
+            unpruned: BTreeMap::new(),
+            next_pass_at: Instant::now(),
+            report: ClusterReport::default(),
         }
     }
 
     /// Runs the reconciliation loop until the sender of `goals` is dropped.
     pub(crate) async fn run(
         &mut self,
-        mut goals: watch::Receiver<Option<Arc<Goal>>>,
-        reports: watch::Sender<Report>,
+        mut goals: watch::Receiver<Option<Arc<DesiredClusterState>>>,
+        reports: watch::Sender<ClusterReport>,
     ) {
-        let mut away: Option<Retry> = None;
+        let mut reconnect: Option<Retry> = None;
         while goals.has_changed().is_ok() {
             let goal = goals.borrow_and_update().clone();
             let outcome = async {
                 self.step(goal).await?;
-                away = None;
+                reconnect = None;
                 self.publish(&reports);
                 self.wait(&mut goals).await
             };
             let Err(lost) = outcome.await else { continue };
-            if away.as_ref().is_none_or(|last| last.problem.message != lost.message) {
+            if reconnect.as_ref().is_none_or(|last| last.problem.message != lost.message) {
                 tracing::warn!(why = lost.message, "the cluster cannot be reached; nothing is changed");
             }
-            let retry = Retry::after(away.as_ref(), Problem::failed("Unreachable", &lost.message), RECONNECT);
+            let retry = Retry::after(
+                reconnect.as_ref(),
+                ReconcileProblem::failed("Unreachable", &lost.message),
+                RECONNECT,
+            );
             if lost.needs_person || retry.since.elapsed() >= self.options.grace {
                 reports.send_if_modified(|report| {
-                    let status =
-                        Status { state: State::Unreachable, message: lost.message, ..report.status.clone() };
+                    let status = ClusterStatus {
+                        state: ClusterAgentState::Unreachable,
+                        message: lost.message,
+                        ..report.status.clone()
+                    };
                     std::mem::replace(&mut report.status, status) != report.status
                 });
             }
             self.disconnect();
-            sleep_until(away.insert(retry).again).await;
+            sleep_until(reconnect.insert(retry).retry_at).await;
         }
     }
 
@@ -131,26 +142,27 @@ impl Applier {
     }
 
     /// Runs one reconciliation pass. Applies and prunes only if this node holds the Lease.
-    async fn step(&mut self, goal: Option<Arc<Goal>>) -> Result<(), Lost> {
-        self.wake = Instant::now() + PASS_EVERY;
-        self.report = Report { restored: std::mem::take(&mut self.report.restored), ..Report::default() };
+    async fn step(&mut self, goal: Option<Arc<DesiredClusterState>>) -> Result<(), ClusterUnavailable> {
+        self.next_pass_at = Instant::now() + PASS_EVERY;
+        self.report =
+            ClusterReport { restored: std::mem::take(&mut self.report.restored), ..ClusterReport::default() };
         let Some(goal) = goal else {
             self.report.status.message = "the site has no configuration for the cluster yet".to_owned();
             self.release().await?;
             self.disconnect();
             return Ok(());
         };
-        self.take_goal(goal);
+        self.set_goal(goal);
         self.live.catch_up()?;
         self.discover().await?;
-        (self.report.status.state, self.report.status.message) = self.take_turn().await?;
+        (self.report.status.state, self.report.status.message) = self.try_lead().await?;
         self.report.status.goal = self.goal.hash.clone();
-        if self.report.status.state == State::Active {
+        if self.report.status.state == ClusterAgentState::Active {
             let plan = self.plan().await;
             self.record(&plan).await?;
             self.apply(&plan).await?;
             self.prune(&plan).await?;
-            match self.live.all(&Watched::all(Resource::built_in("", "Node", false), "")).await? {
+            match self.live.all(&WatchTarget::all(KubeApiResource::built_in("", "Node", false), "")).await? {
                 Ok(nodes) => {
                     self.report.nodes = Some(nodes.values().map(|node| Value::clone(node)).collect())
                 }
@@ -167,18 +179,18 @@ impl Applier {
         Ok(())
     }
 
-    fn take_goal(&mut self, goal: Arc<Goal>) {
+    fn set_goal(&mut self, goal: Arc<DesiredClusterState>) {
         if goal.hash != self.goal.hash || goal.rules != self.goal.rules {
             tracing::info!(goal = goal.hash, "the cluster has a new goal");
             self.modes = Modes::of(&goal.rules);
-            self.objects.values_mut().for_each(object::Memory::try_again);
-            self.left.clear();
-            self.planning.ask_again();
+            self.objects.values_mut().for_each(object::ObjectState::try_again);
+            self.unpruned.clear();
+            self.planning.invalidate();
         }
         self.goal = goal;
     }
 
-    fn publish(&mut self, reports: &watch::Sender<Report>) {
+    fn publish(&mut self, reports: &watch::Sender<ClusterReport>) {
         let mut new = std::mem::take(&mut self.report);
         new.drift.truncate(DRIFT_MAX);
         reports.send_if_modified(|last| {
@@ -189,35 +201,38 @@ impl Applier {
         });
     }
 
-    async fn wait(&mut self, goals: &mut watch::Receiver<Option<Arc<Goal>>>) -> Result<(), Lost> {
-        let wake = self.lease.due().map_or(self.wake, |due| due.min(self.wake));
+    async fn wait(
+        &mut self,
+        goals: &mut watch::Receiver<Option<Arc<DesiredClusterState>>>,
+    ) -> Result<(), ClusterUnavailable> {
+        let wake = self.lease.due().map_or(self.next_pass_at, |due| due.min(self.next_pass_at));
         tokio::select! {
             _ = goals.changed() => return Ok(()),
             changed = self.live.changed() => changed?,
             () = sleep_until(wake) => {}
         }
-        sleep(SETTLE).await;
+        sleep(DEBOUNCE).await;
         Ok(())
     }
 
     /// Discards cached cluster state and Lease ownership, because the cluster may have different data after a
     /// reconnect.
     fn disconnect(&mut self) {
-        self.live = Live::new(Arc::clone(&self.kubernetes));
+        self.live = LiveCache::new(Arc::clone(&self.kubernetes));
         self.lease.give_up();
         self.planning.disconnect();
     }
 
     /// Sends a write request, after renewing the Lease if that is due. Fails if this node does not hold it.
-    async fn write(&mut self, verb: Verb, path: &str, body: &Value) -> Answer {
+    async fn write(&mut self, verb: Verb, path: &str, body: &Value) -> KubeResult {
         self.renew().await?;
         if self.live.catch_up()? {
-            self.again_at(Instant::now());
+            self.requeue_at(Instant::now());
         }
         self.kubernetes.send(verb, path, body).await
     }
 
-    async fn read(&self, path: &str) -> Answer {
+    async fn read(&self, path: &str) -> KubeResult {
         self.kubernetes.send(Verb::Get, path, &Value::Null).await
     }
 
@@ -225,49 +240,49 @@ impl Applier {
     /// if the server rejects the request.
     async fn delete(
         &mut self,
-        resource: &Resource,
+        resource: &KubeApiResource,
         key: &ObjectKey,
         live: &Value,
-    ) -> Result<Option<Problem>, Lost> {
+    ) -> Result<Option<ReconcileProblem>, ClusterUnavailable> {
         let options = json!({
             "apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background",
             "preconditions": {"uid": live["metadata"]["uid"]},
         });
         match self.write(Verb::Delete, &resource.path(key), &options).await? {
             Err(refusal) if !matches!(refusal.code, 404 | 409) => {
-                Ok(Some(Problem::failed("DeleteRefused", refusal.message).at(key)))
+                Ok(Some(ReconcileProblem::failed("DeleteRefused", refusal.message).at(key)))
             }
             _ => {
                 tracing::info!(object = %key, "deleted");
                 self.live.note_deleted(key, &live["metadata"]["uid"]);
-                self.objects.get_mut(key).into_iter().for_each(object::Memory::is_deleted);
+                self.objects.get_mut(key).into_iter().for_each(object::ObjectState::mark_deleted);
                 Ok(None)
             }
         }
     }
 
     /// Returns the watch selector for the ApplySet's members of one kind.
-    fn members(&self, resource: &Resource) -> Watched {
-        Watched::labelled(resource.clone(), PART_OF, &self.id)
+    fn members(&self, resource: &KubeApiResource) -> WatchTarget {
+        WatchTarget::labelled(resource.clone(), PART_OF, &self.id)
     }
 
-    fn again_at(&mut self, at: Instant) {
-        self.wake = self.wake.min(at);
+    fn requeue_at(&mut self, at: Instant) {
+        self.next_pass_at = self.next_pass_at.min(at);
     }
 
     /// Returns `problem` as progressing while it is within the grace period that began at `since`, and as failed
     /// afterwards.
-    fn aged(&mut self, problem: &Problem, since: Instant) -> Problem {
+    fn with_grace_period(&mut self, problem: &ReconcileProblem, since: Instant) -> ReconcileProblem {
         let ends = since + self.options.grace;
         if Instant::now() >= ends {
-            return Problem::failed(&problem.reason, &problem.message);
+            return ReconcileProblem::failed(&problem.reason, &problem.message);
         }
-        self.again_at(ends);
-        Problem::progressing(&problem.reason, &problem.message)
+        self.requeue_at(ends);
+        ReconcileProblem::progressing(&problem.reason, &problem.message)
     }
 }
 
-fn log_changes(last: &Status, new: &Status) {
+fn log_changes(last: &ClusterStatus, new: &ClusterStatus) {
     if (last.state, &last.message) != (new.state, &new.message) {
         tracing::info!(state = ?new.state, why = new.message, "the state has changed");
     }

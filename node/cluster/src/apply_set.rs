@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use driftless_core::schema::objects::ObjectKey;
-use driftless_fleet::desired::goal::{Goal, Knowledge};
+use driftless_fleet::desired::goal::{DesiredClusterState, HubEventCounts};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::fields::{annotation, text};
-use crate::plan::Part;
+use crate::plan::AppPlan;
 
 /// Name of the ApplySet parent, the Lease and the field manager.
 pub(crate) const NAME: &str = "driftless";
@@ -42,25 +42,25 @@ pub(crate) struct ApplySet {
     /// Group and kind of the members.
     pub(crate) kinds: BTreeSet<(String, String)>,
     pub(crate) namespaces: BTreeSet<String>,
-    pub(crate) record: Record,
+    pub(crate) record: ApplySetRecord,
 }
 
 /// Driftless's own state in the ApplySet parent, in addition to the fields of KEP-3659.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Record {
+pub(crate) struct ApplySetRecord {
     /// The site, as `NAMESPACE/NAME`.
     pub(crate) site: String,
     /// Hash of the desired cluster state that was last recorded.
     pub(crate) goal: String,
-    pub(crate) known: Knowledge,
-    pub(crate) apps: BTreeMap<String, Installed>,
+    pub(crate) known: HubEventCounts,
+    pub(crate) apps: BTreeMap<String, InstalledApp>,
 }
 
 /// Persistent state of an installed app, needed after a restart and to uninstall it once it is no longer desired.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Installed {
+pub(crate) struct InstalledApp {
     pub(crate) needs: BTreeSet<String>,
     /// The revision whose hooks run or have run. It is empty for a release without hooks.
     pub(crate) revision: String,
@@ -118,7 +118,7 @@ impl ApplySet {
 
     /// Returns why a node with this desired state must not change the cluster: it belongs to another site, or has a
     /// newer state.
-    pub(crate) fn objection(&self, parent: &Value, goal: &Goal) -> Option<String> {
+    pub(crate) fn objection(&self, parent: &Value, goal: &DesiredClusterState) -> Option<String> {
         let record = &self.record;
         let why = if is_overruled(parent, goal) || record.site.is_empty() {
             return None;
@@ -139,7 +139,7 @@ impl ApplySet {
 
     /// Records a desired cluster state. The node's replication progress changes often, so it is updated only together
     /// with the desired state.
-    pub(crate) fn take_up(&mut self, goal: &Goal) {
+    pub(crate) fn record_goal(&mut self, goal: &DesiredClusterState) {
         if self.record.goal != goal.hash || self.record.site != site_of(goal) {
             (self.record.site, self.record.goal, self.record.known) =
                 (site_of(goal), goal.hash.clone(), goal.known.clone());
@@ -148,7 +148,7 @@ impl ApplySet {
 
     /// Records an app's release and the hook events that must run for it. `run` must be unique to each write of the
     /// parent.
-    pub(crate) fn install(&mut self, part: &Part, run: &str) {
+    pub(crate) fn install(&mut self, part: &AppPlan, run: &str) {
         let last = self.record.apps.remove(&part.name).filter(|last| !last.is_leaving);
         let revision = if part.hooks.is_empty() { "" } else { &part.revision };
         let mut now = last.clone().unwrap_or_default();
@@ -181,10 +181,10 @@ pub(crate) fn is_ours(key: &ObjectKey, object: &Value) -> bool {
     annotation(object, KEY) == key.to_string()
 }
 
-pub(crate) fn is_overruled(parent: &Value, goal: &Goal) -> bool {
+pub(crate) fn is_overruled(parent: &Value, goal: &DesiredClusterState) -> bool {
     annotation(parent, OVERRULE) == goal.node
 }
 
-fn site_of(goal: &Goal) -> String {
+fn site_of(goal: &DesiredClusterState) -> String {
     format!("{}/{}", goal.namespace, goal.site)
 }

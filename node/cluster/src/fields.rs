@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use driftless_core::json::canonical::same_value;
-use driftless_core::resolve::path::Path;
+use driftless_core::resolve::path::ValuePath;
 use driftless_core::schema::objects::{element_of, is_keyed};
 use driftless_core::schema::values::DELETE;
 use serde_json::Value;
@@ -22,15 +22,15 @@ const HASH_CHARS: usize = 8;
 const MARKED_MAX: usize = 4_096;
 
 /// Path of a field within a Kubernetes object.
-pub(crate) type Field = Vec<String>;
+pub(crate) type ObjectFieldPath = Vec<String>;
 
 /// Hashes of an applied object and of each of its fields, stored in an annotation on the object.
 ///
 /// They let any node distinguish a new desired value from drift, without keeping a copy of the object or its secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Mark(pub(crate) String);
+pub(crate) struct AppliedHashes(pub(crate) String);
 
-impl Mark {
+impl AppliedHashes {
     /// Hashes an object and its fields. `salt` stops readers of the annotation from guessing secret values.
     pub(crate) fn of(object: &Value, app: &str, salt: &str) -> Self {
         let mut mark = hash(&[salt, app, &object.to_string()]);
@@ -45,7 +45,7 @@ impl Mark {
     }
 
     /// Returns the fields of `object` whose values are not among these hashes, and so have not been applied yet.
-    pub(crate) fn new_fields(&self, object: &Value, salt: &str) -> BTreeSet<Field> {
+    pub(crate) fn new_fields(&self, object: &Value, salt: &str) -> BTreeSet<ObjectFieldPath> {
         let known: BTreeSet<&[u8]> = self.0.as_bytes().chunks(HASH_CHARS).skip(1).collect();
         let mut new = BTreeSet::new();
         each_leaf(object, &mut vec![], &mut |field, value| {
@@ -62,7 +62,7 @@ pub(crate) fn patch(object: &mut Value, patch: &Value) {
     if patch[DELETE] == true {
         *object = serde_json::json!({"apiVersion": object["apiVersion"]});
     }
-    for path in items(&patch[DELETE]).filter_map(|path| Path::parse(text(path)).ok()) {
+    for path in items(&patch[DELETE]).filter_map(|path| ValuePath::parse(text(path)).ok()) {
         remove(object, path.keys());
     }
     merge(object, patch, "");
@@ -70,7 +70,7 @@ pub(crate) fn patch(object: &mut Value, patch: &Value) {
 }
 
 /// Returns the fields of `desired` that are missing or different in `live`. Extra fields in `live` are ignored.
-pub(crate) fn differences(desired: &Value, live: &Value) -> Vec<Field> {
+pub(crate) fn differences(desired: &Value, live: &Value) -> Vec<ObjectFieldPath> {
     let mut found = vec![];
     compare(desired, Some(live), &mut vec![], &mut found);
     found
@@ -78,15 +78,15 @@ pub(crate) fn differences(desired: &Value, live: &Value) -> Vec<Field> {
 
 /// Replaces a field's value. Does nothing if the field does not exist.
 pub(crate) fn set(object: &mut Value, field: &[String], value: Value) {
-    if let Some(place) = place_of(object, field) {
-        *place = value;
+    if let Some(target) = field_mut(object, field) {
+        *target = value;
     }
 }
 
 /// Removes a field or an element, if it exists.
 pub(crate) fn remove(object: &mut Value, field: &[String]) {
     let Some((last, above)) = field.split_last() else { return };
-    match (place_of(object, above), above.last()) {
+    match (field_mut(object, above), above.last()) {
         (Some(Value::Object(map)), _) => drop(map.remove(last)),
         (Some(Value::Array(elements)), Some(list)) => {
             elements.retain(|element| !is_named(list, element, last))
@@ -96,7 +96,7 @@ pub(crate) fn remove(object: &mut Value, field: &[String]) {
 }
 
 /// Returns a mutable reference to a field. Elements of lists that are not keyed are matched by their `name`.
-pub(crate) fn place_of<'v>(object: &'v mut Value, field: &[String]) -> Option<&'v mut Value> {
+pub(crate) fn field_mut<'v>(object: &'v mut Value, field: &[String]) -> Option<&'v mut Value> {
     let mut list = "";
     field.iter().try_fold(object, |value, key| match (value, std::mem::replace(&mut list, key)) {
         (Value::Array(elements), list) => elements.iter_mut().find(|element| is_named(list, element, key)),
@@ -106,7 +106,12 @@ pub(crate) fn place_of<'v>(object: &'v mut Value, field: &[String]) -> Option<&'
 
 /// Collects the paths of the scalars that differ between two renderings of one object, which are therefore randomly
 /// generated.
-pub(crate) fn random_fields(one: &Value, other: &Value, field: &mut Field, found: &mut Vec<Field>) {
+pub(crate) fn random_fields(
+    one: &Value,
+    other: &Value,
+    field: &mut ObjectFieldPath,
+    found: &mut Vec<ObjectFieldPath>,
+) {
     let list = field.last().cloned().unwrap_or_default();
     let below: Vec<(String, &Value, &Value)> = match (one, other) {
         _ if one == other => return,
@@ -175,7 +180,7 @@ fn parts<'v>(value: &'v Value, field: &[String]) -> Option<Vec<(String, &'v Valu
     }
 }
 
-fn each_leaf(value: &Value, field: &mut Field, visit: &mut impl FnMut(&[String], &Value)) {
+fn each_leaf(value: &Value, field: &mut ObjectFieldPath, visit: &mut impl FnMut(&[String], &Value)) {
     let Some(parts) = parts(value, field) else { return visit(field, value) };
     for (name, part) in parts {
         field.push(name);
@@ -184,7 +189,12 @@ fn each_leaf(value: &Value, field: &mut Field, visit: &mut impl FnMut(&[String],
     }
 }
 
-fn compare(desired: &Value, live: Option<&Value>, field: &mut Field, found: &mut Vec<Field>) {
+fn compare(
+    desired: &Value,
+    live: Option<&Value>,
+    field: &mut ObjectFieldPath,
+    found: &mut Vec<ObjectFieldPath>,
+) {
     let (parts, live) = match (parts(desired, field), live) {
         _ if desired.is_null() => return,
         (Some(parts), Some(live)) => (parts, live),

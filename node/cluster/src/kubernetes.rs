@@ -7,26 +7,29 @@ pub(crate) mod discovery;
 use futures_util::stream::BoxStream;
 use serde_json::Value;
 
-use crate::Pending;
+use crate::ClusterFuture;
 
-pub use client::Client;
+pub use client::KubeClient;
+
+#[doc(hidden)]
+pub use crate::compat::kubernetes::*;
 
 /// Stream of watch events, which ends when the server closes the watch.
-pub type Events = BoxStream<'static, Result<Value, Lost>>;
+pub type KubeWatchStream = BoxStream<'static, Result<Value, ClusterUnavailable>>;
 
 /// Result of a Kubernetes API request. Only a [`KubeRejection`] guarantees that the request had no effect.
-pub type Answer<T = Value> = Result<Result<T, Refusal>, Lost>;
+pub type KubeResult<T = Value> = Result<Result<T, KubeRejection>, ClusterUnavailable>;
 
 /// A connection to a Kubernetes API server.
 pub trait Kubernetes: Send + Sync {
     /// Reloads the server address and credentials. Call it first, and again after every [`ClusterUnavailable`].
-    fn connect(&self) -> Pending<'_, Result<(), Lost>>;
+    fn connect(&self) -> ClusterFuture<'_, Result<(), ClusterUnavailable>>;
 
     /// Sends a request. `path` includes the query string, and `body` is null for a read.
-    fn send<'a>(&'a self, verb: Verb, path: &'a str, body: &'a Value) -> Pending<'a, Answer>;
+    fn send<'a>(&'a self, verb: Verb, path: &'a str, body: &'a Value) -> ClusterFuture<'a, KubeResult>;
 
     /// Starts a watch at `path`, which includes the query string.
-    fn watch<'a>(&'a self, path: &'a str) -> Pending<'a, Answer<Events>>;
+    fn watch<'a>(&'a self, path: &'a str) -> ClusterFuture<'a, KubeResult<KubeWatchStream>>;
 }
 
 /// Type of a Kubernetes API request, which determines its HTTP method and media types.
@@ -50,7 +53,7 @@ pub enum Verb {
 
 /// An error response from the Kubernetes API server to one request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Refusal {
+pub struct KubeRejection {
     /// The HTTP status.
     pub code: u16,
     /// The server's message.
@@ -62,14 +65,14 @@ pub struct Refusal {
 /// Error that aborts a reconciliation pass, such as a lost connection or Lease. The last request may or may not have
 /// taken effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lost {
+pub struct ClusterUnavailable {
     /// Description of the cause.
     pub message: String,
     /// Whether an operator must intervene, for example to fix credentials, because retrying will not help.
     pub needs_person: bool,
 }
 
-impl Refusal {
+impl KubeRejection {
     /// Builds a rejection from an HTTP status code and a Kubernetes `Status` object.
     pub fn of(code: u16, status: &Value) -> Self {
         let text = |value: &Value| value["message"].as_str().unwrap_or_default().to_owned();
@@ -93,14 +96,14 @@ impl Refusal {
     }
 }
 
-impl Lost {
+impl ClusterUnavailable {
     /// Creates an error for a transient failure.
     pub fn new(message: impl Into<String>) -> Self {
         Self { message: message.into(), needs_person: false }
     }
 
     /// Creates an error for a rejected request that the pass cannot proceed without. A 403 needs an operator.
-    pub(crate) fn of(what: &str, refusal: &Refusal) -> Self {
+    pub(crate) fn of(what: &str, refusal: &KubeRejection) -> Self {
         Self { message: format!("{what}: {}", refusal.message), needs_person: refusal.code == 403 }
     }
 }

@@ -22,16 +22,16 @@ const PROCESS: &str = "driftless.dev/process";
 
 /// This node's view of the leader election Lease.
 #[derive(Debug, Default)]
-pub(crate) struct Lease {
+pub(crate) struct LeaderLease {
     /// While this node holds the Lease: the object as written, and the time just before that write.
     held: Option<(Value, Instant)>,
     /// Random id of this process, generated at its first claim.
     process: Option<String>,
     /// The last observed spec of a Lease held by another node, and the time since which it has been unchanged.
-    seen: Option<(Value, Instant)>,
+    observed: Option<(Value, Instant)>,
 }
 
-impl Lease {
+impl LeaderLease {
     pub(crate) fn is_held(&self) -> bool {
         self.held.is_some()
     }
@@ -52,8 +52,8 @@ impl Lease {
         if holder.is_empty() || (holder == node && self.process.as_ref().is_none_or(is_own)) {
             return None;
         }
-        self.seen.take_if(|(seen, _)| seen != spec);
-        let (_, since) = self.seen.get_or_insert_with(|| (spec.clone(), Instant::now()));
+        self.observed.take_if(|(seen, _)| seen != spec);
+        let (_, since) = self.observed.get_or_insert_with(|| (spec.clone(), Instant::now()));
         let ends = *since + DURATION;
         (Instant::now() < ends).then(|| (holder.to_owned(), ends))
     }
@@ -81,8 +81,8 @@ impl Lease {
     }
 
     /// Records that the server accepted a claim that was sent at `at`.
-    pub(crate) fn is_taken(&mut self, lease: Value, at: Instant) {
-        (self.held, self.seen) = (Some((lease, at)), None);
+    pub(crate) fn record_acquired(&mut self, lease: Value, at: Instant) {
+        (self.held, self.observed) = (Some((lease, at)), None);
     }
 
     /// Stops holding the Lease, and returns it with the holder cleared, for the caller to write if it still can.

@@ -1,4 +1,4 @@
-//! Reconciles a site's Kubernetes cluster with its desired state (a [`Goal`]), and reports status and drift.
+//! Reconciles a site's Kubernetes cluster with its desired state (a [`DesiredClusterState`]), and reports status and drift.
 //!
 //! One task owns all state. Whenever the desired state or a watched object changes, it runs one reconciliation pass:
 //!
@@ -16,6 +16,7 @@
 
 mod applier;
 mod apply_set;
+mod compat;
 mod fields;
 pub mod helm;
 pub mod kubernetes;
@@ -34,25 +35,28 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-pub use driftless_fleet::desired::goal::Goal;
-pub use driftless_fleet::site_reports::cluster::Report;
+pub use driftless_fleet::desired::goal::DesiredClusterState;
+pub use driftless_fleet::site_reports::cluster::ClusterReport;
 
-use applier::Applier;
+use applier::ClusterReconciler;
 use kubernetes::Kubernetes;
 
+#[doc(hidden)]
+pub use compat::root::*;
+
 /// A boxed, `Send` future, as returned by this crate's object-safe traits.
-pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub type ClusterFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Source of the blobs (charts and manifests) of a site's releases.
-pub trait Content: Send + Sync {
+pub trait BlobReader: Send + Sync {
     /// Reads a blob by fleet namespace and digest, or returns why it is unavailable.
-    fn read<'a>(&'a self, namespace: &'a str, digest: &'a str) -> Pending<'a, Result<Vec<u8>, String>>;
+    fn read<'a>(&'a self, namespace: &'a str, digest: &'a str) -> ClusterFuture<'a, Result<Vec<u8>, String>>;
 }
 
 /// Settings of the cluster reconciler.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
-pub struct Options {
+pub struct ClusterOptions {
     /// Kubernetes namespace of the Lease and the ApplySet parent.
     pub namespace: String,
     /// Directory of the local files from which Secrets can take values with `dataFrom`.
@@ -63,7 +67,7 @@ pub struct Options {
     pub grace: Duration,
 }
 
-impl Options {
+impl ClusterOptions {
     /// Creates options with default values and the given secrets directory.
     pub fn new(secrets_dir: PathBuf) -> Self {
         Self {
@@ -76,23 +80,23 @@ impl Options {
 }
 
 /// The channels that connect the cluster reconciler to its edge node.
-pub struct Edge {
+pub struct EdgeChannels {
     /// The desired cluster state. While it is `None`, the node changes nothing and does not hold the Lease.
-    pub goals: watch::Receiver<Option<Arc<Goal>>>,
+    pub goals: watch::Receiver<Option<Arc<DesiredClusterState>>>,
     /// The latest report. The receiver removes entries from `restored` once it has forwarded them.
-    pub reports: watch::Sender<Report>,
+    pub reports: watch::Sender<ClusterReport>,
     /// Source of release content.
-    pub content: Arc<dyn Content>,
+    pub content: Arc<dyn BlobReader>,
 }
 
 /// Reconciles the cluster until `stop` completes, then releases the Lease. Cluster errors are retried and never end it.
 pub async fn run(
-    options: Options,
+    options: ClusterOptions,
     kubernetes: Arc<dyn Kubernetes>,
-    edge: Edge,
+    edge: EdgeChannels,
     stop: impl Future<Output = ()>,
 ) {
-    let mut applier = Applier::new(options, kubernetes, edge.content);
+    let mut applier = ClusterReconciler::new(options, kubernetes, edge.content);
     tokio::select! {
         () = applier.run(edge.goals, edge.reports) => {}
         () = stop => {}

@@ -15,8 +15,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::fields::text;
-use crate::kubernetes::discovery::{Resource, escaped};
-use crate::kubernetes::{Answer, Kubernetes, Lost, Refusal, Verb};
+use crate::kubernetes::discovery::{KubeApiResource, escaped};
+use crate::kubernetes::{ClusterUnavailable, KubeRejection, KubeResult, Kubernetes, Verb};
 
 /// Capacity of the watch event queue. When it is full, watches are blocked by backpressure.
 const EVENTS_MAX: usize = 256;
@@ -27,14 +27,14 @@ const PAGES_MAX: usize = 10_000;
 /// Server-side timeout of each watch. A watch that stays silent for longer has lost its connection.
 const WATCH_FOR: Duration = Duration::from_secs(600);
 /// Minimum interval between two lists or watches of the same objects.
-const REST: Duration = Duration::from_secs(1);
+const REWATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before retrying a list that the server rejected.
-const REFUSED_FOR: Duration = Duration::from_secs(10);
+const REJECTED_LIST_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Identifies a set of objects to list and watch: a kind, a namespace and a selector.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Watched {
-    pub(crate) resource: Resource,
+pub(crate) struct WatchTarget {
+    pub(crate) resource: KubeApiResource,
     /// Namespace to watch; empty for all namespaces.
     pub(crate) namespace: String,
     /// Field or label selector as a query string fragment starting with `&`; empty for none.
@@ -42,45 +42,45 @@ pub(crate) struct Watched {
 }
 
 /// Live Kubernetes objects by key.
-pub(crate) type Objects = BTreeMap<ObjectKey, Arc<Value>>;
+pub(crate) type LiveObjects = BTreeMap<ObjectKey, Arc<Value>>;
 
 /// Cache of live cluster objects, kept current by watches.
-pub(crate) struct Live {
+pub(crate) struct LiveCache {
     kubernetes: Arc<dyn Kubernetes>,
-    caches: BTreeMap<Watched, Cache>,
-    sender: mpsc::Sender<(u64, News)>,
-    receiver: mpsc::Receiver<(u64, News)>,
+    caches: BTreeMap<WatchTarget, WatchCacheEntry>,
+    sender: mpsc::Sender<(u64, WatchUpdate)>,
+    receiver: mpsc::Receiver<(u64, WatchUpdate)>,
     begun: u64,
     /// Final state of each Job and Pod of the ApplySet that was deleted since the last pass.
-    pub(crate) gone: Objects,
+    pub(crate) gone: LiveObjects,
 }
 
-struct Cache {
+struct WatchCacheEntry {
     id: u64,
-    objects: Result<Objects, (Refusal, Instant)>,
+    objects: Result<LiveObjects, (KubeRejection, Instant)>,
     is_used: bool,
     /// The watch task, which is aborted when this entry is dropped.
     _task: JoinSet<()>,
 }
 
-enum News {
+enum WatchUpdate {
     Event(Value),
     /// The watch cannot go on, and the objects have to be listed again.
     Ended,
-    Lost(Lost),
+    Lost(ClusterUnavailable),
 }
 
-impl Watched {
-    pub(crate) fn all(resource: Resource, namespace: &str) -> Self {
+impl WatchTarget {
+    pub(crate) fn all(resource: KubeApiResource, namespace: &str) -> Self {
         Self { resource, namespace: namespace.to_owned(), selector: String::new() }
     }
 
-    pub(crate) fn one(resource: Resource, key: &ObjectKey) -> Self {
+    pub(crate) fn one(resource: KubeApiResource, key: &ObjectKey) -> Self {
         let selector = format!("&fieldSelector={}", escaped(&format!("metadata.name={}", key.name)));
         Self { resource, namespace: key.namespace.clone(), selector }
     }
 
-    pub(crate) fn labelled(resource: Resource, label: &str, value: &str) -> Self {
+    pub(crate) fn labelled(resource: KubeApiResource, label: &str, value: &str) -> Self {
         let selector = format!("&labelSelector={}", escaped(&format!("{label}={value}")));
         Self { resource, namespace: String::new(), selector }
     }
@@ -90,16 +90,17 @@ impl Watched {
     }
 }
 
-impl Live {
+impl LiveCache {
     pub(crate) fn new(kubernetes: Arc<dyn Kubernetes>) -> Self {
         let (sender, receiver) = mpsc::channel(EVENTS_MAX);
-        Self { kubernetes, caches: BTreeMap::new(), sender, receiver, begun: 0, gone: Objects::new() }
+        Self { kubernetes, caches: BTreeMap::new(), sender, receiver, begun: 0, gone: LiveObjects::new() }
     }
 
     /// Returns the objects that match `watched`, listing them and starting a watch on first use.
-    pub(crate) async fn all(&mut self, watched: &Watched) -> Answer<&Objects> {
-        let is_over =
-            |cache: &Cache| cache.objects.as_ref().is_err_and(|(_, until)| Instant::now() >= *until);
+    pub(crate) async fn all(&mut self, watched: &WatchTarget) -> KubeResult<&LiveObjects> {
+        let is_over = |cache: &WatchCacheEntry| {
+            cache.objects.as_ref().is_err_and(|(_, until)| Instant::now() >= *until)
+        };
         if self.caches.get(watched).is_none_or(is_over) {
             let cache = self.begin(watched).await?;
             self.caches.insert(watched.clone(), cache);
@@ -110,14 +111,18 @@ impl Live {
     }
 
     /// Returns the object with `key` among those that match `watched`, if it exists.
-    pub(crate) async fn get(&mut self, watched: &Watched, key: &ObjectKey) -> Answer<Option<Arc<Value>>> {
+    pub(crate) async fn get(
+        &mut self,
+        watched: &WatchTarget,
+        key: &ObjectKey,
+    ) -> KubeResult<Option<Arc<Value>>> {
         Ok(self.all(watched).await?.map(|objects| objects.get(key).cloned()))
     }
 
     /// Caches an object returned by a write, so that a pass reads its own writes. Returns the trimmed copy.
-    pub(crate) fn note(&mut self, watched: &Watched, object: Value) -> Arc<Value> {
+    pub(crate) fn insert_written(&mut self, watched: &WatchTarget, object: Value) -> Arc<Value> {
         let object = Arc::new(reduced(&watched.resource, object));
-        if let Some(Cache { objects: Ok(objects), .. }) = self.caches.get_mut(watched) {
+        if let Some(WatchCacheEntry { objects: Ok(objects), .. }) = self.caches.get_mut(watched) {
             put(objects, watched.resource.key_of(&object), Arc::clone(&object));
         }
         object
@@ -138,34 +143,34 @@ impl Live {
     }
 
     /// Waits until a watch event changes the cache.
-    pub(crate) async fn changed(&mut self) -> Result<(), Lost> {
+    pub(crate) async fn changed(&mut self) -> Result<(), ClusterUnavailable> {
         loop {
-            let news = self.receiver.recv().await.expect("this holds a sender");
-            if self.take(news)? {
+            let update = self.receiver.recv().await.expect("this holds a sender");
+            if self.apply_update(update)? {
                 return Ok(());
             }
         }
     }
 
     /// Applies queued watch events without blocking. Returns whether the cache changed.
-    pub(crate) fn catch_up(&mut self) -> Result<bool, Lost> {
+    pub(crate) fn catch_up(&mut self) -> Result<bool, ClusterUnavailable> {
         let mut is_changed = false;
         for _ in 0..EVENTS_MAX {
-            let Ok(news) = self.receiver.try_recv() else { break };
-            is_changed |= self.take(news)?;
+            let Ok(update) = self.receiver.try_recv() else { break };
+            is_changed |= self.apply_update(update)?;
         }
         Ok(is_changed)
     }
 
-    fn take(&mut self, (id, news): (u64, News)) -> Result<bool, Lost> {
+    fn apply_update(&mut self, (id, update): (u64, WatchUpdate)) -> Result<bool, ClusterUnavailable> {
         let Some((watched, cache)) = self.caches.iter_mut().find(|(_, cache)| cache.id == id) else {
             return Ok(false);
         };
-        let (mut event, objects) = match (news, &mut cache.objects) {
-            (News::Lost(lost), _) => return Err(lost),
-            (News::Event(event), Ok(objects)) => (event, objects),
+        let (mut event, objects) = match (update, &mut cache.objects) {
+            (WatchUpdate::Lost(lost), _) => return Err(lost),
+            (WatchUpdate::Event(event), Ok(objects)) => (event, objects),
             _ => {
-                cache.objects = Err((Refusal::default(), Instant::now()));
+                cache.objects = Err((KubeRejection::default(), Instant::now()));
                 return Ok(true);
             }
         };
@@ -184,7 +189,7 @@ impl Live {
         Ok(true)
     }
 
-    async fn begin(&mut self, watched: &Watched) -> Result<Cache, Lost> {
+    async fn begin(&mut self, watched: &WatchTarget) -> Result<WatchCacheEntry, ClusterUnavailable> {
         self.begun += 1;
         let mut task = JoinSet::new();
         let objects = match list(&*self.kubernetes, watched).await? {
@@ -194,25 +199,25 @@ impl Live {
                 task.spawn(async move {
                     let end = follow(&*kubernetes, &watched, version, (id, &sender)).await;
                     // Sending fails only if the cache was dropped, which aborts this task anyway.
-                    let _ = sender.send((id, end.err().map_or(News::Ended, News::Lost))).await;
+                    let _ = sender.send((id, end.err().map_or(WatchUpdate::Ended, WatchUpdate::Lost))).await;
                 });
                 Ok(objects)
             }
-            Err(refusal) => Err((refusal, Instant::now() + REFUSED_FOR)),
+            Err(refusal) => Err((refusal, Instant::now() + REJECTED_LIST_BACKOFF)),
         };
-        Ok(Cache { id: self.begun, objects, is_used: true, _task: task })
+        Ok(WatchCacheEntry { id: self.begun, objects, is_used: true, _task: task })
     }
 }
 
 /// Lists objects with pagination, and also returns the list's `resourceVersion`.
-async fn list(kubernetes: &dyn Kubernetes, watched: &Watched) -> Answer<(Objects, String)> {
-    let mut objects = Objects::new();
+async fn list(kubernetes: &dyn Kubernetes, watched: &WatchTarget) -> KubeResult<(LiveObjects, String)> {
+    let mut objects = LiveObjects::new();
     let mut from = String::new();
     for _ in 0..PAGES_MAX {
         let path = watched.path(&format!("limit={PAGE}&continue={}", escaped(&from)));
         let mut page = match kubernetes.send(Verb::Get, &path, &Value::Null).await? {
             Ok(page) if page.is_object() => page,
-            Ok(_) => return Err(Lost::new(format!("the response to {path} is not a list"))),
+            Ok(_) => return Err(ClusterUnavailable::new(format!("the response to {path} is not a list"))),
             Err(refusal) => return Ok(Err(refusal)),
         };
         for object in page["items"].as_array_mut().into_iter().flatten() {
@@ -224,33 +229,37 @@ async fn list(kubernetes: &dyn Kubernetes, watched: &Watched) -> Answer<(Objects
             return Ok(Ok((objects, text(&page["metadata"]["resourceVersion"]).to_owned())));
         }
     }
-    Err(Lost::new(format!("the list {} exceeds the limit of {PAGES_MAX} pages", watched.path(""))))
+    Err(ClusterUnavailable::new(format!(
+        "the list {} exceeds the limit of {PAGES_MAX} pages",
+        watched.path("")
+    )))
 }
 
 /// Forwards watch events, reconnecting as needed, until the server can no longer resume from the last
 /// `resourceVersion`.
 async fn follow(
     kubernetes: &dyn Kubernetes,
-    watched: &Watched,
+    watched: &WatchTarget,
     mut version: String,
-    (id, sender): (u64, &mpsc::Sender<(u64, News)>),
-) -> Result<(), Lost> {
+    (id, sender): (u64, &mpsc::Sender<(u64, WatchUpdate)>),
+) -> Result<(), ClusterUnavailable> {
     loop {
-        let rested = Instant::now() + REST;
+        let rested = Instant::now() + REWATCH_INTERVAL;
         let query = format!("watch=true&allowWatchBookmarks=true&timeoutSeconds={}", WATCH_FOR.as_secs());
         let events = kubernetes
             .watch(&watched.path(&format!("{query}&resourceVersion={}", escaped(&version))))
             .await?;
         let mut is_over = events.is_err();
         let mut events = events.unwrap_or_else(|_| futures_util::stream::empty().boxed());
-        let silent = |_| Lost::new("a watch has been silent for too long");
+        let silent = |_| ClusterUnavailable::new("a watch has been silent for too long");
         while let Some(event) =
             timeout(WATCH_FOR + WATCH_FOR / 10, events.next()).await.map_err(silent)?.transpose()?
         {
             is_over = event["type"] == "ERROR" || !event["object"]["metadata"].is_object();
             version = text(&event["object"]["metadata"]["resourceVersion"]).to_owned();
             if is_over
-                || (event["type"] != "BOOKMARK" && sender.send((id, News::Event(event))).await.is_err())
+                || (event["type"] != "BOOKMARK"
+                    && sender.send((id, WatchUpdate::Event(event))).await.is_err())
             {
                 break;
             }
@@ -263,7 +272,7 @@ async fn follow(
 }
 
 /// Caches an object unless the same or a newer version is cached. Returns whether the cache changed.
-fn put(objects: &mut Objects, key: ObjectKey, object: Arc<Value>) -> bool {
+fn put(objects: &mut LiveObjects, key: ObjectKey, object: Arc<Value>) -> bool {
     let is_old = |known: &Arc<Value>| {
         *known == object || (version(&object).is_some() && version(known) >= version(&object))
     };
@@ -280,12 +289,12 @@ fn version(object: &Value) -> Option<u128> {
 }
 
 /// Removes fields that no pass reads, and sets `kind` and `apiVersion`, which list items lack.
-fn reduced(resource: &Resource, mut object: Value) -> Value {
+fn reduced(resource: &KubeApiResource, mut object: Value) -> Value {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
         return json!({"metadata": {}});
     };
     metadata.remove("managedFields");
-    let Resource { group, version, kind, .. } = resource;
+    let KubeApiResource { group, version, kind, .. } = resource;
     object["kind"] = json!(kind);
     object["apiVersion"] =
         json!(if group.is_empty() { version.clone() } else { format!("{group}/{version}") });

@@ -5,18 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use driftless_core::schema::objects::{Closed, DATA_FROM, ObjectKey};
+use driftless_core::schema::objects::{ClosedKind, DATA_FROM, ObjectKey};
 use driftless_core::schema::values::DELETE;
-use driftless_fleet::desired::goal::{App, Goal};
+use driftless_fleet::desired::goal::{App, DesiredClusterState};
 use driftless_fleet::site_reports::cluster::OBJECTS;
 use serde_json::{Value, json};
 
-use crate::fields::{self, Field, annotation, text};
+use crate::fields::{self, ObjectFieldPath, annotation, text};
 use crate::kubernetes::discovery::Discovery;
-use crate::problem::Problem;
-use crate::render::{self, Made, Rendered};
+use crate::problem::ReconcileProblem;
+use crate::render::{self, Rendered, RenderedObject};
 
-pub(crate) const DEFINITION: (&str, &str) = ("apiextensions.k8s.io", "CustomResourceDefinition");
+pub(crate) const CRD: (&str, &str) = ("apiextensions.k8s.io", "CustomResourceDefinition");
 /// Helm hook events that are run. Test and rollback hooks are not, because a rollback is an upgrade to the earlier
 /// release.
 const EVENTS: [&str; 6] =
@@ -51,9 +51,9 @@ const ORDER: [&str; 24] = [
 
 /// All objects that the cluster should have, grouped by app in apply order.
 #[derive(Debug, Default)]
-pub(crate) struct Plan {
+pub(crate) struct ApplyPlan {
     /// The standalone objects from profiles, followed by the apps in dependency order.
-    pub(crate) apps: Vec<Part>,
+    pub(crate) apps: Vec<AppPlan>,
     /// The key of every object and hook, with its API version.
     pub(crate) keys: BTreeMap<ObjectKey, String>,
     pub(crate) warnings: BTreeSet<String>,
@@ -61,65 +61,69 @@ pub(crate) struct Plan {
 
 /// The desired objects and hooks of one app.
 #[derive(Debug, Default)]
-pub(crate) struct Part {
+pub(crate) struct AppPlan {
     pub(crate) name: String,
     pub(crate) version: String,
     pub(crate) needs: BTreeSet<String>,
     /// See [`render::revision`].
     pub(crate) revision: String,
-    pub(crate) objects: Vec<Wanted>,
+    pub(crate) objects: Vec<DesiredObject>,
     /// The hooks in Helm's order: by weight, and then by name.
-    pub(crate) hooks: Vec<Wanted>,
+    pub(crate) hooks: Vec<DesiredObject>,
     /// Why the desired release could not be planned. If it failed to render, the objects are the previous release's, or
     /// empty.
-    pub(crate) problem: Option<Problem>,
+    pub(crate) problem: Option<ReconcileProblem>,
     pub(crate) is_for_clusters: bool,
 }
 
 /// The desired state of one Kubernetes object.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
+pub(crate) struct DesiredObject {
     pub(crate) key: ObjectKey,
     pub(crate) app: String,
     pub(crate) object: Arc<Value>,
-    pub(crate) random: Vec<Field>,
+    pub(crate) random: Vec<ObjectFieldPath>,
     /// Whether this is a bare Namespace that only has to exist, and need not be managed by Driftless.
     pub(crate) is_optional: bool,
 }
 
 /// The outcome of rendering one app.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Input {
+pub(crate) struct AppRenderResult {
     pub(crate) rendered: Arc<Rendered>,
-    /// Why the desired release could not be rendered. `rendered` is then the release in [`Goal::before`], or empty.
-    pub(crate) problem: Option<Problem>,
+    /// Why the desired release could not be rendered. `rendered` is then the release in [`DesiredClusterState::before`], or empty.
+    pub(crate) problem: Option<ReconcileProblem>,
 }
 
-impl Plan {
-    pub(crate) fn new(goal: &Goal, inputs: &BTreeMap<String, Input>, discovery: &Discovery) -> Self {
-        let mut making = Making::new(goal, inputs, discovery);
-        let mut apps: Vec<Part> =
-            goal.apps.iter().map(|(name, app)| making.app(name, app, &inputs[name])).collect();
+impl ApplyPlan {
+    pub(crate) fn new(
+        goal: &DesiredClusterState,
+        inputs: &BTreeMap<String, AppRenderResult>,
+        discovery: &Discovery,
+    ) -> Self {
+        let mut builder = ApplyPlanBuilder::new(goal, inputs, discovery);
+        let mut apps: Vec<AppPlan> =
+            goal.apps.iter().map(|(name, app)| builder.app(name, app, &inputs[name])).collect();
         let is_complete = apps.iter().all(|app| app.problem.is_none());
         apps = in_order(apps);
-        apps.insert(0, making.whole_objects(is_complete));
-        apps.iter_mut().for_each(|part| making.add_namespaces(part));
+        apps.insert(0, builder.standalone_objects(is_complete));
+        apps.iter_mut().for_each(|part| builder.add_namespaces(part));
         let all = apps.iter().flat_map(|part| part.objects.iter().chain(&part.hooks));
         let keys = all.map(|wanted| (wanted.key.clone(), wanted.version().to_owned())).collect();
-        Self { apps, keys, warnings: making.warnings }
+        Self { apps, keys, warnings: builder.warnings }
     }
 
     /// Returns the first app whose full set of objects is unknown, if any.
-    pub(crate) fn incomplete(&self) -> Option<&Part> {
+    pub(crate) fn incomplete(&self) -> Option<&AppPlan> {
         self.apps.iter().find(|part| part.problem.is_some())
     }
 
-    pub(crate) fn part(&self, app: &str) -> Option<&Part> {
+    pub(crate) fn part(&self, app: &str) -> Option<&AppPlan> {
         self.apps.iter().find(|part| part.name == app)
     }
 }
 
-impl Wanted {
+impl DesiredObject {
     /// Wraps an object whose namespace has already been set.
     pub(crate) fn new(app: &str, object: Arc<Value>) -> Self {
         let group = text(&object["apiVersion"]).rsplit_once('/').unwrap_or_default().0;
@@ -139,33 +143,37 @@ impl Wanted {
 
     /// Returns whether the object is a Helm hook for `event`.
     pub(crate) fn runs_at(&self, event: &str) -> bool {
-        lists(&self.object, "helm.sh/hook", event)
+        annotation_contains(&self.object, "helm.sh/hook", event)
     }
 }
 
 /// Returns whether the object is a Namespace or CRD, which must be created first and deleted last.
 pub(crate) fn is_container(key: &ObjectKey) -> bool {
-    key.is("", "Namespace") || key.is(DEFINITION.0, DEFINITION.1)
+    key.is("", "Namespace") || key.is(CRD.0, CRD.1)
 }
 
 /// Returns whether the comma-separated annotation `key` contains `word`, ignoring case.
-pub(crate) fn lists(object: &Value, key: &str, word: &str) -> bool {
+pub(crate) fn annotation_contains(object: &Value, key: &str, word: &str) -> bool {
     annotation(object, key).split(',').any(|found| found.trim().eq_ignore_ascii_case(word))
 }
 
-struct Making<'a> {
-    goal: &'a Goal,
+struct ApplyPlanBuilder<'a> {
+    goal: &'a DesiredClusterState,
     /// Whether each kind is namespaced. Includes the CRDs in the desired state, which the cluster may not have yet.
     scopes: BTreeMap<(&'a str, &'a str), bool>,
-    closed: Vec<Closed>,
+    closed: Vec<ClosedKind>,
     /// The objects planned so far, for detecting duplicates between apps.
-    taken: BTreeMap<ObjectKey, Wanted>,
+    taken: BTreeMap<ObjectKey, DesiredObject>,
     patched: BTreeSet<String>,
     warnings: BTreeSet<String>,
 }
 
-impl<'a> Making<'a> {
-    fn new(goal: &'a Goal, inputs: &'a BTreeMap<String, Input>, discovery: &'a Discovery) -> Self {
+impl<'a> ApplyPlanBuilder<'a> {
+    fn new(
+        goal: &'a DesiredClusterState,
+        inputs: &'a BTreeMap<String, AppRenderResult>,
+        discovery: &'a Discovery,
+    ) -> Self {
         let made = inputs.values().flat_map(|input| &input.rendered.objects).map(|made| &*made.object);
         let defined = made.chain(goal.objects.values()).filter_map(|object| {
             let spec = &object["spec"];
@@ -186,16 +194,16 @@ impl<'a> Making<'a> {
         }
     }
 
-    fn app(&mut self, name: &str, app: &App, input: &Input) -> Part {
+    fn app(&mut self, name: &str, app: &App, input: &AppRenderResult) -> AppPlan {
         let rendered_for = self.goal.before.get(name).filter(|_| input.problem.is_some()).unwrap_or(app);
-        let mut part = Part {
+        let mut part = AppPlan {
             name: name.to_owned(),
             version: app.version.clone(),
             needs: app.needs.clone(),
             revision: render::revision(app),
             problem: input.problem.clone(),
             is_for_clusters: input.rendered.is_for_clusters || input.problem.is_some(),
-            ..Part::default()
+            ..AppPlan::default()
         };
         for made in &input.rendered.objects {
             let Some(wanted) = self.patched(name, &rendered_for.namespace, made) else { continue };
@@ -213,9 +221,9 @@ impl<'a> Making<'a> {
                 Some(first) if first.object == wanted.object || wanted.is_optional => {}
                 Some(first) => {
                     let message = format!("{} has it too, with other content", first.app);
-                    Problem::keep_worst(
+                    ReconcileProblem::keep_worst(
                         &mut part.problem,
-                        Some(Problem::failed("Duplicate", message).at(key)),
+                        Some(ReconcileProblem::failed("Duplicate", message).at(key)),
                     );
                 }
                 None => {
@@ -228,9 +236,9 @@ impl<'a> Making<'a> {
         }
         part.objects.sort_by_key(|wanted| rank(&wanted.key));
         // A post-install or post-upgrade hook that duplicates a regular object would only overwrite it.
-        let is_late = |hook: &Wanted| hook.runs_at("post-install") || hook.runs_at("post-upgrade");
+        let is_late = |hook: &DesiredObject| hook.runs_at("post-install") || hook.runs_at("post-upgrade");
         part.hooks.retain(|hook| !is_late(hook) || !self.taken.contains_key(&hook.key));
-        let weight = |hook: &Wanted| {
+        let weight = |hook: &DesiredObject| {
             annotation(&hook.object, "helm.sh/hook-weight").trim().parse::<i64>().unwrap_or(0)
         };
         part.hooks.sort_by_key(|hook| (weight(hook), hook.key.name.clone(), rank(&hook.key)));
@@ -238,13 +246,16 @@ impl<'a> Making<'a> {
     }
 
     /// Sets a rendered object's namespace and applies its patch. Returns `None` if the patch deletes the object.
-    fn patched(&mut self, app: &str, namespace: &str, made: &Made) -> Option<Wanted> {
-        let mut wanted = Wanted { random: made.random.clone(), ..Wanted::new(app, Arc::clone(&made.object)) };
+    fn patched(&mut self, app: &str, namespace: &str, made: &RenderedObject) -> Option<DesiredObject> {
+        let mut wanted = DesiredObject {
+            random: made.random.clone(),
+            ..DesiredObject::new(app, Arc::clone(&made.object))
+        };
         let is_namespaced =
             self.scopes.get(&(&*wanted.key.group, &*wanted.key.kind)).copied().unwrap_or(true);
         if is_namespaced == wanted.key.namespace.is_empty() {
             wanted.key.namespace = if is_namespaced { namespace.to_owned() } else { String::new() };
-            name(Arc::make_mut(&mut wanted.object), &wanted.key);
+            set_identity(Arc::make_mut(&mut wanted.object), &wanted.key);
         }
         let key = wanted.key.to_string();
         if let Some(patch) = self.goal.objects.get(&key) {
@@ -255,10 +266,11 @@ impl<'a> Making<'a> {
             let mut before = Value::clone(&wanted.object);
             let object = Arc::make_mut(&mut wanted.object);
             fields::patch(object, patch);
-            name(object, &wanted.key);
-            let is_supplied = |field: &Field| matches!(&field[..], [data, key] if data == "data" && patch[DATA_FROM].get(key).is_some());
+            set_identity(object, &wanted.key);
+            let is_supplied = |field: &ObjectFieldPath| matches!(&field[..], [data, key] if data == "data" && patch[DATA_FROM].get(key).is_some());
             wanted.random.retain(|field| {
-                !is_supplied(field) && fields::place_of(object, field) == fields::place_of(&mut before, field)
+                !is_supplied(field)
+                    && fields::field_mut(object, field) == fields::field_mut(&mut before, field)
             });
         }
         wanted.is_optional = is_bare_namespace(&wanted);
@@ -266,15 +278,15 @@ impl<'a> Making<'a> {
     }
 
     /// Returns the standalone objects of profiles and overrides: those that are not patches of an app's manifest.
-    fn whole_objects(&mut self, is_complete: bool) -> Part {
-        let mut part = Part { name: OBJECTS.to_owned(), ..Part::default() };
+    fn standalone_objects(&mut self, is_complete: bool) -> AppPlan {
+        let mut part = AppPlan { name: OBJECTS.to_owned(), ..AppPlan::default() };
         for (text, patch) in self.goal.objects.iter().filter(|(key, _)| !self.patched.contains(*key)) {
             let Ok(key) = text.parse::<ObjectKey>() else { continue };
             if patch["apiVersion"].is_string() {
                 let mut object = json!({});
                 fields::patch(&mut object, patch);
-                name(&mut object, &key);
-                let mut wanted = Wanted { key, ..Wanted::new(OBJECTS, object.into()) };
+                set_identity(&mut object, &key);
+                let mut wanted = DesiredObject { key, ..DesiredObject::new(OBJECTS, object.into()) };
                 wanted.is_optional = is_bare_namespace(&wanted);
                 if !wanted.is_optional {
                     self.taken.insert(wanted.key.clone(), wanted.clone());
@@ -292,7 +304,7 @@ impl<'a> Making<'a> {
     }
 
     /// Adds the namespaces that an app's objects need. Each bare namespace is assigned to the first app that uses it.
-    fn add_namespaces(&mut self, part: &mut Part) {
+    fn add_namespaces(&mut self, part: &mut AppPlan) {
         let all = part.objects.iter().chain(&part.hooks);
         let used: BTreeSet<String> = all
             .map(|found| if found.is_optional { &found.key.name } else { &found.key.namespace })
@@ -301,7 +313,7 @@ impl<'a> Making<'a> {
         part.objects.retain(|wanted| !wanted.is_optional);
         for name in used.into_iter().filter(|name| !name.is_empty()) {
             let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-            let wanted = Wanted { is_optional: true, ..Wanted::new(&part.name, object.into()) };
+            let wanted = DesiredObject { is_optional: true, ..DesiredObject::new(&part.name, object.into()) };
             if !self.taken.contains_key(&wanted.key) {
                 self.taken.insert(wanted.key.clone(), wanted.clone());
                 part.objects.insert(0, wanted);
@@ -311,10 +323,10 @@ impl<'a> Making<'a> {
 }
 
 /// Sorts apps topologically by their dependencies. Apps in a dependency cycle come last and wait forever.
-fn in_order(mut rest: Vec<Part>) -> Vec<Part> {
+fn in_order(mut rest: Vec<AppPlan>) -> Vec<AppPlan> {
     let mut sorted = vec![];
     while !rest.is_empty() {
-        let is_free = |part: &Part| rest.iter().all(|other| !part.needs.contains(&other.name));
+        let is_free = |part: &AppPlan| rest.iter().all(|other| !part.needs.contains(&other.name));
         let next = rest.iter().position(is_free).unwrap_or(0);
         sorted.push(rest.remove(next));
     }
@@ -322,7 +334,7 @@ fn in_order(mut rest: Vec<Part>) -> Vec<Part> {
 }
 
 /// Sets an object's group, kind, name and namespace from `key`, overriding any patch.
-fn name(object: &mut Value, key: &ObjectKey) {
+fn set_identity(object: &mut Value, key: &ObjectKey) {
     let version = text(&object["apiVersion"]).rsplit('/').next().unwrap_or_default().to_owned();
     object["apiVersion"] =
         json!(if key.group.is_empty() { version } else { format!("{}/{version}", key.group) });
@@ -335,7 +347,7 @@ fn name(object: &mut Value, key: &ObjectKey) {
     }
 }
 
-fn is_bare_namespace(wanted: &Wanted) -> bool {
+fn is_bare_namespace(wanted: &DesiredObject) -> bool {
     let object = &wanted.object;
     wanted.key.is("", "Namespace") && object["metadata"] == json!({"name": wanted.key.name})
 }

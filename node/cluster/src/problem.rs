@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// Why an object or app is not applied or not ready, as a state, reason and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Problem {
+pub(crate) struct ReconcileProblem {
     pub(crate) state: Readiness,
     pub(crate) reason: String,
     pub(crate) message: String,
@@ -16,17 +16,17 @@ pub(crate) struct Problem {
 /// Backoff state after a failed attempt: the problem, and when to retry.
 #[derive(Debug, Clone)]
 pub(crate) struct Retry {
-    pub(crate) problem: Problem,
+    pub(crate) problem: ReconcileProblem,
     /// Time of the first of the consecutive failures.
     pub(crate) since: Instant,
-    pub(crate) again: Instant,
+    pub(crate) retry_at: Instant,
     pub(crate) failures: u32,
 }
 
 /// Initial and maximum delay of an exponential backoff, which doubles after each failure.
-pub(crate) type Pauses = (Duration, Duration);
+pub(crate) type BackoffRange = (Duration, Duration);
 
-impl Problem {
+impl ReconcileProblem {
     pub(crate) fn progressing(reason: &str, message: impl Into<String>) -> Self {
         Self { state: Readiness::Progressing, reason: reason.into(), message: message.into() }
     }
@@ -49,19 +49,23 @@ impl Problem {
 }
 
 impl Retry {
-    pub(crate) fn after(last: Option<&Self>, problem: Problem, (first, longest): Pauses) -> Self {
+    pub(crate) fn after(
+        last: Option<&Self>,
+        problem: ReconcileProblem,
+        (first, longest): BackoffRange,
+    ) -> Self {
         let now = Instant::now();
         let failures = last.map_or(0, |last| last.failures);
         let pause = first.saturating_mul(2_u32.saturating_pow(failures)).min(longest);
         Self {
             problem,
             since: last.map_or(now, |last| last.since),
-            again: now + pause,
+            retry_at: now + pause,
             failures: failures.saturating_add(1),
         }
     }
 
     pub(crate) fn is_due(&self) -> bool {
-        Instant::now() >= self.again
+        Instant::now() >= self.retry_at
     }
 }

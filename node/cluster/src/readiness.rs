@@ -7,23 +7,23 @@ use driftless_core::schema::objects::ObjectKey;
 use serde_json::{Value, json};
 
 use crate::fields::{differences, items, text};
-use crate::problem::Problem;
+use crate::problem::ReconcileProblem;
 
 /// Container waiting reasons that are part of a normal start.
 const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
 /// Returns why an object is not ready, or `None` if it is.
-pub(crate) fn judge(key: &ObjectKey, object: &Value) -> Option<Problem> {
+pub(crate) fn evaluate(key: &ObjectKey, object: &Value) -> Option<ReconcileProblem> {
     let status = &object["status"];
     if is_terminating(object) {
-        return Some(Problem::progressing("Terminating", "it is being deleted"));
+        return Some(ReconcileProblem::progressing("Terminating", "it is being deleted"));
     }
     let observed =
         status["observedGeneration"].as_i64().or_else(|| text(&status["observedGeneration"]).parse().ok());
     let is_seen =
         object["metadata"]["generation"].as_i64().zip(observed).map(|(own, observed)| own == observed);
     if is_seen == Some(false) || (is_seen.is_none() && key.is("apps", "DaemonSet")) {
-        return Some(Problem::progressing("NotReady", "its controller has not seen the change"));
+        return Some(ReconcileProblem::progressing("NotReady", "its controller has not seen the change"));
     }
     let standard = items(&status["conditions"]).filter(|found| found["status"] == "True");
     if let Some(found) =
@@ -64,8 +64,8 @@ pub(crate) fn judge(key: &ObjectKey, object: &Value) -> Option<Problem> {
 }
 
 /// Returns `Ok` if a hook object has succeeded, or else why not. As in Helm, only Jobs and Pods are waited for.
-pub(crate) fn completion(key: &ObjectKey, object: &Value) -> Result<(), Problem> {
-    let running = Problem::progressing("Running", "it has not ended");
+pub(crate) fn completion(key: &ObjectKey, object: &Value) -> Result<(), ReconcileProblem> {
+    let running = ReconcileProblem::progressing("Running", "it has not ended");
     match (&*key.group, &*key.kind) {
         ("batch", "Job") if condition(object, "Complete")["status"] == "True" => Ok(()),
         ("batch", "Job") if condition(object, "Failed")["status"] == "True" => {
@@ -73,7 +73,7 @@ pub(crate) fn completion(key: &ObjectKey, object: &Value) -> Result<(), Problem>
         }
         ("", "Pod") if object["status"]["phase"] == "Succeeded" => Ok(()),
         ("", "Pod") if object["status"]["phase"] == "Failed" => {
-            Err(Problem::failed("PodFailed", "it has ended with an error"))
+            Err(ReconcileProblem::failed("PodFailed", "it has ended with an error"))
         }
         ("batch", "Job") | ("", "Pod") => Err(running),
         _ => Ok(()),
@@ -81,7 +81,7 @@ pub(crate) fn completion(key: &ObjectKey, object: &Value) -> Result<(), Problem>
 }
 
 /// Returns why a pod is failing or unschedulable, or `None` if it is healthy or starting normally.
-pub(crate) fn trouble(pod: &Value) -> Option<Problem> {
+pub(crate) fn pod_failure(pod: &Value) -> Option<ReconcileProblem> {
     let status = &pod["status"];
     let containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
     let of_container = containers.into_iter().find_map(|container| {
@@ -97,7 +97,7 @@ pub(crate) fn trouble(pod: &Value) -> Option<Problem> {
             _ => waiting["message"].as_str(),
         };
         let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
-        Some(Problem::failed(reason, format!("container {}{cause}", text(&container["name"]))))
+        Some(ReconcileProblem::failed(reason, format!("container {}{cause}", text(&container["name"]))))
     });
     let scheduled = condition(pod, "PodScheduled");
     of_container.or_else(|| (scheduled["reason"] == "Unschedulable").then(|| of_condition(scheduled, true)))
@@ -121,7 +121,7 @@ pub(crate) fn is_terminating(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
 
-fn deployment(object: &Value) -> Option<Problem> {
+fn deployment(object: &Value) -> Option<ReconcileProblem> {
     let progress = condition(object, "Progressing");
     if progress["reason"] == "ProgressDeadlineExceeded" {
         return Some(of_condition(progress, true));
@@ -148,7 +148,7 @@ fn stateful_set(object: &Value) -> bool {
     strategy["type"] == "OnDelete" || (has_replicas(object, &["replicas", "readyReplicas"]) && is_updated)
 }
 
-fn pod(object: &Value) -> Option<Problem> {
+fn pod(object: &Value) -> Option<ReconcileProblem> {
     match text(&object["status"]["phase"]) {
         "Succeeded" | "Failed" => None,
         "Running" if condition(object, "Ready")["status"] == "True" => None,
@@ -156,7 +156,7 @@ fn pod(object: &Value) -> Option<Problem> {
     }
 }
 
-fn definition(object: &Value) -> Option<Problem> {
+fn definition(object: &Value) -> Option<ReconcileProblem> {
     let (names, established) = (condition(object, "NamesAccepted"), condition(object, "Established"));
     match text(&established["status"]) {
         _ if names["status"] == "False" => Some(of_condition(names, true)),
@@ -184,11 +184,11 @@ fn condition<'v>(object: &'v Value, kind: &str) -> &'v Value {
     items(&object["status"]["conditions"]).find(|found| found["type"] == kind).unwrap_or(&Value::Null)
 }
 
-fn of_condition(condition: &Value, is_final: bool) -> Problem {
-    let make = if is_final { Problem::failed } else { Problem::progressing };
+fn of_condition(condition: &Value, is_final: bool) -> ReconcileProblem {
+    let make = if is_final { ReconcileProblem::failed } else { ReconcileProblem::progressing };
     make(condition["reason"].as_str().unwrap_or("NotReady"), text(&condition["message"]))
 }
 
-fn not_ready() -> Problem {
-    Problem::progressing("NotReady", "it is not ready yet")
+fn not_ready() -> ReconcileProblem {
+    ReconcileProblem::progressing("NotReady", "it is not ready yet")
 }

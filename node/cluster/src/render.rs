@@ -6,27 +6,27 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use driftless_content::oci::{Manifest, Platforms};
+use driftless_content::oci::{OciManifest, Platforms};
 use driftless_content::release::CHART;
-use driftless_fleet::desired::goal::{App, Source};
+use driftless_fleet::desired::goal::{App, AppArtifact};
 use driftless_fleet::site_reports::PREFETCHING;
 use driftless_format::yaml::{INPUT_BYTES_MAX, parse_as_kubectl};
 use driftless_format::{archive, limit};
 use serde_json::{Value, json};
 
-use crate::Content;
-use crate::fields::{self, Field, items, text};
+use crate::BlobReader;
+use crate::fields::{self, ObjectFieldPath, items, text};
 use crate::kubernetes::discovery::Discovery;
-use crate::problem::Problem;
+use crate::problem::ReconcileProblem;
 
 /// Metadata fields that the API server sets. Exported manifests contain them, but an apply must not.
-const OF_SERVER: [&str; 6] =
+const SERVER_METADATA: [&str; 6] =
     ["uid", "resourceVersion", "generation", "creationTimestamp", "managedFields", "selfLink"];
 
 /// The Kubernetes objects of one release, rendered for one site.
 #[derive(Debug, Default)]
 pub(crate) struct Rendered {
-    pub(crate) objects: Vec<Made>,
+    pub(crate) objects: Vec<RenderedObject>,
     /// Whether the release has any manifests or chart. If not, it may be meant only for the edge's files and
     /// `--on-change` hook.
     pub(crate) is_for_clusters: bool,
@@ -36,15 +36,15 @@ pub(crate) struct Rendered {
 
 /// One Kubernetes object of a rendered release.
 #[derive(Debug)]
-pub(crate) struct Made {
+pub(crate) struct RenderedObject {
     pub(crate) object: Arc<Value>,
     /// Fields that the chart generates differently on each rendering, such as passwords.
-    pub(crate) random: Vec<Field>,
+    pub(crate) random: Vec<ObjectFieldPath>,
 }
 
 /// Context for rendering apps: the content source, the helm binary and API discovery.
 pub(crate) struct Renderer<'a> {
-    pub(crate) content: &'a dyn Content,
+    pub(crate) content: &'a dyn BlobReader,
     /// The site's namespace in the fleet.
     pub(crate) fleet_namespace: &'a str,
     pub(crate) helm: &'a Path,
@@ -52,22 +52,24 @@ pub(crate) struct Renderer<'a> {
 }
 
 impl Renderer<'_> {
-    pub(crate) async fn render(&self, name: &str, app: &App) -> Result<Rendered, Problem> {
+    pub(crate) async fn render(&self, name: &str, app: &App) -> Result<Rendered, ReconcileProblem> {
         let mut rendered = Rendered::default();
         for source in &app.sources {
             let chart = match source {
-                Source::Manifests(digest) => {
+                AppArtifact::Manifests(digest) => {
                     let objects = objects(digest, &self.read(digest).await?)?;
                     rendered.is_for_clusters |= !objects.is_empty();
                     rendered.objects.extend(
-                        objects.into_iter().map(|object| Made { object: object.into(), random: vec![] }),
+                        objects
+                            .into_iter()
+                            .map(|object| RenderedObject { object: object.into(), random: vec![] }),
                     );
                     continue;
                 }
-                Source::Chart(digest) => digest.clone(),
-                Source::Oci(digest) => {
-                    let manifest =
-                        Manifest::parse(&self.read(digest).await?).map_err(|why| invalid(why).at(digest))?;
+                AppArtifact::Chart(digest) => digest.clone(),
+                AppArtifact::Oci(digest) => {
+                    let manifest = OciManifest::parse(&self.read(digest).await?)
+                        .map_err(|why| invalid(why).at(digest))?;
                     let all = Platforms::default();
                     let Some(chart) = manifest.children(&all).find(|blob| blob.media_type == CHART) else {
                         continue;
@@ -81,43 +83,53 @@ impl Renderer<'_> {
         Ok(rendered)
     }
 
-    async fn read(&self, digest: &str) -> Result<Vec<u8>, Problem> {
+    async fn read(&self, digest: &str) -> Result<Vec<u8>, ReconcileProblem> {
         self.content
             .read(self.fleet_namespace, digest)
             .await
-            .map_err(|why| Problem::progressing(PREFETCHING, why))
+            .map_err(|why| ReconcileProblem::progressing(PREFETCHING, why))
     }
 
     /// Renders a chart twice and compares the results, to detect randomly generated fields.
-    async fn chart(&self, name: &str, app: &App, chart: &[u8]) -> Result<Vec<Made>, Problem> {
+    async fn chart(
+        &self,
+        name: &str,
+        app: &App,
+        chart: &[u8],
+    ) -> Result<Vec<RenderedObject>, ReconcileProblem> {
         let failed = |error: std::io::Error| {
-            Problem::failed("RenderFailed", format!("cannot write temporary files for helm: {error}"))
+            ReconcileProblem::failed(
+                "RenderFailed",
+                format!("cannot write temporary files for helm: {error}"),
+            )
         };
         // Validate the archive here, because the registry and imports do not inspect charts.
         let checked = match chart.len() {
             ..=INPUT_BYTES_MAX => archive::check_chart(&mut &chart[..]),
             _ => Err(limit::too_large(INPUT_BYTES_MAX as u64)),
         };
-        checked.map_err(|error| Problem::failed("RenderFailed", format!("the chart is refused: {error}")))?;
+        checked.map_err(|error| {
+            ReconcileProblem::failed("RenderFailed", format!("the chart is refused: {error}"))
+        })?;
         let dir = tempfile::tempdir().map_err(failed)?;
         std::fs::write(dir.path().join("chart.tgz"), chart).map_err(failed)?;
         std::fs::write(dir.path().join("values.json"), app.values.to_string()).map_err(failed)?;
         let first = self.template(name, app, dir.path()).await?;
         let second = self.template(name, app, dir.path()).await?;
-        let made = first.into_iter().enumerate().map(|(place, object)| {
+        let made = first.into_iter().enumerate().map(|(index, object)| {
             let is_same = |other: &&Value| {
                 other["kind"] == object["kind"] && other["metadata"]["name"] == object["metadata"]["name"]
             };
             let mut random = vec![];
-            if let Some(other) = second.get(place).filter(is_same) {
+            if let Some(other) = second.get(index).filter(is_same) {
                 fields::random_fields(&object, other, &mut vec![], &mut random);
             }
-            Made { object: object.into(), random }
+            RenderedObject { object: object.into(), random }
         });
         Ok(made.collect())
     }
 
-    async fn template(&self, name: &str, app: &App, dir: &Path) -> Result<Vec<Value>, Problem> {
+    async fn template(&self, name: &str, app: &App, dir: &Path) -> Result<Vec<Value>, ReconcileProblem> {
         let mut helm = Command::new(self.helm);
         helm.args(["template", "--include-crds", "--skip-tests", "--values=values.json"]);
         helm.args([
@@ -127,7 +139,7 @@ impl Renderer<'_> {
         helm.args(self.discovery.api_versions.iter().map(|served| format!("--api-versions={served}")));
         helm.args(["--", name, "./chart.tgz"]).current_dir(dir).env("KUBECONFIG", dir.join("none"));
         let failed = |error: crate::helm::HelmError| {
-            Problem::failed(
+            ReconcileProblem::failed(
                 "RenderFailed",
                 error.to_string().split_whitespace().collect::<Vec<_>>().join(" "),
             )
@@ -153,7 +165,7 @@ pub(crate) fn normalize(object: &mut Value) {
     if let Value::Object(metadata) = metadata {
         let is_odd =
             |field: &str, value: &Value| matches!(field, "labels" | "annotations") && !value.is_object();
-        metadata.retain(|field, value| !OF_SERVER.contains(&field.as_str()) && !is_odd(field, value));
+        metadata.retain(|field, value| !SERVER_METADATA.contains(&field.as_str()) && !is_odd(field, value));
     }
     if object["kind"] != "Secret"
         || object["apiVersion"] != "v1"
@@ -173,7 +185,7 @@ pub(crate) fn normalize(object: &mut Value) {
 
 /// Parses the Kubernetes objects in a manifest file. Returns none if no document has a `kind` or `apiVersion`, as the
 /// file is then meant for another program.
-fn objects(file: &str, bytes: &[u8]) -> Result<Vec<Value>, Problem> {
+fn objects(file: &str, bytes: &[u8]) -> Result<Vec<Value>, ReconcileProblem> {
     let documents = parse_as_kubectl(file, bytes).map_err(|error| invalid(error.to_string()))?;
     if documents
         .iter()
@@ -203,6 +215,6 @@ fn objects(file: &str, bytes: &[u8]) -> Result<Vec<Value>, Problem> {
     Ok(objects)
 }
 
-fn invalid(message: String) -> Problem {
-    Problem::failed("InvalidManifest", message)
+fn invalid(message: String) -> ReconcileProblem {
+    ReconcileProblem::failed("InvalidManifest", message)
 }

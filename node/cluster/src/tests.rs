@@ -6,7 +6,7 @@ mod drift;
 mod failures;
 mod installing;
 mod kstatus;
-mod lives;
+mod model;
 mod patches;
 mod server;
 
@@ -17,49 +17,49 @@ use std::time::Duration;
 use driftless_content::Digest;
 use driftless_content::release::MANIFESTS;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Replica, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, Replica};
 use driftless_core::store::MemoryStore;
 use driftless_core::testing;
 use driftless_fleet::desired::survey_with_inputs;
-use driftless_fleet::inputs::Relevant;
-use driftless_fleet::site_reports::cluster::{AppStatus, Readiness, State};
-use driftless_identity::principal::Place;
+use driftless_fleet::inputs::RelevantObjects;
+use driftless_fleet::site_reports::cluster::{AppStatus, ClusterAgentState, Readiness};
+use driftless_identity::principal::SiteIdentity;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::kubernetes::Verb;
-use crate::{Content, Edge, Goal, Options, Pending, Report};
-use server::{Connection, Server};
+use crate::{BlobReader, ClusterFuture, ClusterOptions, ClusterReport, DesiredClusterState, EdgeChannels};
+use server::{FakeApiConnection, FakeApiServer};
 
 /// A test site: its replica, release content and fake cluster.
-struct Site {
+struct ClusterTestSite {
     replica: Replica<MemoryStore>,
-    blobs: Arc<Blobs>,
-    server: Arc<Server>,
+    blobs: Arc<MemoryBlobs>,
+    server: Arc<FakeApiServer>,
     secrets: tempfile::TempDir,
 }
 
 #[derive(Default)]
-struct Blobs(Mutex<BTreeMap<String, Vec<u8>>>);
+struct MemoryBlobs(Mutex<BTreeMap<String, Vec<u8>>>);
 
 /// A running reconciler. Dropping it simulates killing the process.
-struct Process {
-    goals: watch::Sender<Option<Arc<Goal>>>,
-    reports: watch::Sender<Report>,
+struct ReconcilerProcess {
+    goals: watch::Sender<Option<Arc<DesiredClusterState>>>,
+    reports: watch::Sender<ClusterReport>,
     writes_left: watch::Sender<usize>,
     _task: JoinSet<()>,
 }
 
-impl Content for Blobs {
-    fn read<'a>(&'a self, _: &'a str, digest: &'a str) -> Pending<'a, Result<Vec<u8>, String>> {
+impl BlobReader for MemoryBlobs {
+    fn read<'a>(&'a self, _: &'a str, digest: &'a str) -> ClusterFuture<'a, Result<Vec<u8>, String>> {
         Box::pin(
             async move { self.0.lock().unwrap().get(digest).cloned().ok_or_else(|| "not here".to_owned()) },
         )
     }
 }
 
-impl Site {
+impl ClusterTestSite {
     fn new() -> Self {
         let replica = testing::open(MemoryStore::new(), testing::AUTHORITY, 1);
         let mut site = Self {
@@ -78,7 +78,9 @@ impl Site {
     }
 
     fn change(&mut self, kind: Kind, name: &str, change: ChangeRequest) {
-        self.replica.write(Write::new(Document::new(kind, "acme", name).unwrap(), change, "mia", 1)).unwrap();
+        self.replica
+            .write(DocumentWrite::new(Document::new(kind, "acme", name).unwrap(), change, "mia", 1))
+            .unwrap();
         self.replica.commit().unwrap();
     }
 
@@ -113,32 +115,35 @@ impl Site {
         self.put(Kind::Profile, "base", annotations, more);
     }
 
-    fn goal(&self, node: &str) -> Option<Goal> {
-        let place = Place { namespace: "acme".into(), site: "store-17".into(), node: node.into() };
+    fn goal(&self, node: &str) -> Option<DesiredClusterState> {
+        let place = SiteIdentity { namespace: "acme".into(), site: "store-17".into(), node: node.into() };
         let (survey, background) =
-            survey_with_inputs(&self.replica, "acme", "store-17", &mut Relevant::default()).unwrap();
-        Goal::of(&self.replica, &place, &survey.site.unwrap().1, &background.unwrap())
+            survey_with_inputs(&self.replica, "acme", "store-17", &mut RelevantObjects::default()).unwrap();
+        DesiredClusterState::of(&self.replica, &place, &survey.site.unwrap().1, &background.unwrap())
     }
 
     /// Starts a reconciler with no desired state, which crashes at its `writes`-th write.
-    fn start_for(&self, writes: usize) -> Process {
+    fn start_for(&self, writes: usize) -> ReconcilerProcess {
         let (goals, reports, writes_left) =
             (watch::Sender::default(), watch::Sender::default(), watch::Sender::new(writes));
-        let edge = Edge { goals: goals.subscribe(), reports: reports.clone(), content: self.blobs.clone() };
-        let connection =
-            Arc::new(Connection { server: Arc::clone(&self.server), writes_left: writes_left.clone() });
+        let edge =
+            EdgeChannels { goals: goals.subscribe(), reports: reports.clone(), content: self.blobs.clone() };
+        let connection = Arc::new(FakeApiConnection {
+            server: Arc::clone(&self.server),
+            writes_left: writes_left.clone(),
+        });
         let mut task = JoinSet::new();
         task.spawn(crate::run(
-            Options::new(self.secrets.path().to_owned()),
+            ClusterOptions::new(self.secrets.path().to_owned()),
             connection,
             edge,
             std::future::pending(),
         ));
-        Process { goals, reports, writes_left, _task: task }
+        ReconcilerProcess { goals, reports, writes_left, _task: task }
     }
 
     /// Starts the reconciler of node `a`, and lets it converge.
-    async fn start(&self) -> Process {
+    async fn start(&self) -> ReconcilerProcess {
         let process = self.start_for(usize::MAX);
         self.offer(&process).await;
         process
@@ -146,7 +151,7 @@ impl Site {
 
     /// Sends the site's desired cluster state, if any, to the reconciler as an edge would, and advances time by a few
     /// seconds.
-    async fn offer(&self, process: &Process) {
+    async fn offer(&self, process: &ReconcilerProcess) {
         if let Some(goal) = self.goal("a") {
             process.goals.send_replace(Some(Arc::new(goal)));
         }
@@ -154,7 +159,7 @@ impl Site {
     }
 
     /// Writes a profile with only these apps, and sends the resulting desired state to the reconciler.
-    async fn run(&mut self, process: &Process, apps: &str) {
+    async fn run(&mut self, process: &ReconcilerProcess, apps: &str) {
         self.profile(apps, json!({}), json!({}));
         self.offer(process).await;
     }
@@ -180,12 +185,12 @@ impl Site {
     }
 }
 
-impl Process {
-    fn report(&self) -> Report {
+impl ReconcilerProcess {
+    fn report(&self) -> ClusterReport {
         self.reports.borrow().clone()
     }
 
-    fn state(&self) -> State {
+    fn state(&self) -> ClusterAgentState {
         self.report().status.state
     }
 

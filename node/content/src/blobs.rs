@@ -9,9 +9,9 @@
 //! The files are the only persistent state. After each start, a blob is hashed again before its first read, and deleted
 //! if corrupt. All calls block on disk I/O.
 
+mod eviction;
 mod incoming;
 mod quota;
-mod room;
 mod upload;
 
 use std::collections::{BTreeMap, btree_map};
@@ -26,10 +26,13 @@ use tokio::sync::watch;
 use crate::oci::MANIFEST_BYTES_MAX;
 use crate::{BlobId, Digest};
 
+pub use eviction::{BlobLimits, DiskSpace, RetentionPriority, UNREFERENCED_GRACE_MS, Usage};
 pub use incoming::Incoming;
 pub use quota::{NamespaceUsage, Quotas};
-pub use room::{Claim, Disk, Limits, UNNAMED_STAY_MS, Usage};
 pub use upload::Upload;
+
+#[doc(hidden)]
+pub use crate::compat::blobs::*;
 
 const PART: &str = "part";
 const PUSH: &str = "push";
@@ -54,22 +57,22 @@ pub enum BlobError {
 }
 
 /// A node's content-addressed blob store.
-pub struct Blobs {
+pub struct BlobStore {
     dir: PathBuf,
-    limits: Limits,
-    measure: Box<dyn Fn() -> io::Result<Disk> + Send + Sync>,
-    index: Mutex<Index>,
+    limits: BlobLimits,
+    measure: Box<dyn Fn() -> io::Result<DiskSpace> + Send + Sync>,
+    index: Mutex<BlobIndex>,
     changed: watch::Sender<()>,
 }
 
 #[derive(Default)]
-struct Index {
-    files: BTreeMap<(BlobId, Form), Entry>,
+struct BlobIndex {
+    files: BTreeMap<(BlobId, BlobFileState), BlobFileEntry>,
     /// Retention priority of each blob that a release references. `None` until the first plan; nothing is evicted
     /// before then.
-    claims: Option<BTreeMap<BlobId, Claim>>,
+    claims: Option<BTreeMap<BlobId, RetentionPriority>>,
     /// Reference counts of the blobs that repository manifests reference. These blobs are never evicted.
-    of_registry: BTreeMap<BlobId, u32>,
+    registry_refs: BTreeMap<BlobId, u32>,
     /// Total size of `files`, in bytes.
     used_bytes: u64,
     /// Total final size of the blobs being received, and the number of those bytes not yet written.
@@ -84,39 +87,39 @@ struct Index {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Form {
+enum BlobFileState {
     Part,
-    Whole,
+    Complete,
 }
 
-struct Entry {
+struct BlobFileEntry {
     size: u64,
     written_ms: u64,
     /// Time at which this process first found the blob unreferenced, in Unix milliseconds.
-    unnamed_ms: Option<u64>,
+    unreferenced_since_ms: Option<u64>,
     /// Time at which this process last verified the blob's digest, in Unix milliseconds.
     checked_ms: Option<u64>,
-    doubted_ms: Option<u64>,
+    reverified_ms: Option<u64>,
     /// Lock held while hashing the blob, so that concurrent readers verify it only once.
     checking: Arc<Mutex<()>>,
 }
 
-impl Blobs {
+impl BlobStore {
     /// Opens the blob store in `dir`, which is created when the first blob is written.
-    pub fn open(dir: &Path, limits: Limits) -> io::Result<Self> {
+    pub fn open(dir: &Path, limits: BlobLimits) -> io::Result<Self> {
         let parent = dir.parent().unwrap_or(dir).to_owned();
         let own = dir.to_owned();
         // Operators may mount another disk at the directory.
-        Self::open_on(dir, limits, move || Disk::of(&own).or_else(|_| Disk::of(&parent)))
+        Self::open_on(dir, limits, move || DiskSpace::of(&own).or_else(|_| DiskSpace::of(&parent)))
     }
 
     /// Opens the blob store with a custom function for measuring disk space.
     pub fn open_on(
         dir: &Path,
-        limits: Limits,
-        measure: impl Fn() -> io::Result<Disk> + Send + Sync + 'static,
+        limits: BlobLimits,
+        measure: impl Fn() -> io::Result<DiskSpace> + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let mut index = Index::default();
+        let mut index = BlobIndex::default();
         for (namespace, folder) in names_in(dir)? {
             if driftless_core::name::is_label(&namespace) && folder.is_dir() {
                 index.read_folder(&namespace, &folder)?;
@@ -138,7 +141,7 @@ impl Blobs {
 
     /// Returns the number of bytes of a blob that an unfinished fetch has already downloaded.
     pub fn part_bytes(&self, id: &BlobId) -> u64 {
-        self.index().files.get(&(id.clone(), Form::Part)).map_or(0, |entry| entry.size)
+        self.index().files.get(&(id.clone(), BlobFileState::Part)).map_or(0, |entry| entry.size)
     }
 
     /// Returns whether any release references the blob.
@@ -148,28 +151,28 @@ impl Blobs {
 
     /// Returns whether any repository manifest references the blob.
     pub fn is_held_for_registry(&self, id: &BlobId) -> bool {
-        self.index().of_registry.contains_key(id)
+        self.index().registry_refs.contains_key(id)
     }
 
     /// Returns the blobs that repository manifests reference but that are not stored.
     pub fn missing_for_registry(&self) -> Vec<BlobId> {
         let index = self.index();
-        index.of_registry.keys().filter(|id| index.whole(id).is_none()).cloned().collect()
+        index.registry_refs.keys().filter(|id| index.whole(id).is_none()).cloned().collect()
     }
 
     /// Increments a blob's count of references from repository manifests.
-    pub(crate) fn hold(&self, id: BlobId) {
+    pub(crate) fn add_registry_ref(&self, id: BlobId) {
         let mut index = self.index();
         if index.whole(&id).is_none() {
             self.changed.send_replace(());
         }
-        *index.of_registry.entry(id).or_default() += 1;
+        *index.registry_refs.entry(id).or_default() += 1;
     }
 
     /// Decrements the reference count that [`BlobStore::add_registry_ref`] incremented.
-    pub(crate) fn release(&self, id: BlobId) {
+    pub(crate) fn remove_registry_ref(&self, id: BlobId) {
         let mut index = self.index();
-        if let btree_map::Entry::Occupied(mut held) = index.of_registry.entry(id) {
+        if let btree_map::Entry::Occupied(mut held) = index.registry_refs.entry(id) {
             *held.get_mut() -= 1;
             if *held.get() == 0 {
                 let (id, _) = held.remove_entry();
@@ -187,11 +190,11 @@ impl Blobs {
     ///
     /// The one-day grace period exists for blobs whose manifest or release has not arrived yet. [`BlobStore::renew`]
     /// restarts it.
-    fn end_grace(&self, index: &mut Index, id: &BlobId) {
+    fn end_grace(&self, index: &mut BlobIndex, id: &BlobId) {
         let Some(entry) = index.whole_mut(id).filter(|entry| entry.written_ms > 0) else { return };
         entry.written_ms = 0;
         if let Err(error) =
-            File::open(self.path(id, Form::Whole)).and_then(|file| file.set_modified(UNIX_EPOCH))
+            File::open(self.path(id, BlobFileState::Complete)).and_then(|file| file.set_modified(UNIX_EPOCH))
         {
             tracing::warn!(%error, digest = %id.digest, "a deleted blob may use quota for a day after a restart");
         }
@@ -221,7 +224,7 @@ impl Blobs {
     pub fn read(&self, id: &BlobId, now_ms: u64) -> Result<(File, u64), BlobError> {
         self.check(id, 0, now_ms)?;
         let size = self.size(id).ok_or(BlobError::Missing)?;
-        match File::open(self.path(id, Form::Whole)) {
+        match File::open(self.path(id, BlobFileState::Complete)) {
             Ok(file) if file.metadata()?.len() == size => Ok((file, size)),
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
             _ => Err(self.drop_damaged(id)),
@@ -242,11 +245,11 @@ impl Blobs {
     /// Verifies a blob's digest, unless this process has done so since `since_ms`. Deletes the blob if it is corrupt.
     pub fn check(&self, id: &BlobId, since_ms: u64, now_ms: u64) -> Result<(), BlobError> {
         let checking = Arc::clone(&self.index().whole(id).ok_or(BlobError::Missing)?.checking);
-        let _turn = checking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = checking.lock().unwrap_or_else(PoisonError::into_inner);
         if self.index().whole(id).ok_or(BlobError::Missing)?.checked_ms >= Some(since_ms) {
             return Ok(());
         }
-        match File::open(self.path(id, Form::Whole)).and_then(Digest::of_reader) {
+        match File::open(self.path(id, BlobFileState::Complete)).and_then(Digest::of_reader) {
             Ok((digest, _)) if digest == id.digest => {}
             // Running out of file descriptors or memory does not mean that the blob is corrupt.
             Err(error) if error.kind() != ErrorKind::NotFound && error.raw_os_error() != Some(EIO) => {
@@ -260,12 +263,12 @@ impl Blobs {
 
     /// Re-verifies a blob that a reader suspects is corrupt, unless such a request already caused a check since
     /// `since_ms`.
-    pub fn doubt(&self, id: &BlobId, since_ms: u64, now_ms: u64) -> Result<(), BlobError> {
+    pub fn reverify(&self, id: &BlobId, since_ms: u64, now_ms: u64) -> Result<(), BlobError> {
         {
             let mut index = self.index();
             let entry = index.whole_mut(id).ok_or(BlobError::Missing)?;
-            if entry.doubted_ms < Some(since_ms) {
-                entry.doubted_ms = Some(now_ms);
+            if entry.reverified_ms < Some(since_ms) {
+                entry.reverified_ms = Some(now_ms);
                 entry.checked_ms = None;
             }
         }
@@ -278,7 +281,7 @@ impl Blobs {
         let index = self.index();
         let due = index.files.iter().filter(|((id, form), entry)| {
             let first_ms = started_ms.saturating_add(within_ms / 256 * u64::from(id.digest.0[0]));
-            *form == Form::Whole
+            *form == BlobFileState::Complete
                 && entry.checked_ms.map_or(first_ms, |at| at.saturating_add(within_ms)) <= now_ms
         });
         due.map(|((id, _), _)| id.clone()).collect()
@@ -295,7 +298,7 @@ impl Blobs {
         let mut index = self.index();
         let Some(entry) = index.whole_mut(id) else { return Ok(false) };
         entry.written_ms = now_ms;
-        entry.unnamed_ms = None;
+        entry.unreferenced_since_ms = None;
         Ok(true)
     }
 
@@ -315,7 +318,7 @@ impl Blobs {
             tracing::error!(namespace = id.namespace(), digest = %id.digest, "a blob is damaged; deleting it");
             index.damaged += 1;
             self.changed.send_replace(());
-            if let Err(error) = self.remove(&mut index, &(id.clone(), Form::Whole)) {
+            if let Err(error) = self.remove(&mut index, &(id.clone(), BlobFileState::Complete)) {
                 return error.into();
             }
         }
@@ -323,27 +326,27 @@ impl Blobs {
     }
 
     /// Deletes a blob file. It is removed from the index even if the deletion fails.
-    fn remove(&self, index: &mut Index, file: &(BlobId, Form)) -> io::Result<()> {
+    fn remove(&self, index: &mut BlobIndex, file: &(BlobId, BlobFileState)) -> io::Result<()> {
         index.take(file);
         remove_file(&self.path(&file.0, file.1))
     }
 
-    fn path(&self, id: &BlobId, form: Form) -> PathBuf {
+    fn path(&self, id: &BlobId, form: BlobFileState) -> PathBuf {
         let whole = self.dir.join(id.namespace()).join(id.digest.hex());
-        if form == Form::Part { whole.with_extension(PART) } else { whole }
+        if form == BlobFileState::Part { whole.with_extension(PART) } else { whole }
     }
 
-    fn index(&self) -> MutexGuard<'_, Index> {
+    fn index(&self) -> MutexGuard<'_, BlobIndex> {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Index {
+impl BlobIndex {
     fn read_folder(&mut self, namespace: &str, folder: &Path) -> io::Result<()> {
         for (name, path) in names_in(folder)? {
             let (hex, form) = match name.split_once('.') {
-                None => (&*name, Form::Whole),
-                Some((hex, PART)) => (hex, Form::Part),
+                None => (&*name, BlobFileState::Complete),
+                Some((hex, PART)) => (hex, BlobFileState::Part),
                 Some((_, PUSH)) => {
                     remove_file(&path)?;
                     continue;
@@ -360,30 +363,30 @@ impl Index {
         Ok(())
     }
 
-    fn whole(&self, id: &BlobId) -> Option<&Entry> {
-        self.files.get(&(id.clone(), Form::Whole))
+    fn whole(&self, id: &BlobId) -> Option<&BlobFileEntry> {
+        self.files.get(&(id.clone(), BlobFileState::Complete))
     }
 
-    fn whole_mut(&mut self, id: &BlobId) -> Option<&mut Entry> {
-        self.files.get_mut(&(id.clone(), Form::Whole))
+    fn whole_mut(&mut self, id: &BlobId) -> Option<&mut BlobFileEntry> {
+        self.files.get_mut(&(id.clone(), BlobFileState::Complete))
     }
 
-    fn put(&mut self, file: (BlobId, Form), size: u64, written_ms: u64) -> &mut Entry {
+    fn put(&mut self, file: (BlobId, BlobFileState), size: u64, written_ms: u64) -> &mut BlobFileEntry {
         self.take(&file);
         self.used_bytes += size;
         self.charge(file.0.namespace(), size);
-        let entry = Entry {
+        let entry = BlobFileEntry {
             size,
             written_ms,
-            unnamed_ms: None,
+            unreferenced_since_ms: None,
             checked_ms: None,
-            doubted_ms: None,
+            reverified_ms: None,
             checking: Arc::default(),
         };
         self.files.entry(file).or_insert(entry)
     }
 
-    fn take(&mut self, file: &(BlobId, Form)) {
+    fn take(&mut self, file: &(BlobId, BlobFileState)) {
         if let Some(entry) = self.files.remove(file) {
             self.used_bytes -= entry.size;
             self.refund(file.0.namespace(), entry.size);
@@ -400,7 +403,7 @@ impl From<io::Error> for BlobError {
     }
 }
 
-impl std::fmt::Debug for Blobs {
+impl std::fmt::Debug for BlobStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Blobs").field("dir", &self.dir).finish_non_exhaustive()
     }
@@ -425,12 +428,12 @@ pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
     match fs::DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        created => created.and_then(|()| sync_name(dir)),
+        created => created.and_then(|()| sync_parent_dir(dir)),
     }
 }
 
 /// Calls fsync on the parent directory of `path`, so that its directory entry is durable.
-pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_parent_dir(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_has_one_spelling_and_a_name_leaves_no_directory() {
+    fn digest_is_canonical_and_blob_id_cannot_traverse_paths() {
         // The example of FIPS 180-2, appendix B.1.
         let abc = "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(Digest::of(b"abc").to_string(), abc);

@@ -15,6 +15,7 @@
 //! sockets and does not read a replica: the daemon supplies streams, releases and the wall-clock time.
 
 pub mod blobs;
+mod compat;
 mod digest;
 pub mod oci;
 pub mod plan;
@@ -29,40 +30,43 @@ use tokio::sync::{Semaphore, watch};
 
 pub use digest::{BlobId, Digest, DigestError, Hasher};
 
+#[doc(hidden)]
+pub use compat::root::*;
+
 /// Maximum number of concurrent blob reads for peers and clients. Without it, a thousand peers waiting for one blob to
 /// be hashed would exhaust the runtime's blocking threads.
 const READS_MAX: usize = 16;
 
 /// A node's blob store, repositories and content status, shared by its background tasks and its API.
 #[derive(Debug)]
-pub struct Content {
+pub struct ContentStore {
     /// The blob store.
-    pub blobs: Arc<blobs::Blobs>,
+    pub blobs: Arc<blobs::BlobStore>,
     /// Download status of each release as of the last plan; `None` before the first plan.
-    pub holdings: watch::Sender<Option<Arc<Vec<plan::Holding>>>>,
+    pub holdings: watch::Sender<Option<Arc<Vec<plan::ReleaseContentStatus>>>>,
     /// OCI repositories that clients have pushed to the hubs.
     pub repositories: Arc<registry::Repositories>,
     /// Counters of blob bytes sent to and received from peers.
-    pub traffic: transfer::Traffic,
+    pub traffic: transfer::BlobTraffic,
     reads: Semaphore,
 }
 
-impl Content {
+impl ContentStore {
     /// Wraps an open blob store and loads the repositories in its directory. No plan exists yet.
-    pub fn open(blobs: blobs::Blobs) -> std::io::Result<Self> {
+    pub fn open(blobs: blobs::BlobStore) -> std::io::Result<Self> {
         let blobs = Arc::new(blobs);
         Ok(Self {
             repositories: Arc::new(registry::Repositories::open(Arc::clone(&blobs))?),
             blobs,
             holdings: watch::Sender::default(),
-            traffic: transfer::Traffic::default(),
+            traffic: transfer::BlobTraffic::default(),
             reads: Semaphore::new(READS_MAX),
         })
     }
 
     /// Runs a blocking read for a peer or client, waiting first if the limit on concurrent reads is reached.
     pub async fn read<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let _turn = self.reads.acquire().await;
+        let _permit = self.reads.acquire().await;
         on_disk(work).await
     }
 }

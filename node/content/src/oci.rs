@@ -10,6 +10,9 @@ use crate::Digest;
 
 pub use reference::{DEFAULT_REGISTRY, Reference, ReferenceError, is_repository, is_tag};
 
+#[doc(hidden)]
+pub use crate::compat::oci::*;
+
 /// Media type of an OCI index.
 pub const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 /// Media type of an OCI manifest.
@@ -49,9 +52,9 @@ pub type Platforms = BTreeSet<String>;
 
 /// A parsed OCI image index or manifest.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub struct Manifest {
+pub struct OciManifest {
     #[serde(default)]
-    manifests: Option<Vec<Entry>>,
+    manifests: Option<Vec<OciIndexEntry>>,
     config: Option<Descriptor>,
     #[serde(default)]
     layers: Option<Vec<Descriptor>>,
@@ -59,7 +62,7 @@ pub struct Manifest {
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(from = "EntryFields")]
-struct Entry {
+struct OciIndexEntry {
     descriptor: Descriptor,
     platform: Option<Platform>,
     /// If this entry is an attestation, the digest of the image in the same index to which it applies.
@@ -86,7 +89,7 @@ struct EntryAnnotations {
     attests: Option<String>,
 }
 
-impl From<EntryFields> for Entry {
+impl From<EntryFields> for OciIndexEntry {
     fn from(EntryFields { media_type, digest, size, platform, annotations }: EntryFields) -> Self {
         let attests = annotations.and_then(|annotations| annotations.attests);
         Self { descriptor: Descriptor { media_type, digest, size }, platform, attests }
@@ -122,7 +125,7 @@ pub(crate) fn is_signature_tag(tag: &str) -> bool {
     tag.strip_prefix("sha256-").is_some_and(|rest| rest.len() >= 64)
 }
 
-impl Manifest {
+impl OciManifest {
     /// Parses an OCI index or manifest, or returns why the bytes are invalid.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
@@ -139,14 +142,14 @@ impl Manifest {
     /// included.
     pub fn children(&self, platforms: &Platforms) -> impl Iterator<Item = &Descriptor> {
         let entries = || self.manifests.iter().flatten();
-        let is_wanted = |entry: &&Entry| {
+        let is_wanted = |entry: &&OciIndexEntry| {
             platforms.is_empty() || entry.platform().is_none_or(|platform| platforms.contains(&platform))
         };
         let unwanted: BTreeSet<String> =
             entries().filter(|entry| !is_wanted(entry)).map(|entry| entry.descriptor.digest.into()).collect();
         let attests_unwanted =
-            move |entry: &&Entry| entry.attests.as_ref().is_some_and(|of| unwanted.contains(of));
-        let chosen: Vec<&Entry> =
+            move |entry: &&OciIndexEntry| entry.attests.as_ref().is_some_and(|of| unwanted.contains(of));
+        let chosen: Vec<&OciIndexEntry> =
             entries().filter(is_wanted).filter(|entry| !attests_unwanted(entry)).collect();
         let layers = self.layers.iter().flatten().filter(|layer| !layer.is_foreign());
         chosen.into_iter().map(|entry| &entry.descriptor).chain(&self.config).chain(layers)
@@ -154,11 +157,11 @@ impl Manifest {
 
     /// Returns the platforms of an index.
     pub fn platforms(&self) -> Platforms {
-        self.manifests.iter().flatten().filter_map(Entry::platform).collect()
+        self.manifests.iter().flatten().filter_map(OciIndexEntry::platform).collect()
     }
 }
 
-impl Entry {
+impl OciIndexEntry {
     fn platform(&self) -> Option<String> {
         let Platform { os, architecture } = self.platform.as_ref()?;
         (!["", "unknown"].contains(&&**architecture)).then(|| format!("{os}/{architecture}"))
@@ -173,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_platform_has_its_images_their_attestations_and_what_is_for_all() {
+    fn platform_filter_keeps_its_images_attestations_and_shared_entries() {
         let digest = |name: &str| Digest::of(name.as_bytes());
         let entry = |name: &str, architecture: &str, attests: &str| {
             json!({"mediaType": MANIFEST, "digest": digest(name), "size": 1,
@@ -185,7 +188,7 @@ mod tests {
             entry("of amd", "unknown", "amd"), entry("of v7", "unknown", "v7"),
             {"mediaType": MANIFEST, "digest": digest("signature"), "size": 1, "annotations": null},
         ]});
-        let index = Manifest::parse(index.to_string().as_bytes()).unwrap();
+        let index = OciManifest::parse(index.to_string().as_bytes()).unwrap();
         let children = |platforms: &[&str]| -> Vec<Digest> {
             let platforms = platforms.iter().map(ToString::to_string).collect();
             index.children(&platforms).map(|child| child.digest).collect()
@@ -197,18 +200,18 @@ mod tests {
     }
 
     #[test]
-    fn foreign_layers_stay_with_their_publisher_and_other_json_is_no_manifest() {
+    fn foreign_layers_are_skipped_and_other_json_is_rejected() {
         let [config, layer] = [b"c", b"l"].map(|bytes| Digest::of(bytes));
         let foreign = "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip";
         let manifest =
             json!({"config": {"digest": config}, "layers": [{"mediaType": foreign, "digest": layer}]});
-        let manifest = Manifest::parse(manifest.to_string().as_bytes()).unwrap();
+        let manifest = OciManifest::parse(manifest.to_string().as_bytes()).unwrap();
         assert_eq!(
             manifest.children(&Platforms::new()).map(|child| child.digest).collect::<Vec<_>>(),
             [config]
         );
         for other in ["{}", "[]", "", r#"{"config": {"digest": "sha512:00"}}"#] {
-            assert!(Manifest::parse(other.as_bytes()).is_err(), "{other}");
+            assert!(OciManifest::parse(other.as_bytes()).is_err(), "{other}");
         }
     }
 }

@@ -4,7 +4,7 @@
 //! manifests arrive.
 
 mod coverage;
-mod memory;
+mod pins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,34 +12,37 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::blobs::{BlobError, Blobs, Claim};
+use crate::blobs::{BlobError, BlobStore, RetentionPriority};
 use crate::oci::{Descriptor, Platforms};
-use crate::release::{Release, Version};
-use crate::signatures::{Keys, Verdict};
+use crate::release::{AppVersion, ReleaseContent};
+use crate::signatures::{SignatureVerdict, TrustedSigningKeys};
 use crate::{BlobId, Digest};
-use coverage::Manifests;
-use memory::Memory;
+use coverage::ManifestCache;
+use pins::PinTracker;
+
+#[doc(hidden)]
+pub use crate::compat::plan::*;
 
 /// Input to the content planner: the releases that a node knows, and which versions it needs.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Wishes {
+pub struct PlanInputs {
     /// The releases in the node's catalog that have content.
-    pub releases: Vec<Arc<Release>>,
+    pub releases: Vec<Arc<ReleaseContent>>,
     /// Versions that an edge is running or, on a hub, that channels, profiles and rollouts reference.
-    pub runs: BTreeSet<Version>,
+    pub runs: BTreeSet<AppVersion>,
     /// Versions that an edge should run but has not activated yet.
-    pub desired: BTreeSet<Version>,
+    pub desired: BTreeSet<AppVersion>,
     /// Versions that the next wave of a rollout will bring to an edge, for prefetching.
-    pub next: BTreeSet<Version>,
+    pub next: BTreeSet<AppVersion>,
     /// Platforms of an edge's machines. Empty on a hub, which stores all platforms.
     pub platforms: Platforms,
     /// On an edge, the trusted signing keys of each app that requires signatures.
-    pub keys: BTreeMap<String, Arc<Keys>>,
+    pub keys: BTreeMap<String, Arc<TrustedSigningKeys>>,
 }
 
 /// Reason why a node stores a release, highest priority first. Every reason except `Spare` pins it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub enum Need {
+pub enum ReleaseNeed {
     /// The release is in use; see [`PlanInputs::runs`].
     Runs,
     /// The release is waiting to be activated; see [`PlanInputs::desired`].
@@ -56,13 +59,13 @@ pub enum Need {
 
 /// Download status of one release on a node.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Holding {
+pub struct ReleaseContentStatus {
     /// The release.
-    pub release: Arc<Release>,
+    pub release: Arc<ReleaseContent>,
     /// Why the node stores the release.
-    pub need: Need,
+    pub need: ReleaseNeed,
     /// The release's blobs, as far as they are known from the manifests downloaded so far.
-    pub blobs: Vec<Covered>,
+    pub blobs: Vec<ReleaseBlob>,
     /// Why the download is not progressing, if it is blocked.
     pub obstacle: Option<Obstacle>,
     /// Result of verifying the release's signatures.
@@ -78,13 +81,13 @@ pub enum Trust {
     /// Signatures are missing, invalid or not yet downloaded. The node serves none of the release's images.
     Lacking,
     /// One of these keys has signed each image.
-    SignedBy(Arc<Keys>),
+    SignedBy(Arc<TrustedSigningKeys>),
 }
 
 /// Download status of one blob of a release.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Covered {
+pub struct ReleaseBlob {
     /// The blob.
     #[serde(flatten)]
     pub descriptor: Descriptor,
@@ -110,15 +113,15 @@ pub enum Obstacle {
 /// Computes a node's content plans, remembering pinned releases across restarts.
 #[derive(Debug)]
 pub struct Planner {
-    blobs: Arc<Blobs>,
-    manifests: Manifests,
-    memory: Memory,
+    blobs: Arc<BlobStore>,
+    manifests: ManifestCache,
+    pins: PinTracker,
 }
 
 impl Planner {
     /// Creates a planner, restoring the pins that were saved before the last restart.
-    pub fn open(blobs: Arc<Blobs>) -> io::Result<Self> {
-        Ok(Self { memory: Memory::load(blobs.dir())?, manifests: Manifests::default(), blobs })
+    pub fn open(blobs: Arc<BlobStore>) -> io::Result<Self> {
+        Ok(Self { pins: PinTracker::load(blobs.dir())?, manifests: ManifestCache::default(), blobs })
     }
 
     /// Declares that [`PlanInputs::releases`] is the whole catalog, as on a hub, so that an absent release counts as
@@ -127,24 +130,24 @@ impl Planner {
     /// A deleted release is then unpinned once no version of its app runs. Otherwise a tenant could never free its
     /// space.
     pub fn expect_whole_catalog(&mut self) {
-        self.memory.has_whole_catalog = true;
+        self.pins.has_whole_catalog = true;
     }
 
     /// Sets the namespaces whose catalog cannot be read. All their blobs stay pinned, since any of them may be needed.
     pub fn set_unreadable(&mut self, namespaces: BTreeSet<String>) {
-        self.memory.unreadable = namespaces;
+        self.pins.unreadable = namespaces;
     }
 
     /// Updates the blob store's retention priorities and returns the status of each release, in download order.
     ///
     /// Every release of a version in [`PlanInputs::runs`] counts as running, unless its app requires signatures and
     /// different content is already running under that version.
-    pub fn plan(&mut self, wishes: &Wishes, now_ms: u64) -> Result<Vec<Holding>, BlobError> {
-        let mut admitted = wishes.releases.clone();
+    pub fn plan(&mut self, inputs: &PlanInputs, now_ms: u64) -> Result<Vec<ReleaseContentStatus>, BlobError> {
+        let mut admitted = inputs.releases.clone();
         admitted.retain(|release| {
-            !wishes.keys.contains_key(&release.version.app) || !self.memory.runs_other_content(release)
+            !inputs.keys.contains_key(&release.version.app) || !self.pins.runs_other_content(release)
         });
-        self.plan_admitting(wishes, &admitted, now_ms)
+        self.plan_admitting(inputs, &admitted, now_ms)
     }
 
     /// Like [`Planner::plan`], but only the `admitted` releases may newly count as running.
@@ -153,20 +156,20 @@ impl Planner {
     /// replaces it. Any other release of a running version is [`ReleaseNeed::Desired`], so its signatures are verified.
     pub fn plan_admitting(
         &mut self,
-        wishes: &Wishes,
-        admitted: &[Arc<Release>],
+        inputs: &PlanInputs,
+        admitted: &[Arc<ReleaseContent>],
         now_ms: u64,
-    ) -> Result<Vec<Holding>, BlobError> {
+    ) -> Result<Vec<ReleaseContentStatus>, BlobError> {
         let mut holdings = vec![];
-        let mut manifests = Manifests::default();
-        for (release, need) in self.memory.needs(wishes, admitted) {
+        let mut manifests = ManifestCache::default();
+        for (release, need) in self.pins.needs(inputs, admitted) {
             let (descriptors, invalid) =
-                manifests.cover(&release, &wishes.platforms, (&self.manifests, &self.blobs), now_ms)?;
-            let blobs = descriptors.into_iter().map(Covered::missing).collect();
+                manifests.blobs_of(&release, &inputs.platforms, (&self.manifests, &self.blobs), now_ms)?;
+            let blobs = descriptors.into_iter().map(ReleaseBlob::missing).collect();
             let obstacle = invalid.map(Obstacle::Invalid);
-            let mut holding = Holding { release, need, blobs, obstacle, trust: Trust::Unasked };
-            let keys = wishes.keys.get(&holding.release.version.app);
-            if let Some(keys) = keys.filter(|_| !matches!(need, Need::Runs | Need::Before)) {
+            let mut holding = ReleaseContentStatus { release, need, blobs, obstacle, trust: Trust::Unasked };
+            let keys = inputs.keys.get(&holding.release.version.app);
+            if let Some(keys) = keys.filter(|_| !matches!(need, ReleaseNeed::Runs | ReleaseNeed::Before)) {
                 holding.check_signatures(keys, &self.blobs, now_ms)?;
             }
             holdings.push(holding);
@@ -181,31 +184,31 @@ impl Planner {
             if holding.is_pinned() {
                 // If a manifest is lost from disk, keep the blobs that it referenced in the last plan pinned.
                 if holding.blobs.iter().any(|blob| self.manifests.lacks(&holding.release, &blob.descriptor)) {
-                    digests.extend(self.memory.covered(&holding.release));
+                    digests.extend(self.pins.pinned_blobs(&holding.release));
                 }
-                pinned.insert(Memory::key(&holding.release), digests.clone());
+                pinned.insert(PinTracker::key(&holding.release), digests.clone());
             }
             for id in digests.into_iter().filter_map(|digest| holding.release.blob(digest)) {
                 let claim = claims.entry(id).or_insert(holding.claim());
                 *claim = holding.claim().max(*claim);
             }
         }
-        for namespace in &self.memory.unreadable {
-            claims.extend(self.blobs.ids_in(namespace).into_iter().map(|id| (id, Claim::Pinned)));
+        for namespace in &self.pins.unreadable {
+            claims.extend(self.blobs.ids_in(namespace).into_iter().map(|id| (id, RetentionPriority::Pinned)));
         }
         self.blobs.keep(claims, now_ms)?;
         for holding in &mut holdings {
-            holding.count(&self.blobs, &self.manifests, now_ms)?;
+            holding.refresh_blob_status(&self.blobs, &self.manifests, now_ms)?;
         }
         // A full disk must not fail the plan, because the plan may be what frees space.
-        if let Err(error) = self.memory.save(self.blobs.dir(), pinned) {
+        if let Err(error) = self.pins.save(self.blobs.dir(), pinned) {
             tracing::warn!(%error, "cannot save the list of pinned content; will retry");
         }
         Ok(holdings)
     }
 }
 
-impl Holding {
+impl ReleaseContentStatus {
     /// Returns whether the release is valid and all its blobs are stored.
     pub fn is_complete(&self) -> bool {
         !matches!(self.obstacle, Some(Obstacle::Invalid(_))) && self.blobs.iter().all(|blob| blob.is_held)
@@ -213,12 +216,16 @@ impl Holding {
 
     /// Returns whether the release's blobs are exempt from eviction.
     pub fn is_pinned(&self) -> bool {
-        self.need != Need::Spare
+        self.need != ReleaseNeed::Spare
     }
 
     /// Returns the retention priority of the release's blobs.
-    pub fn claim(&self) -> Claim {
-        if self.is_pinned() { Claim::Pinned } else { Claim::Since(self.release.created_ms) }
+    pub fn claim(&self) -> RetentionPriority {
+        if self.is_pinned() {
+            RetentionPriority::Pinned
+        } else {
+            RetentionPriority::Since(self.release.created_ms)
+        }
     }
 
     /// Returns the missing blobs with their size if it is known, manifests first.
@@ -260,22 +267,32 @@ impl Holding {
         }
     }
 
-    fn check_signatures(&mut self, keys: &Arc<Keys>, blobs: &Blobs, now_ms: u64) -> Result<(), BlobError> {
+    fn check_signatures(
+        &mut self,
+        keys: &Arc<TrustedSigningKeys>,
+        blobs: &BlobStore,
+        now_ms: u64,
+    ) -> Result<(), BlobError> {
         self.trust = Trust::Lacking;
         match keys.check(&self.release, blobs, now_ms)? {
-            Verdict::Signed => self.trust = Trust::SignedBy(Arc::clone(keys)),
-            Verdict::Open => {}
-            Verdict::Refused(why) => self.obstacle = Some(Obstacle::Invalid(why)),
+            SignatureVerdict::Signed => self.trust = Trust::SignedBy(Arc::clone(keys)),
+            SignatureVerdict::Open => {}
+            SignatureVerdict::Refused(why) => self.obstacle = Some(Obstacle::Invalid(why)),
         }
         Ok(())
     }
 
     /// Updates each blob's status from the store. For a release about to be activated, blobs count only after their
     /// digest is verified.
-    fn count(&mut self, blobs: &Blobs, manifests: &Manifests, now_ms: u64) -> Result<(), BlobError> {
+    fn refresh_blob_status(
+        &mut self,
+        blobs: &BlobStore,
+        manifests: &ManifestCache,
+        now_ms: u64,
+    ) -> Result<(), BlobError> {
         for blob in &mut self.blobs {
             let Some(id) = self.release.blob(blob.descriptor.digest) else { continue };
-            if matches!(self.need, Need::Desired | Need::Next) {
+            if matches!(self.need, ReleaseNeed::Desired | ReleaseNeed::Next) {
                 match blobs.read(&id, now_ms) {
                     Ok(_) | Err(BlobError::Missing) => {}
                     Err(error) => return Err(error),
@@ -291,7 +308,7 @@ impl Holding {
     }
 }
 
-impl Covered {
+impl ReleaseBlob {
     /// Returns the blob's declared size or, if larger, the number of bytes stored.
     pub fn size(&self) -> u64 {
         self.descriptor.size.unwrap_or_default().max(self.held_bytes)

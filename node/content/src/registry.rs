@@ -24,9 +24,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::Digest;
 
-pub use manifest::{Child, Outline};
-pub use released::{Released, folder_of, names_of};
-pub use repositories::{Change, Name, Repositories};
+pub use manifest::{ChildDescriptor, RegistryManifest};
+pub use released::{ReleaseRepositories, folder_of, names_of};
+pub use repositories::{Repositories, RepositoryChange, RepositoryName};
+
+#[doc(hidden)]
+pub use crate::compat::registry::*;
 
 /// A digest in any algorithm that registry clients may use: SHA-256 or SHA-512, in lower-case hex.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,7 +39,7 @@ pub struct AnyDigest(String);
 /// Key of an entry in a repository: a tag, or the digest of a manifest or blob.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Key {
+pub enum RepositoryKey {
     /// A tag. Its link is a copy of its manifest's, without `children`.
     Tag(String),
     /// A manifest or an index.
@@ -48,7 +51,7 @@ pub enum Key {
 /// An entry in a repository, which points to a file in the blob store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Link {
+pub struct RepositoryLink {
     /// The digest by which clients address the content.
     pub digest: AnyDigest,
     /// The SHA-256 digest under which the blob store has the content.
@@ -67,14 +70,14 @@ pub struct Link {
 /// A repository that clients can read.
 pub trait Repository: Send + Sync {
     /// Looks up a tag, manifest or blob.
-    fn link(&self, key: &Key) -> Option<Link>;
+    fn link(&self, key: &RepositoryKey) -> Option<RepositoryLink>;
     /// Returns all tags in byte order.
     fn tags(&self) -> Vec<String>;
     /// Returns the manifests that refer to a subject.
-    fn referrers(&self, subject: &AnyDigest) -> Vec<Link>;
+    fn referrers(&self, subject: &AnyDigest) -> Vec<RepositoryLink>;
 }
 
-impl Link {
+impl RepositoryLink {
     /// Creates the link for a plain blob, which has no media type or children.
     pub fn to_blob(digest: AnyDigest, stored: Digest) -> Self {
         Self { digest, stored, media_type: None, subject: None, children: vec![] }

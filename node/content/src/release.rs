@@ -10,6 +10,9 @@ use serde_json::Value;
 use crate::oci::{Descriptor, Platforms};
 use crate::{BlobId, Digest};
 
+#[doc(hidden)]
+pub use crate::compat::release::*;
+
 /// Field of a release's status in which each hub reports whether it stores all of the release's content.
 pub const HELD_BY: &str = "heldBy";
 /// Annotation that, when `true`, exempts a release's content from eviction on hubs and sites.
@@ -22,7 +25,7 @@ pub const MANIFESTS: &str = "application/yaml";
 
 /// One version of an app.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Version {
+pub struct AppVersion {
     /// The app's namespace.
     pub namespace: String,
     /// The app.
@@ -34,12 +37,12 @@ pub struct Version {
 /// The fields of a `Release` resource that determine its content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Release {
+pub struct ReleaseContent {
     /// Name of the `Release` resource.
     pub name: String,
     /// Namespace, app and version of the release.
     #[serde(flatten)]
-    pub version: Version,
+    pub version: AppVersion,
     /// Creation time, in Unix milliseconds.
     pub created_ms: u64,
     /// The blobs that the release references directly.
@@ -70,7 +73,7 @@ pub struct Artifact {
     pub subject: Option<Digest>,
 }
 
-impl Release {
+impl ReleaseContent {
     /// Parses a `Release` resource, or returns `None` if it is invalid. Without `spec.artifacts`, `spec.digest` is the
     /// only artifact.
     pub fn read(resource: &Value) -> Option<Self> {
@@ -84,7 +87,7 @@ impl Release {
         }
         Some(Self {
             name: text(&metadata["name"])?,
-            version: Version {
+            version: AppVersion {
                 namespace: text(&metadata["namespace"]).filter(|namespace| is_label(namespace))?,
                 app: text(&spec["app"])?,
                 version: text(&spec["version"])?,

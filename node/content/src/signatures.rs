@@ -23,10 +23,13 @@ use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 use x509_parser::public_key::PublicKey;
 
 use crate::Digest;
-use crate::blobs::{BlobError, Blobs};
+use crate::blobs::{BlobError, BlobStore};
 use crate::oci::{MANIFEST_BYTES_MAX, Reference, is_signature_tag};
-use crate::release::{Artifact, Release};
-use formats::{Bundle, Layer, SignatureManifest, SimplePayload, Statement};
+use crate::release::{Artifact, ReleaseContent};
+use formats::{InTotoStatement, SignatureLayer, SignatureManifest, SigstoreBundle, SimplePayload};
+
+#[doc(hidden)]
+pub use crate::compat::signatures::*;
 
 const SIMPLE: &str = "application/vnd.dev.cosign.simplesigning.v1+json";
 /// Prefix of the media type of a Sigstore bundle, which is followed by a version.
@@ -50,11 +53,11 @@ const ALGORITHMS: [&dyn VerificationAlgorithm; 4] = [
 
 /// The public keys trusted to sign an app's images, by name. An unparseable key is `None` and verifies nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Keys(BTreeMap<String, Option<Vec<u8>>>);
+pub struct TrustedSigningKeys(BTreeMap<String, Option<Vec<u8>>>);
 
 /// Result of verifying a release's signatures.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SignatureVerdict {
     /// One of the keys has signed each image.
     Signed,
     /// Undecided, because a blob that may contain a signature has not been downloaded yet.
@@ -64,10 +67,10 @@ pub enum Verdict {
 }
 
 /// Search for a valid signature of one image among the locally stored blobs.
-struct Search<'a> {
-    keys: &'a Keys,
-    release: &'a Release,
-    blobs: &'a Blobs,
+struct SignatureSearch<'a> {
+    keys: &'a TrustedSigningKeys,
+    release: &'a ReleaseContent,
+    blobs: &'a BlobStore,
     now_ms: u64,
     image: Digest,
     progress: SearchProgress,
@@ -83,7 +86,7 @@ struct SearchProgress {
     read_bytes: u64,
 }
 
-impl Keys {
+impl TrustedSigningKeys {
     /// Reads the keys from an `App`'s `spec.signedBy`. Returns `None` if the app does not require signatures.
     pub fn of(app: &Value) -> Option<Self> {
         let named = app["spec"]["signedBy"].as_object().filter(|named| !named.is_empty())?;
@@ -91,25 +94,30 @@ impl Keys {
     }
 
     /// Verifies the signatures of all of a release's images and OCI charts. A release with none of these is rejected.
-    pub fn check(&self, release: &Release, blobs: &Blobs, now_ms: u64) -> Result<Verdict, BlobError> {
+    pub fn check(
+        &self,
+        release: &ReleaseContent,
+        blobs: &BlobStore,
+        now_ms: u64,
+    ) -> Result<SignatureVerdict, BlobError> {
         let mut verdict =
-            Verdict::Refused(format!("it has no image that {} could have signed", self.names()));
+            SignatureVerdict::Refused(format!("it has no image that {} could have signed", self.names()));
         for image in release.artifacts.iter().filter(|artifact| needs_signature(artifact)) {
             let digest = image.descriptor.digest;
             let progress = SearchProgress::default();
-            let mut search = Search { keys: self, release, blobs, now_ms, image: digest, progress };
+            let mut search = SignatureSearch { keys: self, release, blobs, now_ms, image: digest, progress };
             for artifact in release.artifacts.iter().filter(|found| found.subject == Some(digest)) {
                 search.manifest(artifact.descriptor.digest)?;
             }
             let found = search.progress;
             if found.is_signed {
-                verdict = if verdict == Verdict::Open { verdict } else { Verdict::Signed };
+                verdict = if verdict == SignatureVerdict::Open { verdict } else { SignatureVerdict::Signed };
             } else if found.lacks_blob {
-                verdict = Verdict::Open;
+                verdict = SignatureVerdict::Open;
             } else {
                 let name = image.url.clone().unwrap_or_else(|| digest.to_string());
                 let why = format!("{name} {}, and needs a signature by {}", found.outcome(), self.names());
-                return Ok(Verdict::Refused(why));
+                return Ok(SignatureVerdict::Refused(why));
             }
         }
         Ok(verdict)
@@ -131,7 +139,7 @@ impl Keys {
     }
 }
 
-impl Search<'_> {
+impl SignatureSearch<'_> {
     /// Searches a manifest for signatures, descending into indexes, which hold bundles in registries without the
     /// referrers API.
     fn manifest(&mut self, digest: Digest) -> Result<(), BlobError> {
@@ -151,7 +159,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    fn simple(&mut self, layer: Layer) -> Result<(), BlobError> {
+    fn simple(&mut self, layer: SignatureLayer) -> Result<(), BlobError> {
         let Some(message) = self.read(layer.digest)? else { return Ok(()) };
         let payload = serde_json::from_slice::<SimplePayload>(&message);
         if payload.is_ok_and(|payload| payload.critical.image.digest == self.image) {
@@ -161,9 +169,9 @@ impl Search<'_> {
         Ok(())
     }
 
-    fn bundle(&mut self, Bundle { dsse_envelope: envelope }: Bundle) {
+    fn bundle(&mut self, SigstoreBundle { dsse_envelope: envelope }: SigstoreBundle) {
         let Ok(payload) = STANDARD.decode(&envelope.payload) else { return };
-        let Ok(statement) = serde_json::from_slice::<Statement>(&payload) else { return };
+        let Ok(statement) = serde_json::from_slice::<InTotoStatement>(&payload) else { return };
         let image = Some(self.image.hex());
         let names_image = statement.subject.iter().any(|subject| subject.digest.sha256 == image);
         if names_image && envelope.payload_type == STATEMENT && statement.predicate_type == PREDICATE {

@@ -1,7 +1,7 @@
 //! Test fixtures: a small image catalog, and nodes with real files that are connected by in-memory streams.
 #![allow(clippy::unwrap_used)]
 
-mod lives;
+mod model;
 mod quotas;
 mod streams;
 mod trust;
@@ -17,41 +17,44 @@ use serde_json::json;
 use tokio::io::DuplexStream;
 use tokio::time::Instant;
 
-use crate::blobs::{BlobError, Blobs, Claim, Disk, Limits, UNNAMED_STAY_MS};
+use crate::blobs::{BlobError, BlobLimits, BlobStore, DiskSpace, RetentionPriority, UNREFERENCED_GRACE_MS};
 use crate::oci::{Descriptor, INDEX, MANIFEST};
-use crate::plan::{Need, Planner, Wishes};
-use crate::release::{Release, Version};
-use crate::transfer::{Client, FetchError, Source, serve};
-use crate::{BlobId, Content, Digest};
+use crate::plan::{PlanInputs, Planner, ReleaseNeed};
+use crate::release::{AppVersion, ReleaseContent};
+use crate::transfer::{BlobFetcher, BlobPeer, FetchError, serve};
+use crate::{BlobId, ContentStore, Digest};
 
 const NAMESPACE: &str = "acme";
 const NOW_MS: u64 = 1_800_000_000_000;
 
 #[test]
-fn the_oldest_spare_release_gives_way_and_never_to_an_older_one() {
+fn oldest_spare_release_is_evicted_but_not_for_an_older_one() {
     let dir = tempfile::tempdir().unwrap();
     let blobs = Arc::clone(&open(dir.path(), 300).blobs);
     let [old, middle, new, pinned, further] = [1, 2, 3, 4, 5].map(|byte| vec![byte; 100]);
     let claims = [
-        (&old, Claim::Since(1)),
-        (&middle, Claim::Since(2)),
-        (&new, Claim::Since(3)),
-        (&pinned, Claim::Pinned),
+        (&old, RetentionPriority::Since(1)),
+        (&middle, RetentionPriority::Since(2)),
+        (&new, RetentionPriority::Since(3)),
+        (&pinned, RetentionPriority::Pinned),
     ];
     blobs.keep(claims.iter().map(|(bytes, claim)| (id(bytes), *claim)).collect(), NOW_MS).unwrap();
     [&pinned, &middle, &old].into_iter().for_each(|bytes| put(&blobs, bytes).unwrap());
     let held = || [&old, &middle, &new, &pinned].map(|bytes| blobs.size(&id(bytes)).is_some());
 
-    let too_large = blobs.fetch(&id(&further), 201, Claim::Pinned, NOW_MS).unwrap_err();
+    let too_large = blobs.fetch(&id(&further), 201, RetentionPriority::Pinned, NOW_MS).unwrap_err();
     assert!(too_large.to_string().contains("--content-limit of 300 B"), "{too_large}");
     assert_eq!(held(), [true, true, false, true], "nothing goes in vain");
     put(&blobs, &new).unwrap();
     assert_eq!(held(), [false, true, true, true]);
-    assert!(matches!(blobs.fetch(&id(&old), 100, Claim::Since(1), NOW_MS), Err(BlobError::NoRoom(_))));
+    assert!(matches!(
+        blobs.fetch(&id(&old), 100, RetentionPriority::Since(1), NOW_MS),
+        Err(BlobError::NoRoom(_))
+    ));
 }
 
 #[test]
-fn a_blob_that_nothing_names_stays_for_a_day() {
+fn unreferenced_blob_is_kept_for_a_day() {
     let dir = tempfile::tempdir().unwrap();
     let blobs = Arc::clone(&open(dir.path(), 100).blobs);
     put(&blobs, &[1; 100]).unwrap();
@@ -59,11 +62,14 @@ fn a_blob_that_nothing_names_stays_for_a_day() {
         blobs.keep(BTreeMap::new(), now_ms).unwrap();
         blobs.size(&id(&[1; 100])).is_some()
     };
-    assert!(stays_at(NOW_MS) && stays_at(NOW_MS + UNNAMED_STAY_MS - 1));
-    assert!(matches!(blobs.fetch(&id(&[2]), 1, Claim::Pinned, NOW_MS), Err(BlobError::NoRoom(_))));
-    assert!(blobs.renew(&id(&[1; 100]), NOW_MS + UNNAMED_STAY_MS - 1).unwrap());
-    assert!(stays_at(NOW_MS + UNNAMED_STAY_MS));
-    assert!(!stays_at(NOW_MS + 2 * UNNAMED_STAY_MS));
+    assert!(stays_at(NOW_MS) && stays_at(NOW_MS + UNREFERENCED_GRACE_MS - 1));
+    assert!(matches!(
+        blobs.fetch(&id(&[2]), 1, RetentionPriority::Pinned, NOW_MS),
+        Err(BlobError::NoRoom(_))
+    ));
+    assert!(blobs.renew(&id(&[1; 100]), NOW_MS + UNREFERENCED_GRACE_MS - 1).unwrap());
+    assert!(stays_at(NOW_MS + UNREFERENCED_GRACE_MS));
+    assert!(!stays_at(NOW_MS + 2 * UNREFERENCED_GRACE_MS));
     assert_eq!(bytes_in(dir.path()), 0);
 }
 
@@ -76,7 +82,7 @@ fn content_of_an_unreadable_namespace_stays_until_it_is_readable_again() {
     let mut stays_for_days = |unreadable: &str, first: u64| {
         planner.set_unreadable([unreadable.to_owned()].into());
         for day in first..first + 3 {
-            planner.plan(&Wishes::default(), NOW_MS + day * UNNAMED_STAY_MS).unwrap();
+            planner.plan(&PlanInputs::default(), NOW_MS + day * UNREFERENCED_GRACE_MS).unwrap();
         }
         blobs.size(&id(&[1; 100])).is_some()
     };
@@ -85,7 +91,7 @@ fn content_of_an_unreadable_namespace_stays_until_it_is_readable_again() {
 }
 
 #[test]
-fn a_push_that_is_wrong_or_breaks_off_leaves_nothing() {
+fn corrupt_or_aborted_push_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let blobs = Arc::clone(&open(dir.path(), 100).blobs);
     let begin = |bytes: &[u8]| {
@@ -104,40 +110,44 @@ fn a_push_that_is_wrong_or_breaks_off_leaves_nothing() {
 }
 
 #[test]
-fn a_release_that_can_never_be_whole_says_why() {
+fn invalid_release_reports_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     let blobs = Arc::clone(&open(dir.path(), 1 << 20).blobs);
-    let catalog = Catalog::new(&mut Random::new(1));
-    let mut no_image = Release::clone(&catalog.releases[0].release);
+    let catalog = TestImageCatalog::new(&mut Random::new(1));
+    let mut no_image = ReleaseContent::clone(&catalog.releases[0].release);
     no_image.artifacts[0].descriptor.digest = Digest::of(b"text");
-    let for_arm = Release {
+    let for_arm = ReleaseContent {
         platforms: ["linux/arm64".to_owned()].into(),
-        ..Release::clone(&catalog.releases[1].release)
+        ..ReleaseContent::clone(&catalog.releases[1].release)
     };
     put(&blobs, b"text").unwrap();
     let releases = vec![Arc::new(for_arm), Arc::new(no_image)];
-    let wishes = Wishes { releases, platforms: ["linux/amd64".to_owned()].into(), ..Wishes::default() };
+    let wishes =
+        PlanInputs { releases, platforms: ["linux/amd64".to_owned()].into(), ..PlanInputs::default() };
     let holdings = Planner::open(blobs).unwrap().plan(&wishes, NOW_MS).unwrap();
     for (holding, why) in holdings.iter().zip(["it is for linux/arm64", "is no manifest"]) {
         let (state, message) = holding.state();
-        assert!(holding.need == Need::Spare && state == "Invalid" && message.contains(why), "{holding:?}");
+        assert!(
+            holding.need == ReleaseNeed::Spare && state == "Invalid" && message.contains(why),
+            "{holding:?}"
+        );
     }
 }
 
 /// Releases of two apps. Each is an image for two platforms, and they share layers.
-struct Catalog {
+struct TestImageCatalog {
     blobs: BTreeMap<Digest, Vec<u8>>,
-    releases: Vec<Made>,
+    releases: Vec<GeneratedRelease>,
 }
 
 /// A generated release, with the blobs that it is expected to need for amd64.
-struct Made {
-    release: Arc<Release>,
+struct GeneratedRelease {
+    release: Arc<ReleaseContent>,
     manifests: [Digest; 2],
     blobs: BTreeSet<Digest>,
 }
 
-impl Catalog {
+impl TestImageCatalog {
     fn new(random: &mut Random) -> Self {
         let mut blobs = BTreeMap::new();
         let mut add = |media_type: &str, bytes: Vec<u8>| {
@@ -164,8 +174,8 @@ impl Catalog {
                     "creationTimestamp": format!("2026-01-0{}T00:00:00Z", number + 1)},
                 "spec": {"app": app, "version": number.to_string(), "artifacts": [index]},
             });
-            let release = Arc::new(Release::read(&resource).unwrap());
-            Made {
+            let release = Arc::new(ReleaseContent::read(&resource).unwrap());
+            GeneratedRelease {
                 release,
                 manifests: [index.digest, amd.1[0]],
                 blobs: amd.1.into_iter().chain([index.digest]).collect(),
@@ -174,15 +184,15 @@ impl Catalog {
         Self { releases: releases.collect(), blobs }
     }
 
-    fn versions<'a>(&self, numbers: impl IntoIterator<Item = &'a usize>) -> BTreeSet<Version> {
+    fn versions<'a>(&self, numbers: impl IntoIterator<Item = &'a usize>) -> BTreeSet<AppVersion> {
         numbers.into_iter().map(|number| self.releases[*number].release.version.clone()).collect()
     }
 }
 
 /// A node of a site in [`NAMESPACE`], with its rate limit.
-struct Peer(Option<u64>);
+struct TestBlobPeer(Option<u64>);
 
-impl Client for Peer {
+impl BlobPeer for TestBlobPeer {
     fn may_hold(&self, namespace: &str) -> bool {
         namespace == NAMESPACE
     }
@@ -201,36 +211,40 @@ impl Client for Peer {
 }
 
 /// Opens a stream to a node.
-fn link(to: &Arc<Content>, peer: Peer) -> Source<DuplexStream> {
+fn link(to: &Arc<ContentStore>, peer: TestBlobPeer) -> BlobFetcher<DuplexStream> {
     let (near, far) = tokio::io::duplex(1 << 20);
     let to = Arc::clone(to);
     tokio::spawn(async move { serve(&to, &peer, far).await });
-    Source::new(near)
+    BlobFetcher::new(near)
 }
 
 /// Fetches a whole blob.
-async fn fetch(source: &mut Source<DuplexStream>, into: &Content, id: &BlobId) -> Result<(), FetchError> {
-    let incoming = into.blobs.fetch(id, source.size(id, false).await?, Claim::Pinned, NOW_MS)?;
+async fn fetch(
+    source: &mut BlobFetcher<DuplexStream>,
+    into: &ContentStore,
+    id: &BlobId,
+) -> Result<(), FetchError> {
+    let incoming = into.blobs.fetch(id, source.size(id, false).await?, RetentionPriority::Pinned, NOW_MS)?;
     let time = (Duration::ZERO, Instant::now() + Duration::from_secs(3_600));
     Ok(source.fill(incoming, time, &into.traffic).await?.finish(NOW_MS)?)
 }
 
 /// Opens a store on a disk that is never full.
-fn open(dir: &Path, limit: u64) -> Arc<Content> {
-    let limits = Limits { bytes_max: Some(limit), ..Limits::default() };
-    let disk = || Ok(Disk { free_bytes: 1 << 40, total_bytes: 1 << 40 });
-    Arc::new(Content::open(Blobs::open_on(dir, limits, disk).unwrap()).unwrap())
+fn open(dir: &Path, limit: u64) -> Arc<ContentStore> {
+    let limits = BlobLimits { bytes_max: Some(limit), ..BlobLimits::default() };
+    let disk = || Ok(DiskSpace { free_bytes: 1 << 40, total_bytes: 1 << 40 });
+    Arc::new(ContentStore::open(BlobStore::open_on(dir, limits, disk).unwrap()).unwrap())
 }
 
 /// Opens a store that contains these blobs and marks them as referenced by releases.
-fn holding<'a>(dir: &Path, blobs: impl Iterator<Item = &'a Vec<u8>> + Clone) -> Arc<Content> {
+fn holding<'a>(dir: &Path, blobs: impl Iterator<Item = &'a Vec<u8>> + Clone) -> Arc<ContentStore> {
     let content = open(dir, 1 << 30);
     blobs.clone().for_each(|bytes| put(&content.blobs, bytes).unwrap());
-    content.blobs.keep(blobs.map(|bytes| (id(bytes), Claim::Pinned)).collect(), NOW_MS).unwrap();
+    content.blobs.keep(blobs.map(|bytes| (id(bytes), RetentionPriority::Pinned)).collect(), NOW_MS).unwrap();
     content
 }
 
-fn put(blobs: &Arc<Blobs>, bytes: &[u8]) -> Result<(), BlobError> {
+fn put(blobs: &Arc<BlobStore>, bytes: &[u8]) -> Result<(), BlobError> {
     let mut incoming = blobs.push(&id(bytes), bytes.len() as u64, NOW_MS)?;
     incoming.write(bytes)?;
     incoming.finish(NOW_MS)
@@ -261,6 +275,6 @@ fn noise(length: u64, random: &mut Random) -> Vec<u8> {
     (0..length).map(|_| random.bits().to_le_bytes()[0]).collect()
 }
 
-fn sent(content: &Content) -> u64 {
+fn sent(content: &ContentStore) -> u64 {
     content.traffic.sent.load(Ordering::Relaxed)
 }

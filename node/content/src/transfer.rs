@@ -26,24 +26,27 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::{BlobId, Digest};
 
-pub use fetch::{FetchError, Source};
-pub use serve::{Client, refuse, serve};
+pub use fetch::{BlobFetcher, FetchError};
+pub use serve::{BlobPeer, refuse, serve};
+
+#[doc(hidden)]
+pub use crate::compat::transfer::*;
 
 /// Maximum size of one requested chunk, in bytes.
-const PIECE_BYTES_MAX: u32 = 48 << 10;
+const CHUNK_BYTES_MAX: u32 = 48 << 10;
 /// Size of one disk read or write on either side, in bytes. Chunks are batched, because a busy hub gets small ones and
 /// each disk operation occupies a blocking thread.
 const DISK_BYTES: usize = 96 << 10;
 /// Timeout for each stream operation. It is long because a sender may first have to hash gigabytes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(60);
 
-const HELD: u8 = 0;
+const FOUND: u8 = 0;
 const MISSING: u8 = 1;
 const BUSY: u8 = 2;
 
 /// Counters of blob bytes transferred since the node started, excluding headers and QUIC retransmissions.
 #[derive(Debug, Default)]
-pub struct Traffic {
+pub struct BlobTraffic {
     /// Bytes sent to peers.
     pub sent: AtomicU64,
     /// Bytes received from peers.
@@ -51,24 +54,24 @@ pub struct Traffic {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Request {
-    doubts: bool,
+struct ChunkRequest {
+    reverify: bool,
     id: BlobId,
     offset: u64,
     length: u32,
 }
 
-impl Request {
+impl ChunkRequest {
     fn encode(&self) -> Vec<u8> {
         let namespace = self.id.namespace().as_bytes();
-        let head = [u8::from(self.doubts), u8::try_from(namespace.len()).expect("a label has 63 bytes")];
+        let head = [u8::from(self.reverify), u8::try_from(namespace.len()).expect("a label has 63 bytes")];
         [&head[..], namespace, &self.id.digest.0, &self.offset.to_be_bytes(), &self.length.to_be_bytes()]
             .concat()
     }
 
     /// Reads the next request, or returns `None` at the end of the stream.
     async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Self>> {
-        let doubts = match stream.read_u8().await {
+        let reverify = match stream.read_u8().await {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
             Ok(2..) => return Err(violation("kind of a request")),
             kind => kind? == 1,
@@ -79,8 +82,9 @@ impl Request {
         stream.read_exact(&mut digest.0).await?;
         let id = BlobId::new(&String::from_utf8_lossy(&namespace), digest)
             .ok_or_else(|| violation("namespace"))?;
-        let request = Self { doubts, id, offset: stream.read_u64().await?, length: stream.read_u32().await? };
-        if request.length > PIECE_BYTES_MAX { Err(violation("length")) } else { Ok(Some(request)) }
+        let request =
+            Self { reverify, id, offset: stream.read_u64().await?, length: stream.read_u32().await? };
+        if request.length > CHUNK_BYTES_MAX { Err(violation("length")) } else { Ok(Some(request)) }
     }
 }
 
@@ -89,6 +93,6 @@ pub(crate) fn violation(what: &str) -> io::Error {
 }
 
 /// Runs a stream operation, failing with `TimedOut` after [`STREAM_TIMEOUT`].
-pub(crate) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    tokio::time::timeout(PATIENCE, step).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+pub(crate) async fn with_timeout<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(STREAM_TIMEOUT, step).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

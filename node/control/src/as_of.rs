@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::{Document, Scope};
 use driftless_core::replica::{HistoryEntry, counts_from};
-use driftless_fleet::inputs::{Forgotten, PastDocuments};
+use driftless_fleet::inputs::{HistoryCompacted, PastDocuments};
 use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
 
 use crate::Control;
@@ -111,8 +111,8 @@ pub async fn each_page(
 ) -> Result<(), StatusError> {
     let mut after = 0;
     loop {
-        let asked = scope.clone();
-        let read = control.read(move |held| held.events(&asked, after, PAGE_BYTES)).await?;
+        let requested = scope.clone();
+        let read = control.read(move |held| held.events(&requested, after, PAGE_BYTES)).await?;
         let read = read.map_err(StatusError::internal)?;
         take(read.entries)?;
         if read.end {
@@ -123,7 +123,7 @@ pub async fn each_page(
 }
 
 /// Returns the 410 error for a state that was compacted, with the time at which the document's history begins.
-pub fn gone(forgotten: &Forgotten) -> StatusError {
+pub fn gone(forgotten: &HistoryCompacted) -> StatusError {
     let document = &forgotten.document;
     StatusError::expired(format!(
         "the state of {} {:?} at that time is gone: its history begins at {}, because a checkpoint replaced \
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_as_it_is_shown_includes_what_is_shown_at_it() {
+    fn timestamp_without_fraction_means_end_of_second() {
         assert_eq!(end_of_second("2023-11-14T22:13:20Z"), Some(1_700_000_000_999));
         assert_eq!(end_of_second("2023-11-14T22:13:20.250Z"), Some(1_700_000_000_250));
         assert_eq!(end_of_second("3f9c2b7a10de"), None);

@@ -1,7 +1,7 @@
 //! Checks that a caller may read a document, a site or a namespace.
 
 use crate::Control;
-use crate::error::{Named, StatusError, named};
+use crate::error::{ResourceName, StatusError, named};
 use driftless_core::name::Document;
 use driftless_identity::caller::Caller;
 
@@ -20,6 +20,6 @@ pub fn check_reading_site(control: &Control, caller: &Caller, site: &Document) -
 
 /// Fails with 403 unless the caller may read in `namespace`, or in all namespaces for `None`.
 pub fn check_reading_in(caller: &Caller, namespace: Option<&str>) -> Result<(), StatusError> {
-    let named = Named { plural: "namespaces", kind: "Namespace", name: namespace.unwrap_or_default() };
+    let named = ResourceName { plural: "namespaces", kind: "Namespace", name: namespace.unwrap_or_default() };
     caller.may_list(namespace).map_err(|why| StatusError::forbidden(named, &why))
 }

@@ -7,7 +7,7 @@ use driftless_identity::caller::Caller;
 use crate::Control;
 use crate::authorization::check_reading;
 use crate::error::StatusError;
-use crate::kinds::Served;
+use crate::kinds::ServedKind;
 
 /// Maximum number of documents per read request to the writer thread.
 pub const DOCUMENTS_PER_READ: usize = 256;
@@ -27,7 +27,7 @@ pub async fn views(control: &Control, documents: Vec<Document>) -> Result<Vec<Vi
 
 /// Parses the name of a kind, or its plural.
 pub fn kind_of(text: &str) -> Result<Kind, StatusError> {
-    match (text.parse::<Kind>(), Served::by_plural(text)) {
+    match (text.parse::<Kind>(), ServedKind::by_plural(text)) {
         (Ok(kind), _) => Ok(kind),
         (Err(_), Some(served)) => Ok(served.kind),
         (Err(error), None) => Err(StatusError::bad_request(error.to_string())),

@@ -9,12 +9,12 @@ use driftless_identity::AccessError;
 use http::{HeaderValue, StatusCode, header};
 use serde_json::{Value, json};
 
-use crate::kinds::Served;
-use crate::ownership::Conflict;
+use crate::kinds::ServedKind;
+use crate::ownership::FieldConflict;
 
 /// Validation failure of one field of a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cause {
+pub struct StatusCause {
     /// Dotted path of the field, such as `spec.priority`.
     pub field: String,
     /// Description of the problem.
@@ -23,7 +23,7 @@ pub struct Cause {
 
 /// Name of a resource as it appears in error messages: `profiles.driftless.dev "store-base"`.
 #[derive(Debug, Clone, Copy)]
-pub struct Named<'a> {
+pub struct ResourceName<'a> {
     /// Plural, as in the URL.
     pub plural: &'a str,
     /// Kind, as in the resource.
@@ -47,7 +47,7 @@ impl StatusError {
         Self { code, reason, message: message.into(), details: Value::Null, retry_after_s: None }
     }
 
-    fn about(mut self, named: Named<'_>) -> Self {
+    fn about(mut self, named: ResourceName<'_>) -> Self {
         self.details = json!({"name": named.name, "group": crate::GROUP, "kind": named.plural});
         self
     }
@@ -87,7 +87,7 @@ impl StatusError {
     }
 
     /// 403: the caller or this node may not perform the operation on the resource.
-    pub fn forbidden(named: Named<'_>, why: &str) -> Self {
+    pub fn forbidden(named: ResourceName<'_>, why: &str) -> Self {
         let name = if named.name.is_empty() { String::new() } else { format!(" {:?}", named.name) };
         let message = format!("{}.{}{name} is forbidden: {why}", named.plural, crate::GROUP);
         Self::new(StatusCode::FORBIDDEN, "Forbidden", message).about(named)
@@ -99,12 +99,12 @@ impl StatusError {
     }
 
     /// 403: this node's own key was revoked, so writes made here would have no effect.
-    pub fn outcast(why: impl Into<String>) -> Self {
+    pub fn node_revoked(why: impl Into<String>) -> Self {
         Self::new(StatusCode::FORBIDDEN, "Forbidden", why)
     }
 
     /// 404: the resource does not exist.
-    pub fn not_found(named: Named<'_>) -> Self {
+    pub fn not_found(named: ResourceName<'_>) -> Self {
         let message = format!("{}.{} {:?} not found", named.plural, crate::GROUP, named.name);
         Self::new(StatusCode::NOT_FOUND, "NotFound", message).about(named)
     }
@@ -131,13 +131,13 @@ impl StatusError {
     }
 
     /// 409: the resource to create already exists.
-    pub fn already_exists(named: Named<'_>) -> Self {
+    pub fn already_exists(named: ResourceName<'_>) -> Self {
         let message = format!("{}.{} {:?} already exists", named.plural, crate::GROUP, named.name);
         Self::new(StatusCode::CONFLICT, "AlreadyExists", message).about(named)
     }
 
     /// 409: the resource has changed since the client read it.
-    pub fn conflict(named: Named<'_>) -> Self {
+    pub fn conflict(named: ResourceName<'_>) -> Self {
         let message = format!(
             "operation cannot be fulfilled on {}.{} {:?}: the object has been modified; please apply your changes to the latest version and try again",
             named.plural,
@@ -148,13 +148,13 @@ impl StatusError {
     }
 
     /// 409: a server-side apply would change fields that other field managers own.
-    pub(crate) fn apply_conflict(conflicts: &[Conflict]) -> Self {
+    pub(crate) fn apply_conflict(conflicts: &[FieldConflict]) -> Self {
         let message = match conflicts {
             [one] => format!("Apply failed with 1 conflict: conflict with {}: {}", one.manager, one.field),
             many => {
                 let mut lines: Vec<String> = vec![];
                 let mut last = None;
-                for Conflict { manager, field } in many {
+                for FieldConflict { manager, field } in many {
                     if last.replace(manager) != Some(manager) {
                         lines.push(format!("conflicts with {manager}:"));
                     }
@@ -163,7 +163,7 @@ impl StatusError {
                 format!("Apply failed with {} conflicts: {}", many.len(), lines.join("\n"))
             }
         };
-        let cause = |conflict: &Conflict| {
+        let cause = |conflict: &FieldConflict| {
             json!({
                 "reason": "FieldManagerConflict",
                 "message": format!("conflict with {}", conflict.manager),
@@ -191,10 +191,10 @@ impl StatusError {
     }
 
     /// 422: the resource violates its schema.
-    pub fn invalid(named: Named<'_>, causes: Vec<Cause>) -> Self {
-        let said: Vec<String> =
+    pub fn invalid(named: ResourceName<'_>, causes: Vec<StatusCause>) -> Self {
+        let descriptions: Vec<String> =
             causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
-        let message = match said.as_slice() {
+        let message = match descriptions.as_slice() {
             [] => format!("{} {:?} is invalid", named.kind, named.name),
             [one] => format!("{} {:?} is invalid: {one}", named.kind, named.name),
             many => format!("{} {:?} is invalid: [{}]", named.kind, named.name, many.join(", ")),
@@ -212,8 +212,8 @@ impl StatusError {
     }
 
     /// 422: the request's options are invalid. `kind` is their Kubernetes type, such as `PatchOptions`.
-    pub fn invalid_options(kind: &str, causes: Vec<Cause>) -> Self {
-        let mut error = Self::invalid(Named { plural: kind, kind, name: "" }, causes);
+    pub fn invalid_options(kind: &str, causes: Vec<StatusCause>) -> Self {
+        let mut error = Self::invalid(ResourceName { plural: kind, kind, name: "" }, causes);
         error.details["group"] = json!("meta.k8s.io");
         if let Some(details) = error.details.as_object_mut() {
             details.remove("name");
@@ -266,7 +266,7 @@ impl StatusError {
     }
 
     /// 507: this node's disk is full, so it accepts no writes.
-    pub fn no_room(why: impl Into<String>) -> Self {
+    pub fn insufficient_storage(why: impl Into<String>) -> Self {
         Self::new(StatusCode::INSUFFICIENT_STORAGE, "ServiceUnavailable", why)
     }
 
@@ -342,9 +342,9 @@ impl IntoResponse for StatusError {
 }
 
 /// Returns the name of a document for messages.
-pub fn named(document: &Document) -> Named<'_> {
-    Named {
-        plural: Served::by_kind(document.kind()).plural,
+pub fn named(document: &Document) -> ResourceName<'_> {
+    ResourceName {
+        plural: ServedKind::by_kind(document.kind()).plural,
         kind: document.kind().name(),
         name: document.name(),
     }
@@ -354,10 +354,11 @@ pub fn named(document: &Document) -> Named<'_> {
 mod tests {
     use super::*;
 
-    const STORE_BASE: Named<'_> = Named { plural: "profiles", kind: "Profile", name: "store-base" };
+    const STORE_BASE: ResourceName<'_> =
+        ResourceName { plural: "profiles", kind: "Profile", name: "store-base" };
 
     #[test]
-    fn a_missing_profile_is_named_in_full() {
+    fn not_found_message_names_resource_with_group() {
         let status = StatusError::not_found(STORE_BASE).to_json();
         assert_eq!(status["message"], "profiles.driftless.dev \"store-base\" not found");
         assert_eq!(status["reason"], "NotFound");
@@ -366,8 +367,8 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_profile_lists_every_cause() {
-        let cause = |field: &str| Cause { field: field.into(), message: "required".into() };
+    fn invalid_status_lists_every_cause() {
+        let cause = |field: &str| StatusCause { field: field.into(), message: "required".into() };
         let status =
             StatusError::invalid(STORE_BASE, vec![cause("spec.priority"), cause("spec.selector")]).to_json();
         assert_eq!(status["code"], 422);
@@ -379,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_node_says_when_to_come_back() {
+    fn too_many_requests_sets_retry_after() {
         let response = StatusError::too_many_requests("256 requests at once").into_response();
         assert_eq!(response.headers()[header::RETRY_AFTER], "1");
     }

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::resolve::{Inputs, Reach, Standing, impact, impact_unmasked};
+use driftless_core::resolve::{Inputs, ResolutionStatus, SelectorReach, impact, impact_unmasked};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
-use driftless_fleet::inputs::{NamespaceInputs, Reaches, SiteFacts};
+use driftless_fleet::inputs::{AffectedSites, NamespaceInputs, SiteFacts};
+use driftless_fleet::node_replica::NodeReplica;
 use serde_json::Value;
 
 use crate::Control;
@@ -21,24 +21,24 @@ use crate::read_model::sites::{SitesFacts, every_fact};
 use crate::threads::blocking;
 use crate::write::enforcement;
 use crate::write::site_limits::SITES_NAMED_MAX;
-use crate::write::site_limits::{Limits, MaxSites};
+use crate::write::site_limits::{BlastRadiusLimits, MaxSites};
 
-pub use tally::{Effect, Tally};
+pub use tally::{SiteEffect, Tally};
 
 /// A document and its planned resource; `None` for a planned deletion.
-pub type Planned = (Document, Option<Value>);
+pub type PlannedChange = (Document, Option<Value>);
 
 /// Rejects changes that together affect too many sites of a namespace. Returns the effective limits and the number of
 /// affected sites.
 pub async fn check_together(
     control: &Control,
     namespace: &str,
-    planned: Vec<Planned>,
-    limits: Limits,
-) -> Result<(Limits, usize), StatusError> {
+    planned: Vec<PlannedChange>,
+    limits: BlastRadiusLimits,
+) -> Result<(BlastRadiusLimits, usize), StatusError> {
     let resources = planned.iter().filter_map(|(_, resource)| resource.as_ref());
-    let limits = resources.fold(limits, Limits::permitted_by);
-    let comparison = Comparison::collect(control, namespace, planned).await?;
+    let limits = resources.fold(limits, BlastRadiusLimits::permitted_by);
+    let comparison = ImpactComparison::collect(control, namespace, planned).await?;
     let own = control.clone();
     blocking(move || Ok((limits, comparison.within(&own, limits)?.len()))).await?
 }
@@ -47,25 +47,25 @@ pub async fn check_together(
 pub async fn limits_in(
     control: &Control,
     namespace: &str,
-    asked: Option<MaxSites>,
-) -> Result<Limits, StatusError> {
+    requested: Option<MaxSites>,
+) -> Result<BlastRadiusLimits, StatusError> {
     let namespace = namespace.to_owned();
-    control.read(move |held| Limits::of(held, &namespace, asked)).await?
+    control.read(move |held| BlastRadiusLimits::of(held, &namespace, requested)).await?
 }
 
 /// A site whose configuration would change.
 #[derive(Debug)]
-pub struct Changed<'a> {
+pub struct ChangedSite<'a> {
     /// The site.
     pub site: &'a Document,
     /// How its configuration would change.
-    pub effect: Effect,
+    pub effect: SiteEffect,
     /// Reason why the site would not resolve.
     pub why: Option<String>,
 }
 
 /// Resolution inputs of a namespace before and after a planned change.
-pub struct Comparison {
+pub struct ImpactComparison {
     before: Arc<NamespaceInputs>,
     after: NamespaceInputs,
     /// Objects of the namespace that would change.
@@ -85,12 +85,12 @@ pub fn concerns_many(document: &Document) -> bool {
     }
 }
 
-impl Comparison {
+impl ImpactComparison {
     /// Reads the inputs of a comparison, including the sites, from the replica.
     pub async fn collect(
         control: &Control,
         namespace: &str,
-        planned: Vec<Planned>,
+        planned: Vec<PlannedChange>,
     ) -> Result<Self, StatusError> {
         let of = namespace.to_owned();
         let own = control.clone();
@@ -103,13 +103,14 @@ impl Comparison {
     /// Collects the inputs of a comparison without the sites, which are read separately.
     pub fn of(
         control: &Control,
-        held: &Held,
+        held: &NodeReplica,
         namespace: &str,
-        planned: Vec<Planned>,
+        planned: Vec<PlannedChange>,
     ) -> Result<Self, StoreError> {
         let before = control.inputs(held, namespace)?;
-        let is_site = |(document, _): &Planned| document.kind() == Kind::Site;
-        let (sites, others): (Vec<Planned>, Vec<Planned>) = planned.into_iter().partition(is_site);
+        let is_site = |(document, _): &PlannedChange| document.kind() == Kind::Site;
+        let (sites, others): (Vec<PlannedChange>, Vec<PlannedChange>) =
+            planned.into_iter().partition(is_site);
         let objects = others.iter().map(|(document, _)| document.clone()).collect();
         let after = control.inputs_with(held, &before, others)?;
         let sites = sites.into_iter().collect();
@@ -138,7 +139,7 @@ impl Comparison {
             let Some(spec) = self.after.spec(document).filter(|_| document.kind() == Kind::Override) else {
                 return false;
             };
-            let reach = Reach::of_override(document.name(), spec);
+            let reach = SelectorReach::of_override(document.name(), spec);
             document.owner().is_none() && !self.facts.values().any(|site| reach.includes(&site.subject()))
         };
         self.objects.iter().any(is_idle)
@@ -155,24 +156,30 @@ impl Comparison {
     }
 
     /// Returns the sites whose configuration would change, without details of masked paths.
-    pub fn changed(&self, control: &Control) -> Vec<Changed<'_>> {
-        let parts = self.each(control, |changed: &mut Vec<Changed<'_>>, site, pair| match pair {
-            Pair::Both(before, after) => {
+    pub fn changed(&self, control: &Control) -> Vec<ChangedSite<'_>> {
+        let parts = self.each(control, |changed: &mut Vec<ChangedSite<'_>>, site, pair| match pair {
+            SiteInputsPair::Both(before, after) => {
                 let impact = impact_unmasked(before, after);
                 let why = match &impact.after {
-                    Standing::Failed(failure) => Some(failure.to_string()),
-                    Standing::Resolved | Standing::NoProfile => None,
+                    ResolutionStatus::Failed(failure) => Some(failure.to_string()),
+                    ResolutionStatus::Resolved | ResolutionStatus::NoProfile => None,
                 };
-                changed.extend(Effect::of(&impact).map(|effect| Changed { site, effect, why }));
+                changed.extend(SiteEffect::of(&impact).map(|effect| ChangedSite { site, effect, why }));
             }
-            Pair::Created => {}
-            Pair::Deleted => changed.push(Changed { site, effect: Effect::Deleted, why: None }),
+            SiteInputsPair::Created => {}
+            SiteInputsPair::Deleted => {
+                changed.push(ChangedSite { site, effect: SiteEffect::Deleted, why: None })
+            }
         });
         parts.into_iter().flatten().collect()
     }
 
     /// Returns the sites whose configuration would change, or an error if they exceed `limits`.
-    pub fn within(&self, control: &Control, limits: Limits) -> Result<Vec<Changed<'_>>, StatusError> {
+    pub fn within(
+        &self,
+        control: &Control,
+        limits: BlastRadiusLimits,
+    ) -> Result<Vec<ChangedSite<'_>>, StatusError> {
         let changed = self.changed(control);
         let first: Vec<String> =
             changed.iter().take(SITES_NAMED_MAX).map(|first| first.site.name().to_owned()).collect();
@@ -187,14 +194,14 @@ impl Comparison {
             presence.cut_by_operator || !matches!(presence.phase(now_ms), "Fresh" | "Stale")
         };
         let parts = self.each(control, |part: &mut Tally, site, pair| match pair {
-            Pair::Both(before, after) => {
+            SiteInputsPair::Both(before, after) => {
                 let impact = impact(before, after);
                 // Most sites that a selector reaches do not change.
                 let is_offline = !impact.is_none() && is_offline(site);
                 part.add(site, is_offline, impact);
             }
-            Pair::Created => part.note(site, false, Effect::Created, 0, None),
-            Pair::Deleted => part.note(site, is_offline(site), Effect::Deleted, 0, None),
+            SiteInputsPair::Created => part.note(site, false, SiteEffect::Created, 0, None),
+            SiteInputsPair::Deleted => part.note(site, is_offline(site), SiteEffect::Deleted, 0, None),
         });
         parts.into_iter().for_each(|part| tally.append(part));
         tally
@@ -204,38 +211,43 @@ impl Comparison {
     fn each<'a, R: Default + Send>(
         &'a self,
         control: &Control,
-        visit: impl Fn(&mut R, &'a Document, Pair<'_>) + Sync,
+        visit: impl Fn(&mut R, &'a Document, SiteInputsPair<'_>) + Sync,
     ) -> Vec<R> {
-        let reaches = Reaches::of(&self.before, &self.after, &self.objects);
+        let reaches = AffectedSites::of(&self.before, &self.after, &self.objects);
         let before = self.before.of_many();
         let after = self.after.of_many();
         let there = self.facts.iter().map(|(site, facts)| match self.sites.get(site) {
-            None => (site, Case::Same(facts)),
-            Some(None) => (site, Case::Deleted),
-            Some(Some(resource)) => {
-                (site, Case::Changed(facts, Box::new(facts.as_ref().clone().with(resource.clone()))))
-            }
+            None => (site, SiteResourceChange::Same(facts)),
+            Some(None) => (site, SiteResourceChange::Deleted),
+            Some(Some(resource)) => (
+                site,
+                SiteResourceChange::Changed(facts, Box::new(facts.as_ref().clone().with(resource.clone()))),
+            ),
         });
         let is_new = |(site, resource): &(&Document, &Option<Value>)| {
             resource.is_some() && !self.facts.contains_key(*site)
         };
-        let new = self.sites.iter().filter(is_new).map(|(site, _)| (site, Case::Created));
-        let cases: Vec<(&Document, Case<'_>)> = there.chain(new).collect();
+        let new = self.sites.iter().filter(is_new).map(|(site, _)| (site, SiteResourceChange::Created));
+        let cases: Vec<(&Document, SiteResourceChange<'_>)> = there.chain(new).collect();
         control.threads().spread(&cases, |cases| {
             let mut part = R::default();
             for (site, case) in cases {
                 match case {
-                    Case::Same(facts) => {
+                    SiteResourceChange::Same(facts) => {
                         let inputs = before.inputs(facts);
                         if reaches.include(&inputs) {
-                            visit(&mut part, site, Pair::Both(&inputs, &after.inputs(facts)));
+                            visit(&mut part, site, SiteInputsPair::Both(&inputs, &after.inputs(facts)));
                         }
                     }
-                    Case::Changed(facts, changed) => {
-                        visit(&mut part, site, Pair::Both(&before.inputs(facts), &after.inputs(changed)));
+                    SiteResourceChange::Changed(facts, changed) => {
+                        visit(
+                            &mut part,
+                            site,
+                            SiteInputsPair::Both(&before.inputs(facts), &after.inputs(changed)),
+                        );
                     }
-                    Case::Created => visit(&mut part, site, Pair::Created),
-                    Case::Deleted => visit(&mut part, site, Pair::Deleted),
+                    SiteResourceChange::Created => visit(&mut part, site, SiteInputsPair::Created),
+                    SiteResourceChange::Deleted => visit(&mut part, site, SiteInputsPair::Deleted),
                 }
             }
             part
@@ -244,7 +256,7 @@ impl Comparison {
 }
 
 /// Effect of the change on a `Site` resource.
-enum Case<'a> {
+enum SiteResourceChange<'a> {
     Same(&'a SiteFacts),
     Changed(&'a SiteFacts, Box<SiteFacts>),
     Created,
@@ -252,7 +264,7 @@ enum Case<'a> {
 }
 
 /// A site's resolution inputs before and after the change.
-enum Pair<'a> {
+enum SiteInputsPair<'a> {
     Both(&'a Inputs<'a>, &'a Inputs<'a>),
     Created,
     Deleted,

@@ -4,7 +4,7 @@ use driftless_core::name::Kind;
 
 /// A kind that the API serves, with its names and discovery attributes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Served {
+pub struct ServedKind {
     /// The kind.
     pub kind: Kind,
     /// Name in URLs.
@@ -21,7 +21,7 @@ pub struct Served {
     pub about: &'static str,
 }
 
-impl Served {
+impl ServedKind {
     /// Returns whether its resources have namespaces.
     pub fn namespaced(&self) -> bool {
         !self.kind.is_fleet_wide()
@@ -57,7 +57,7 @@ impl Served {
 }
 
 /// Names of the `Entry` kind, which is not served but appears in histories, conflicts and errors.
-const ENTRY: Served = Served {
+const ENTRY: ServedKind = ServedKind {
     kind: Kind::Entry,
     plural: "entries",
     singular: "entry",
@@ -68,8 +68,8 @@ const ENTRY: Served = Served {
 };
 
 /// Every kind that the API serves.
-pub const SERVED: &[Served] = &[
-    Served {
+pub const SERVED: &[ServedKind] = &[
+    ServedKind {
         kind: Kind::Profile,
         plural: "profiles",
         singular: "profile",
@@ -78,7 +78,7 @@ pub const SERVED: &[Served] = &[
         writable: true,
         about: "Profile is a layer of configuration for the sites that its selector matches.",
     },
-    Served {
+    ServedKind {
         kind: Kind::Override,
         plural: "overrides",
         singular: "override",
@@ -87,7 +87,7 @@ pub const SERVED: &[Served] = &[
         writable: true,
         about: "Override is an exception to profiles: of one site if its name is <site>.<name>, else of a selector.",
     },
-    Served {
+    ServedKind {
         kind: Kind::Rollout,
         plural: "rollouts",
         singular: "rollout",
@@ -96,7 +96,7 @@ pub const SERVED: &[Served] = &[
         writable: true,
         about: "Rollout moves a profile or a channel of an application to another version, wave by wave.",
     },
-    Served {
+    ServedKind {
         kind: Kind::Site,
         plural: "sites",
         singular: "site",
@@ -105,7 +105,7 @@ pub const SERVED: &[Served] = &[
         writable: true,
         about: "Site is a place of the fleet: a store, a tower, a plant.",
     },
-    Served {
+    ServedKind {
         kind: Kind::Machine,
         plural: "machines",
         singular: "machine",
@@ -114,7 +114,7 @@ pub const SERVED: &[Served] = &[
         writable: true,
         about: "Machine is a computer of a site, as the site reports it.",
     },
-    Served {
+    ServedKind {
         kind: Kind::DriftReport,
         plural: "driftreports",
         singular: "driftreport",
@@ -123,7 +123,7 @@ pub const SERVED: &[Served] = &[
         writable: true,
         about: "DriftReport lists differences between the observed and the desired state of a site.",
     },
-    Served {
+    ServedKind {
         kind: Kind::App,
         plural: "apps",
         singular: "app",
@@ -132,7 +132,7 @@ pub const SERVED: &[Served] = &[
         writable: true,
         about: "App is an application of the catalog and its channels.",
     },
-    Served {
+    ServedKind {
         kind: Kind::Release,
         plural: "releases",
         singular: "release",
@@ -141,7 +141,7 @@ pub const SERVED: &[Served] = &[
         writable: true,
         about: "Release is one immutable version of an application.",
     },
-    Served {
+    ServedKind {
         kind: Kind::ContentQuota,
         plural: "contentquotas",
         singular: "contentquota",
@@ -150,7 +150,7 @@ pub const SERVED: &[Served] = &[
         writable: true,
         about: "ContentQuota limits the content that a namespace stores at each hub. Its name is default.",
     },
-    Served {
+    ServedKind {
         kind: Kind::Member,
         plural: "members",
         singular: "member",
@@ -159,7 +159,7 @@ pub const SERVED: &[Served] = &[
         writable: false,
         about: "Member is the enrolled key of a node of a site.",
     },
-    Served {
+    ServedKind {
         kind: Kind::SiteStatus,
         plural: "sitestatuses",
         singular: "sitestatus",
@@ -168,7 +168,7 @@ pub const SERVED: &[Served] = &[
         writable: false,
         about: "SiteStatus is a site's report of itself. The API shows it in the status of the Site.",
     },
-    Served {
+    ServedKind {
         kind: Kind::Hub,
         plural: "hubs",
         singular: "hub",
@@ -177,7 +177,7 @@ pub const SERVED: &[Served] = &[
         writable: false,
         about: "Hub is a hub's enrolled key, with which it signs operators' writes.",
     },
-    Served {
+    ServedKind {
         kind: Kind::HubStatus,
         plural: "hubstatuses",
         singular: "hubstatus",
@@ -186,7 +186,7 @@ pub const SERVED: &[Served] = &[
         writable: false,
         about: "HubStatus is a hub's report of itself.",
     },
-    Served {
+    ServedKind {
         kind: Kind::Revocation,
         plural: "revocations",
         singular: "revocation",
@@ -195,7 +195,7 @@ pub const SERVED: &[Served] = &[
         writable: false,
         about: "Revocation ends the authority of a key, and lists the events of the key that stand.",
     },
-    Served {
+    ServedKind {
         kind: Kind::Setting,
         plural: "settings",
         singular: "setting",
@@ -214,9 +214,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_is_served_under_names_of_its_own() {
+    fn every_kind_has_unique_api_names() {
         for kind in Kind::ALL.into_iter().chain([Kind::Entry]) {
-            assert_eq!(Served::by_kind(kind).kind, kind);
+            assert_eq!(ServedKind::by_kind(kind).kind, kind);
         }
         let names = || {
             SERVED.iter().flat_map(|served| {
@@ -227,8 +227,8 @@ mod tests {
     }
 
     #[test]
-    fn plurals_lead_back_to_kinds() {
-        assert_eq!(Served::by_plural("profiles").unwrap().kind, Kind::Profile);
-        assert!(Served::by_plural("pods").is_none());
+    fn by_plural_finds_kind() {
+        assert_eq!(ServedKind::by_plural("profiles").unwrap().kind, Kind::Profile);
+        assert!(ServedKind::by_plural("pods").is_none());
     }
 }

@@ -32,6 +32,7 @@
 
 pub mod as_of;
 pub mod authorization;
+mod compat;
 pub mod documents;
 pub mod error;
 pub mod feed;
@@ -53,15 +54,15 @@ pub mod write;
 
 use std::sync::{Arc, Mutex};
 
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 
-use driftless_identity::caller::Local;
+use driftless_identity::caller::ServingNode;
 use error::StatusError;
 use feed::Feeds;
-use resource_version::Versions;
-use threads::Slot;
+use resource_version::ResourceVersionCodec;
+use threads::ResultSlot;
 
-pub use node::{Command, Freshness, LocalNode, Pending, Presence, Query, Stopping};
+pub use node::{BackendFuture, Freshness, LocalNode, ReplicaCommand, ReplicaQuery, SitePresence, Stopping};
 
 /// API group of all kinds.
 pub const GROUP: &str = "driftless.dev";
@@ -75,17 +76,17 @@ pub struct Control(Arc<ControlState>);
 
 struct ControlState {
     node: Arc<dyn LocalNode>,
-    versions: Versions,
+    versions: ResourceVersionCodec,
     feeds: Feeds,
-    sites: read_model::site_status::Cache,
-    rollout_waits: rollouts::Waits,
-    recent: Mutex<recent_changes::Recent>,
+    sites: read_model::site_status::SiteCaches,
+    rollout_waits: rollouts::RolloutWaits,
+    recent: Mutex<recent_changes::RecentChanges>,
 }
 
 impl Control {
     /// Creates the control plane of a node. Its caches fill on first use.
     pub fn new(node: Arc<dyn LocalNode>) -> Self {
-        let versions = Versions::new(node.local().log_tag);
+        let versions = ResourceVersionCodec::new(node.local().log_tag);
         Self(Arc::new(ControlState {
             node,
             versions,
@@ -102,7 +103,7 @@ impl Control {
     }
 
     /// Returns the identity of this node.
-    pub fn local(&self) -> &Local {
+    pub fn local(&self) -> &ServingNode {
         self.0.node.local()
     }
 
@@ -112,7 +113,7 @@ impl Control {
     }
 
     /// Returns the converter between resource versions and positions in this node's log.
-    pub fn versions(&self) -> Versions {
+    pub fn versions(&self) -> ResourceVersionCodec {
         self.0.versions
     }
 
@@ -124,11 +125,11 @@ impl Control {
     /// Runs `query` against durable state on the writer thread.
     pub async fn read<T: Send + 'static>(
         &self,
-        query: impl FnOnce(&Held) -> T + Send + 'static,
+        query: impl FnOnce(&NodeReplica) -> T + Send + 'static,
     ) -> Result<T, StatusError> {
-        let slot = Slot::default();
+        let slot = ResultSlot::default();
         let answer = slot.clone();
-        let query = Box::new(move |held: &Held| answer.fill(query(held)));
+        let query = Box::new(move |held: &NodeReplica| answer.fill(query(held)));
         self.node().read(query).await.map_err(|error| StatusError::unavailable(error.to_string()))?;
         slot.take().ok_or_else(|| StatusError::internal("the writer thread dropped a read"))
     }
@@ -137,7 +138,7 @@ impl Control {
     /// most a few milliseconds.
     pub async fn read_briefly<T: Send + 'static>(
         &self,
-        query: impl FnOnce(&Held) -> T + Send + 'static,
+        query: impl FnOnce(&NodeReplica) -> T + Send + 'static,
     ) -> Result<T, StatusError> {
         let mut query = Some(query);
         let mut answer = None;
@@ -151,11 +152,11 @@ impl Control {
     /// Runs `command` on the writer thread, and returns once the events that it staged are durable.
     pub async fn write<T: Send + 'static>(
         &self,
-        command: impl FnOnce(&mut Held) -> T + Send + 'static,
+        command: impl FnOnce(&mut NodeReplica) -> T + Send + 'static,
     ) -> Result<T, StatusError> {
-        let slot = Slot::default();
+        let slot = ResultSlot::default();
         let answer = slot.clone();
-        let command = Box::new(move |held: &mut Held| answer.fill(command(held)));
+        let command = Box::new(move |held: &mut NodeReplica| answer.fill(command(held)));
         self.node().write(command).await.map_err(|error| StatusError::unavailable(error.to_string()))?;
         slot.take().ok_or_else(|| StatusError::internal("the writer thread dropped a write"))
     }

@@ -33,8 +33,8 @@ pub(crate) fn is_reserved(annotation: &str) -> bool {
 }
 
 /// Converts a stored resource to the form that clients see.
-pub fn shown(stored: &Value) -> Value {
-    let (mut resource, owners) = shown_apart(stored);
+pub fn to_served(stored: &Value) -> Value {
+    let (mut resource, owners) = to_served_with_ownership(stored);
     show_managers(&mut resource, &owners);
     resource
 }
@@ -47,8 +47,8 @@ pub(crate) fn show_managers(resource: &mut Value, owners: &Ownership) {
 }
 
 /// Like [`to_served`], but returns the field ownership separately instead of as `managedFields`.
-pub fn shown_apart(stored: &Value) -> (Value, Ownership) {
-    let (metadata, owners) = shown_alone(stored);
+pub fn to_served_with_ownership(stored: &Value) -> (Value, Ownership) {
+    let (metadata, owners) = served_metadata(stored);
     let mut resource = stored.clone();
     if let Some(stored) = resource.get_mut("metadata") {
         *stored = metadata;
@@ -57,15 +57,15 @@ pub fn shown_apart(stored: &Value) -> (Value, Ownership) {
 }
 
 /// Like [`to_served_with_ownership`], but returns only the metadata instead of the whole resource.
-pub(crate) fn shown_alone(stored: &Value) -> (Value, Ownership) {
+pub(crate) fn served_metadata(stored: &Value) -> (Value, Ownership) {
     let mut metadata = stored["metadata"].clone();
-    let managers = take_shown(&mut metadata).unwrap_or_default();
+    let managers = decode_reserved(&mut metadata).unwrap_or_default();
     let owners = Ownership::from_texts(managers.values().map(String::as_str), stored, &metadata);
     (metadata, owners)
 }
 
 /// Converts reserved annotations to metadata fields in place, and returns the field manager annotations.
-fn take_shown(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
+fn decode_reserved(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
     let metadata = metadata.as_object_mut()?;
     let annotations = metadata.get_mut("annotations")?.as_object_mut()?;
     if !annotations.keys().any(|key| is_reserved(key)) {
@@ -97,7 +97,7 @@ fn take_shown(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
     for (field, name) in LISTS {
         let mut elements: Vec<(u64, Value)> =
             take_named(&mut hidden, name).values().filter_map(|text| element(text)).collect();
-        elements.sort_by_key(|(place, element)| (*place, element.to_string()));
+        elements.sort_by_key(|(index, element)| (*index, element.to_string()));
         if !elements.is_empty() {
             let elements: Value = elements.into_iter().map(|(_, element)| element).collect();
             metadata.insert(field.to_owned(), elements);
@@ -108,7 +108,7 @@ fn take_shown(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
 
 /// Converts a resource from the form that clients see to the stored form. `before` is the stored resource that it
 /// replaces.
-pub fn stored(mut resource: Value, owners: &Ownership, before: Option<&Value>) -> Value {
+pub fn to_stored(mut resource: Value, owners: &Ownership, before: Option<&Value>) -> Value {
     let managers = owners.to_texts(&resource);
     let Some(metadata) = resource.get_mut("metadata").and_then(Value::as_object_mut) else {
         return resource;
@@ -125,7 +125,7 @@ pub fn stored(mut resource: Value, owners: &Ownership, before: Option<&Value>) -
     }
     for (field, name) in LISTS {
         if let Some(Value::Array(elements)) = metadata.remove(field) {
-            hidden.extend(placed(name, elements, known));
+            hidden.extend(encode_list(name, elements, known));
         }
     }
     let mut annotations = match metadata.remove("annotations") {
@@ -145,15 +145,19 @@ pub fn stored(mut resource: Value, owners: &Ownership, before: Option<&Value>) -
 /// Encodes the elements of a list as annotations, each containing the element and its sort index.
 ///
 /// Existing elements keep their indexes, so that removing one changes no other annotation.
-fn placed(name: &str, elements: Vec<Value>, known: Option<&Map<String, Value>>) -> Vec<(String, String)> {
+fn encode_list(
+    name: &str,
+    elements: Vec<Value>,
+    known: Option<&Map<String, Value>>,
+) -> Vec<(String, String)> {
     let mut next = 0;
     let placed = elements.into_iter().map(|element| {
         let identity = element.get("uid").unwrap_or(&element);
         let name = format!("{name}{}", digest(&identity.to_string()));
         let text = known.and_then(|known| known.get(&format!("{PREFIX}{name}"))?.as_str());
-        let place = text.and_then(self::element).map_or(next, |(place, _)| place.max(next));
-        next = place + 1;
-        (name, json!([place, element]).to_string())
+        let index = text.and_then(self::element).map_or(next, |(index, _)| index.max(next));
+        next = index + 1;
+        (name, json!([index, element]).to_string())
     });
     placed.collect()
 }

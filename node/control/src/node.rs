@@ -4,10 +4,10 @@ use std::future::Future;
 use std::pin::Pin;
 
 use driftless_core::ids::Author;
-use driftless_fleet::held::Held;
-use driftless_fleet::hub_answers::{Deliveries, Told};
-use driftless_identity::caller::Local;
-use driftless_sync::proto::{EventPlace, SiteReach};
+use driftless_fleet::hub_answers::{Deliveries, HubResponse};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::caller::ServingNode;
+use driftless_sync::proto::{EventLocator, SiteReach};
 use tokio::sync::watch;
 
 use crate::error::StatusError;
@@ -15,16 +15,16 @@ use crate::error::StatusError;
 /// What the control plane needs from its node: the replica, the clock, and the state of its peers.
 pub trait LocalNode: Send + Sync + 'static {
     /// Runs a read of durable state on the writer thread.
-    fn read(&self, query: Query) -> Pending<'_, Result<(), Stopping>>;
+    fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>>;
 
     /// Runs a short read of durable state on the calling thread if the writer thread is idle, and otherwise does nothing.
-    fn try_read(&self, query: &mut dyn FnMut(&Held));
+    fn try_read(&self, query: &mut dyn FnMut(&NodeReplica));
 
     /// Runs a write on the writer thread, and returns once the events that it staged are durable.
-    fn write(&self, command: Command) -> Pending<'_, Result<(), Stopping>>;
+    fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>>;
 
     /// Returns the identity of the node, which is constant until it stops.
-    fn local(&self) -> &Local;
+    fn local(&self) -> &ServingNode;
 
     /// Returns the wall clock, in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
@@ -36,10 +36,10 @@ pub trait LocalNode: Send + Sync + 'static {
     fn freshness(&self) -> Freshness;
 
     /// Updates [`LocalNode::presence`] so that it accounts for every durable event.
-    fn refresh_presence(&self) -> Pending<'_, ()>;
+    fn refresh_presence(&self) -> BackendFuture<'_, ()>;
 
     /// Returns the liveness of a site, as far as this node knows it.
-    fn presence(&self, namespace: &str, site: &str) -> Presence;
+    fn presence(&self, namespace: &str, site: &str) -> SitePresence;
 
     /// Returns whether this node has a session with the hub that has this key.
     fn has_link_to_hub(&self, key: Author) -> bool;
@@ -47,22 +47,25 @@ pub trait LocalNode: Send + Sync + 'static {
     /// Queries every reachable hub for the delivery state of an event, at other hubs and at one site or all sites.
     fn deliveries(
         &self,
-        event: EventPlace,
+        event: EventLocator,
         site: Option<(String, String)>,
-    ) -> Pending<'_, Result<Deliveries, StatusError>>;
+    ) -> BackendFuture<'_, Result<Deliveries, StatusError>>;
 
     /// Queries every reachable hub for which of its sites have stored which of these events.
-    fn reach(&self, events: Vec<EventPlace>) -> Pending<'_, Result<Vec<Told<Vec<SiteReach>>>, StatusError>>;
+    fn reach(
+        &self,
+        events: Vec<EventLocator>,
+    ) -> BackendFuture<'_, Result<Vec<HubResponse<Vec<SiteReach>>>, StatusError>>;
 }
 
 /// A read on the owner's thread.
-pub type Query = Box<dyn FnOnce(&Held) + Send>;
+pub type ReplicaQuery = Box<dyn FnOnce(&NodeReplica) + Send>;
 
 /// A write on the owner's thread.
-pub type Command = Box<dyn FnOnce(&mut Held) + Send>;
+pub type ReplicaCommand = Box<dyn FnOnce(&mut NodeReplica) + Send>;
 
 /// A future answer of the node.
-pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Error for a request that was not executed because the node is shutting down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -80,7 +83,7 @@ pub struct Freshness {
 
 /// Connectivity and sync state of a site, as reported by the hubs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Presence {
+pub struct SitePresence {
     /// Time at which a node of the site was last seen, in Unix milliseconds.
     pub last_seen_ms: Option<u64>,
     /// Whether a hub has a session with a node of the site, as far as this node knows.

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::GROUP_VERSION;
 use field_set::FieldSet;
-use structure::{Comparison, Shape, compare, fields_of, merged, with_named, without};
+use structure::{FieldDiff, MergeShape, compare, fields_of, merged, with_named, without};
 
 /// Maximum number of `Update` managers per resource. Beyond it, the oldest are merged.
 const UPDATERS_MAX: usize = 10;
@@ -50,8 +50,8 @@ const OWNED_BY_NONE: [&str; 10] = [
 
 /// Field manager, identified by name and operation. A client that both applies and updates counts as two.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Manager {
-    pub(crate) operation: Operation,
+pub(crate) struct FieldManager {
+    pub(crate) operation: ManagerOperation,
     pub(crate) name: String,
     /// Subresource through which the manager writes; empty for the resource itself.
     pub(crate) subresource: String,
@@ -59,14 +59,14 @@ pub(crate) struct Manager {
 
 /// Kind of write through which a manager owns its fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Operation {
+pub(crate) enum ManagerOperation {
     /// Server-side apply.
     Apply,
     /// Any other write.
     Update,
 }
 
-impl Operation {
+impl ManagerOperation {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Apply => "Apply",
@@ -79,21 +79,21 @@ impl Operation {
     }
 }
 
-impl Manager {
-    fn new(operation: Operation, name: &str) -> Self {
+impl FieldManager {
+    fn new(operation: ManagerOperation, name: &str) -> Self {
         Self { operation, name: name.to_owned(), subresource: String::new() }
     }
 }
 
 /// Fields that one manager owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Owned {
+pub(crate) struct OwnedFields {
     fields: FieldSet,
     /// Time at which the set of fields last changed, as RFC 3339.
     time: Option<String>,
 }
 
-impl Owned {
+impl OwnedFields {
     /// Returns a manager's new set of fields, updating the timestamp only if the set differs from `last`.
     fn since(last: Option<Self>, fields: FieldSet, now: &str) -> Self {
         match last {
@@ -105,11 +105,11 @@ impl Owned {
 
 /// Field ownership of a resource, equivalent to its `metadata.managedFields`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Ownership(BTreeMap<Manager, Owned>);
+pub struct Ownership(BTreeMap<FieldManager, OwnedFields>);
 
 /// Server-side apply conflict: a field that the apply would change but another manager owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Conflict {
+pub(crate) struct FieldConflict {
     /// The owning manager, formatted for error messages.
     pub(crate) manager: String,
     /// Path of the field: `.spec.values.port`.
@@ -118,7 +118,7 @@ pub(crate) struct Conflict {
 
 /// Parameters of one server-side apply.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Applied<'a> {
+pub(crate) struct ApplyParams<'a> {
     pub(crate) config: &'a Value,
     pub(crate) manager: &'a str,
     /// Whether to take over fields that other managers own.
@@ -136,8 +136,8 @@ impl Ownership {
             if text("fieldsType") != "FieldsV1" || text("apiVersion").is_empty() {
                 return None;
             }
-            let manager = Manager {
-                operation: Operation::parse(text("operation"))?,
+            let manager = FieldManager {
+                operation: ManagerOperation::parse(text("operation"))?,
                 name: text("manager").to_owned(),
                 subresource: text("subresource").to_owned(),
             };
@@ -145,7 +145,7 @@ impl Ownership {
             let time = entry["time"].as_str().map(str::to_owned);
             // Entries for other API versions do not refer to fields of this one.
             if text("apiVersion") == GROUP_VERSION && !fields.is_empty() {
-                owners.insert(manager, Owned { fields, time });
+                owners.insert(manager, OwnedFields { fields, time });
             }
         }
         Some(Self(owners))
@@ -168,8 +168,8 @@ impl Ownership {
         if before.is_some() && self.0.is_empty() {
             return;
         }
-        let manager = Manager::new(Operation::Update, manager);
-        let Comparison { removed, changed } = compare(before, Some(after), Shape::Resource);
+        let manager = FieldManager::new(ManagerOperation::Update, manager);
+        let FieldDiff { removed, changed } = compare(before, Some(after), MergeShape::Resource);
         let touched = removed.union(&changed);
         let changed = changed.difference(unowned());
         // Update the timestamp only if the set of fields changes.
@@ -179,7 +179,7 @@ impl Ownership {
         if !changed.is_empty() {
             let mut fields = self.0.remove(&manager).map(|owned| owned.fields).unwrap_or_default();
             fields.add(&changed);
-            self.0.insert(manager, Owned { fields, time });
+            self.0.insert(manager, OwnedFields { fields, time });
             self.join_oldest();
         }
     }
@@ -190,8 +190,8 @@ impl Ownership {
     pub(crate) fn apply(
         &mut self,
         live: Option<&Value>,
-        applied: Applied<'_>,
-    ) -> Result<Value, Vec<Conflict>> {
+        applied: ApplyParams<'_>,
+    ) -> Result<Value, Vec<FieldConflict>> {
         if let (true, Some(live)) = (self.0.is_empty(), live) {
             self.update(None, live, BEFORE_FIRST_APPLY, applied.now);
         }
@@ -200,12 +200,12 @@ impl Ownership {
         let resource = match self.applied(live, applied) {
             Err(conflicts) if applied.manager == KUBECTL => {
                 let allowed = last_applied(live).unwrap_or_default().paths();
-                let left: Vec<Conflict> =
+                let left: Vec<FieldConflict> =
                     conflicts.into_iter().filter(|conflict| !allowed.contains(&conflict.field)).collect();
                 if !left.is_empty() {
                     return Err(left);
                 }
-                self.applied(live, Applied { is_forced: true, ..applied })
+                self.applied(live, ApplyParams { is_forced: true, ..applied })
             }
             other => other,
         };
@@ -218,17 +218,17 @@ impl Ownership {
         Ok(resource)
     }
 
-    fn applied(&mut self, live: &Value, applied: Applied<'_>) -> Result<Value, Vec<Conflict>> {
-        let manager = Manager::new(Operation::Apply, applied.manager);
+    fn applied(&mut self, live: &Value, applied: ApplyParams<'_>) -> Result<Value, Vec<FieldConflict>> {
+        let manager = FieldManager::new(ManagerOperation::Apply, applied.manager);
         let mut owners = self.clone();
         let last = owners.0.remove(&manager);
-        let fields = fields_of(applied.config, Shape::Resource);
-        let resource = merged(live, applied.config, Shape::Resource);
+        let fields = fields_of(applied.config, MergeShape::Resource);
+        let resource = merged(live, applied.config, MergeShape::Resource);
         let resource = match &last {
             Some(last) => owners.pruned(resource, &last.fields, &fields),
             None => resource,
         };
-        let Comparison { removed, changed } = compare(Some(live), Some(&resource), Shape::Resource);
+        let FieldDiff { removed, changed } = compare(Some(live), Some(&resource), MergeShape::Resource);
         let conflicts = owners.conflicts(&changed);
         if !applied.is_forced && !conflicts.is_empty() {
             return Err(conflicts);
@@ -236,7 +236,7 @@ impl Ownership {
         owners.take(&removed.union(&changed));
         let fields = fields.difference(unowned());
         if !fields.is_empty() {
-            owners.0.insert(manager, Owned::since(last, fields, applied.now));
+            owners.0.insert(manager, OwnedFields::since(last, fields, applied.now));
         }
         *self = owners;
         Ok(resource)
@@ -244,7 +244,7 @@ impl Ownership {
 
     /// Removes the fields that a manager applied last time and not this time, unless others own them.
     fn pruned(&self, merged: Value, last: &FieldSet, applied: &FieldSet) -> Value {
-        let shape = Shape::Resource;
+        let shape = MergeShape::Resource;
         let named = |fields: &FieldSet| with_named(fields, shape);
         let owned = self.0.values().fold(applied.clone(), |all, owned| all.union(&owned.fields));
         let all = named(&fields_of(&merged, shape));
@@ -257,11 +257,11 @@ impl Ownership {
     }
 
     /// Returns a conflict for each field in `changed` that a manager owns.
-    fn conflicts(&self, changed: &FieldSet) -> Vec<Conflict> {
-        let of_manager = |(manager, owned): (&Manager, &Owned)| {
+    fn conflicts(&self, changed: &FieldSet) -> Vec<FieldConflict> {
+        let of_manager = |(manager, owned): (&FieldManager, &OwnedFields)| {
             let name = manager.shown();
             let fields = owned.fields.intersection(changed).paths();
-            fields.into_iter().map(move |field| Conflict { manager: name.clone(), field })
+            fields.into_iter().map(move |field| FieldConflict { manager: name.clone(), field })
         };
         self.0.iter().flat_map(of_manager).collect()
     }
@@ -276,9 +276,9 @@ impl Ownership {
 
     /// Merges the oldest `Update` managers into one while there are too many.
     fn join_oldest(&mut self) {
-        let is_update = |manager: &&Manager| manager.operation == Operation::Update;
+        let is_update = |manager: &&FieldManager| manager.operation == ManagerOperation::Update;
         while self.0.keys().filter(is_update).count() > UPDATERS_MAX {
-            let mut updaters: Vec<(Option<String>, Manager)> = self
+            let mut updaters: Vec<(Option<String>, FieldManager)> = self
                 .0
                 .iter()
                 .filter(|(manager, _)| is_update(manager))
@@ -286,10 +286,10 @@ impl Ownership {
                 .collect();
             updaters.sort();
             let oldest = updaters.into_iter().take(2).filter_map(|(_, manager)| self.0.remove(&manager));
-            let joined =
-                oldest.reduce(|one, next| Owned { fields: one.fields.union(&next.fields), time: next.time });
+            let joined = oldest
+                .reduce(|one, next| OwnedFields { fields: one.fields.union(&next.fields), time: next.time });
             if let Some(joined) = joined {
-                self.0.insert(Manager::new(Operation::Update, ANCIENT), joined);
+                self.0.insert(FieldManager::new(ManagerOperation::Update, ANCIENT), joined);
             }
         }
     }
@@ -298,9 +298,9 @@ impl Ownership {
 /// Writes `metadata.managedFields`.
 impl Serialize for Ownership {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut owners: Vec<(&Manager, &Owned)> = self.0.iter().collect();
+        let mut owners: Vec<(&FieldManager, &OwnedFields)> = self.0.iter().collect();
         owners.sort_by_key(|(manager, owned)| (manager.operation, &owned.time, &manager.name));
-        serializer.collect_seq(owners.into_iter().map(|(manager, owned)| Entry {
+        serializer.collect_seq(owners.into_iter().map(|(manager, owned)| ManagedFieldsEntry {
             manager: &manager.name,
             operation: manager.operation.name(),
             api_version: GROUP_VERSION,
@@ -315,7 +315,7 @@ impl Serialize for Ownership {
 /// One entry of `metadata.managedFields`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Entry<'a> {
+struct ManagedFieldsEntry<'a> {
     manager: &'a str,
     operation: &'a str,
     api_version: &'a str,
@@ -327,7 +327,7 @@ struct Entry<'a> {
     subresource: &'a str,
 }
 
-impl Manager {
+impl FieldManager {
     /// Formats the manager as Kubernetes does in conflict errors.
     fn shown(&self) -> String {
         let subresource = match self.subresource.as_str() {
@@ -335,8 +335,8 @@ impl Manager {
             subresource => format!(" with subresource {subresource:?}"),
         };
         let version = match self.operation {
-            Operation::Apply => String::new(),
-            Operation::Update => format!(" using {GROUP_VERSION}"),
+            ManagerOperation::Apply => String::new(),
+            ManagerOperation::Update => format!(" using {GROUP_VERSION}"),
         };
         format!("{:?}{subresource}{version}", self.name)
     }
@@ -359,8 +359,8 @@ fn last_applied(live: &Value) -> Option<FieldSet> {
     if applied["apiVersion"] != GROUP_VERSION {
         return None;
     }
-    let Comparison { removed, changed } = compare(Some(&applied), Some(live), Shape::Resource);
-    Some(fields_of(&applied, Shape::Resource).difference(&removed).difference(&changed))
+    let FieldDiff { removed, changed } = compare(Some(&applied), Some(live), MergeShape::Resource);
+    Some(fields_of(&applied, MergeShape::Resource).difference(&removed).difference(&changed))
 }
 
 fn without_last_applied(config: &Value) -> Value {

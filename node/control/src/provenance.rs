@@ -1,6 +1,6 @@
 //! Provenance: the event behind each value of a document, with its author, time and reason.
 
-use driftless_core::document::{Conflict, ConflictKind, DocumentState, Stamp, Stamped};
+use driftless_core::document::{ConflictKind, DocumentState, RegisterConflict, Stamp, Stamped};
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ pub fn is_related(path: &str, pointer: &str) -> bool {
 }
 
 /// Renders a conflict with the provenance of each value. A losing removal appears as a loser without a value.
-pub fn conflict_json(state: &DocumentState, conflict: &Conflict) -> Value {
+pub fn conflict_json(state: &DocumentState, conflict: &RegisterConflict) -> Value {
     let removals = conflict.removals.iter().map(|stamp| removal_json(state, stamp));
     let losers = conflict.losers.iter().map(|loser| value_json(state, loser)).chain(removals);
     json!({

@@ -6,8 +6,8 @@ use std::sync::PoisonError;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::HistoryEntry;
 use driftless_core::store::StoreError;
-use driftless_fleet::follower::Follower;
-use driftless_fleet::held::Held;
+use driftless_fleet::follower::ChangeCursor;
+use driftless_fleet::node_replica::NodeReplica;
 
 use crate::Control;
 use crate::error::StatusError;
@@ -30,15 +30,15 @@ const OPERATORS: [Kind; 9] = [
 
 /// The newest changes, newest first.
 #[derive(Default)]
-pub(crate) struct Recent {
-    follower: Follower,
+pub(crate) struct RecentChanges {
+    follower: ChangeCursor,
     changes: VecDeque<HistoryEntry>,
 }
 
-impl Recent {
+impl RecentChanges {
     /// Updates and returns the most recent changes by operators. After a restart, only the last change of each document
     /// is known.
-    fn changes(&mut self, held: &Held) -> Result<Vec<HistoryEntry>, StoreError> {
+    fn changes(&mut self, held: &NodeReplica) -> Result<Vec<HistoryEntry>, StoreError> {
         let mut follower = self.follower;
         let of_operators =
             |document: &Document| OPERATORS.contains(&document.kind()) && !document.is_local_override();

@@ -19,11 +19,11 @@ const CONTENT_DIGITS: usize = 16;
 
 /// Formats and parses the resource versions of one log, or of the feeds of one run of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Versions {
+pub struct ResourceVersionCodec {
     tag: u64,
 }
 
-impl Versions {
+impl ResourceVersionCodec {
     /// Creates the codec for the log with the random tag `log_tag`.
     pub fn new(log_tag: u64) -> Self {
         // A 23-bit tag keeps versions positive as signed 64-bit integers. It is never zero, so that no version is a
@@ -71,7 +71,7 @@ pub fn is_same_log(one: &str, other: &str) -> bool {
 ///
 /// The hash is part of `metadata.selfLink`. With it, another node can tell whether the client read the
 /// current content.
-pub fn content(resource: &Value) -> String {
+pub fn content_hash(resource: &Value) -> String {
     let metadata = &resource["metadata"];
     let labels = metadata["labels"].as_object().filter(|labels| !labels.is_empty());
     let mut annotations: BTreeMap<&str, &Value> = metadata["annotations"]
@@ -103,8 +103,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_come_back_as_positions() {
-        let versions = Versions::new(0x12_3456);
+    fn version_round_trips_to_position() {
+        let versions = ResourceVersionCodec::new(0x12_3456);
         for position in [0, 1, 123_456_789, POSITION_MAX] {
             assert_eq!(versions.parse(&versions.format(position)).unwrap(), Some(position));
             assert!(versions.format(position).parse::<i64>().unwrap() > 0);
@@ -114,31 +114,34 @@ mod tests {
     }
 
     #[test]
-    fn content_is_what_people_wrote_and_no_tool_remembers() {
+    fn content_hash_ignores_status_and_last_applied_annotation() {
         let resource =
             |metadata: Value, x: u64| json!({"metadata": metadata, "spec": {"x": x}, "status": {"x": x}});
-        let plain = content(&resource(json!({"name": "a", "resourceVersion": "1"}), 1));
+        let plain = content_hash(&resource(json!({"name": "a", "resourceVersion": "1"}), 1));
         let applied =
             json!({"annotations": {"kubectl.kubernetes.io/last-applied-configuration": "{}"}, "labels": {}});
-        assert_eq!(content(&resource(applied, 1)), plain);
-        assert_ne!(content(&resource(json!({"labels": {"a": "b"}}), 1)), plain);
-        assert_ne!(content(&resource(json!({}), 2)), plain);
+        assert_eq!(content_hash(&resource(applied, 1)), plain);
+        assert_ne!(content_hash(&resource(json!({"labels": {"a": "b"}}), 1)), plain);
+        assert_ne!(content_hash(&resource(json!({}), 2)), plain);
     }
 
     #[test]
-    fn feeds_never_take_versions_of_the_log_for_their_own() {
+    fn feed_and_log_versions_never_collide() {
         for random in 0..8 {
             for log in 0..8 {
-                let log = Versions::new(log);
-                assert_ne!(Versions::other_than(log, random), log);
+                let log = ResourceVersionCodec::new(log);
+                assert_ne!(ResourceVersionCodec::other_than(log, random), log);
             }
         }
     }
 
     #[test]
-    fn another_replica_has_other_versions() {
-        let ours = Versions::new(0x12_3456);
-        assert_eq!(ours.parse(&Versions::new(0x12_3457).format(7)).unwrap_err().reason(), "Expired");
+    fn version_of_another_replica_is_expired() {
+        let ours = ResourceVersionCodec::new(0x12_3456);
+        assert_eq!(
+            ours.parse(&ResourceVersionCodec::new(0x12_3457).format(7)).unwrap_err().reason(),
+            "Expired"
+        );
         assert_eq!(ours.parse("7").unwrap_err().reason(), "Expired");
         assert_eq!(ours.parse("seven").unwrap_err().reason(), "BadRequest");
         assert_eq!(ours.parse("-1").unwrap_err().reason(), "BadRequest");

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::resolve::Reach;
-use driftless_core::resolve::moves::Rank;
+use driftless_core::resolve::SelectorReach;
+use driftless_core::resolve::moves::SiteRank;
 use driftless_fleet::hubs;
-use driftless_fleet::rollout::{Progress, Rollout, Site, Wait};
+use driftless_fleet::rollout::{Rollout, RolloutSite, RolloutWait, SiteRolloutProgress};
 
 use crate::Control;
 use crate::error::StatusError;
@@ -21,10 +21,10 @@ use crate::threads::blocking;
 /// Reason why each rollout that this hub coordinates is waiting. Kept in memory because it changes too often to store
 /// in a document.
 #[derive(Default)]
-pub(crate) struct Waits(Mutex<BTreeMap<Document, Wait>>);
+pub(crate) struct RolloutWaits(Mutex<BTreeMap<Document, RolloutWait>>);
 
 /// Locks the table of reasons for which rollouts are waiting.
-pub fn waits(control: &Control) -> MutexGuard<'_, BTreeMap<Document, Wait>> {
+pub fn waits(control: &Control) -> MutexGuard<'_, BTreeMap<Document, RolloutWait>> {
     control.0.rollout_waits.0.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -51,7 +51,7 @@ pub async fn linked_hubs(control: &Control) -> Result<BTreeSet<String>, StatusEr
 pub async fn with_sites<T: Send + 'static>(
     control: &Control,
     rollout: &Arc<Rollout>,
-    act: impl FnOnce(&Rollout, &[Site<'_>], Option<&Document>) -> T + Send + 'static,
+    act: impl FnOnce(&Rollout, &[RolloutSite<'_>], Option<&Document>) -> T + Send + 'static,
 ) -> Result<T, StatusError> {
     let Some(moving) = rollout.subject.as_ref().map(|subject| subject.document.clone()) else {
         return Ok(act(rollout, &[], None));
@@ -64,16 +64,16 @@ pub async fn with_sites<T: Send + 'static>(
     let control = control.clone();
     let rollout = Arc::clone(rollout);
     blocking(move || {
-        let reaches: Vec<Reach<'_>> = inputs.specs(&moving).map(Reach::of_profile).collect();
+        let reaches: Vec<SelectorReach<'_>> = inputs.specs(&moving).map(SelectorReach::of_profile).collect();
         let mut damaged = None;
         let sites = every.iter().filter_map(|(name, site)| {
             let outcome = &site.outcome;
             let subject = site.facts.subject();
-            let has_taken_up = site.facts.taken_up().contains_key(rollout.said("id"));
+            let has_activated = site.facts.taken_up().contains_key(rollout.status_field("id"));
             let is_affected = match moving.kind() {
                 // A site that fails to resolve has no app list, and this app may be the cause of the failure.
                 Kind::App if outcome.failed.is_some() => {
-                    has_taken_up || outcome.app_at_fault.as_deref() == Some(moving.name())
+                    has_activated || outcome.app_at_fault.as_deref() == Some(moving.name())
                 }
                 Kind::App => outcome
                     .channels
@@ -92,16 +92,16 @@ pub async fn with_sites<T: Send + 'static>(
                 return None;
             }
             let desired = outcome.failed.as_ref().map_or(Ok(&*outcome.config_hash), |(_, why)| Err(&**why));
-            Some(Site {
-                progress: Progress::of(&site.facts.report.as_deref()?["status"], desired)?,
+            Some(RolloutSite {
+                progress: SiteRolloutProgress::of(&site.facts.report.as_deref()?["status"], desired)?,
                 is_online: control.node().presence(name.namespace(), name.name()).is_connected,
-                rank: Rank::of(name.name()),
+                rank: SiteRank::of(name.name()),
                 subject,
                 is_affected,
-                has_taken_up,
+                has_taken_up: has_activated,
             })
         });
-        let mut sites: Vec<Site<'_>> = sites.collect();
+        let mut sites: Vec<RolloutSite<'_>> = sites.collect();
         sites.sort_by_key(|site| site.rank);
         act(&rollout, &sites, damaged)
     })

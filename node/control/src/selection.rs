@@ -4,31 +4,32 @@
 //! or selected before.
 
 use driftless_core::document::DELETED_PATH;
-use driftless_core::event::{Event, Operation};
+use driftless_core::event::{Event, RegisterOperation};
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::before;
-use driftless_core::resolve::Reach;
+use driftless_core::resolve::SelectorReach;
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use serde_json::Value;
 
 use crate::provenance::is_related;
-use crate::read_model::resolved_site::Resolved;
+use crate::read_model::resolved_site::ResolvedSite;
 
 /// Paths that determine which sites a resource selects.
 const DECIDING: [&str; 2] = ["/spec/selector", "/spec/lifecycle"];
 
 /// A resource's current spec, plus its previous one if the change altered which sites it selects.
-pub struct Selection {
+pub struct ChangeSelection {
     document: Document,
     specs: Vec<Value>,
 }
 
-impl Selection {
+impl ChangeSelection {
     /// Returns the selection of an event, or `None` if it may affect all sites of its scope.
-    pub fn of(held: &Held, event: &Event) -> Result<Option<Self>, StoreError> {
+    pub fn of(held: &NodeReplica, event: &Event) -> Result<Option<Self>, StoreError> {
         let document = event.header().document.clone();
-        let changes = |is: &dyn Fn(&str) -> bool| event.operations().iter().map(Operation::path).any(is);
+        let changes =
+            |is: &dyn Fn(&str) -> bool| event.operations().iter().map(RegisterOperation::path).any(is);
         let selects = document.kind() == Kind::Profile
             || (document.kind() == Kind::Override && document.owner().is_none());
         // A pinned revision has a selector of its own.
@@ -50,10 +51,12 @@ impl Selection {
     }
 
     /// Returns a predicate for whether the change may affect a site.
-    pub fn test(&self) -> impl Fn(&Resolved) -> bool {
+    pub fn predicate(&self) -> impl Fn(&ResolvedSite) -> bool {
         let (name, is_profile) = (self.document.name(), self.document.kind() == Kind::Profile);
-        let reach = |spec| if is_profile { Reach::of_profile(spec) } else { Reach::of_override(name, spec) };
-        let reaches: Vec<Reach<'_>> = self.specs.iter().map(reach).collect();
+        let reach = |spec| {
+            if is_profile { SelectorReach::of_profile(spec) } else { SelectorReach::of_override(name, spec) }
+        };
+        let reaches: Vec<SelectorReach<'_>> = self.specs.iter().map(reach).collect();
         move |site| {
             site.outcome.has_unknown_labels()
                 || (is_profile && site.outcome.profiles.iter().any(|profile| profile == name))

@@ -19,18 +19,18 @@ pub struct SelectorError {
 
 /// Requirements on labels, all of which must hold. The default matches everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LabelSelector {
-    requirements: Vec<Requirement>,
+pub struct ListLabelSelector {
+    requirements: Vec<LabelRequirement>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Requirement {
+struct LabelRequirement {
     key: String,
-    test: Test,
+    test: LabelOperator,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Test {
+enum LabelOperator {
     In(Vec<String>),
     NotIn(Vec<String>),
     Exists,
@@ -39,7 +39,7 @@ enum Test {
     LessThan(i64),
 }
 
-impl LabelSelector {
+impl ListLabelSelector {
     /// Parses a `labelSelector` parameter.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         let parts = split_outside_parentheses(text)?;
@@ -49,14 +49,16 @@ impl LabelSelector {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
-        let requirements = parts.into_iter().map(|part| Requirement::parse(part.trim()));
+        let requirements = parts.into_iter().map(|part| LabelRequirement::parse(part.trim()));
         Ok(Self { requirements: requirements.collect::<Result<_, _>>()? })
     }
 
     /// Returns the labels that the selector constrains to exactly one value.
     pub fn fixed(&self) -> std::collections::BTreeMap<String, String> {
-        let fixed = |requirement: &Requirement| match &requirement.test {
-            Test::In(values) if values.len() == 1 => Some((requirement.key.clone(), values[0].clone())),
+        let fixed = |requirement: &LabelRequirement| match &requirement.test {
+            LabelOperator::In(values) if values.len() == 1 => {
+                Some((requirement.key.clone(), values[0].clone()))
+            }
             _ => None,
         };
         self.requirements.iter().filter_map(fixed).collect()
@@ -75,10 +77,10 @@ impl LabelSelector {
     }
 }
 
-impl Requirement {
+impl LabelRequirement {
     fn parse(part: &str) -> Result<Self, SelectorError> {
         if let Some(key) = part.strip_prefix('!') {
-            return Self::new(part, key, Test::DoesNotExist);
+            return Self::new(part, key, LabelOperator::DoesNotExist);
         }
         if let Some((left, values)) = part.strip_suffix(')').and_then(|rest| rest.split_once('(')) {
             let (key, operator) = left
@@ -87,42 +89,45 @@ impl Requirement {
                 .ok_or_else(|| fault(part, "expected <key> in (<values>)"))?;
             let values = values.split(',').map(|value| value.trim().to_owned()).collect();
             let test = match operator {
-                "in" => Test::In(values),
-                "notin" => Test::NotIn(values),
+                "in" => LabelOperator::In(values),
+                "notin" => LabelOperator::NotIn(values),
                 _ => return Err(fault(part, "the operator is neither in nor notin")),
             };
             return Self::new(part, key, test);
         }
         // The order is "!=", "==", "=", because each contains the next.
         if let Some((key, value)) = part.split_once("!=") {
-            return Self::equality(part, key, value, Test::NotIn);
+            return Self::equality(part, key, value, LabelOperator::NotIn);
         }
         if let Some((key, value)) = part.split_once("==").or_else(|| part.split_once('=')) {
-            return Self::equality(part, key, value, Test::In);
+            return Self::equality(part, key, value, LabelOperator::In);
         }
         if let Some((key, bound)) = part.split_once('>') {
-            return Self::new(part, key, Test::GreaterThan(integer(part, bound)?));
+            return Self::new(part, key, LabelOperator::GreaterThan(integer(part, bound)?));
         }
         if let Some((key, bound)) = part.split_once('<') {
-            return Self::new(part, key, Test::LessThan(integer(part, bound)?));
+            return Self::new(part, key, LabelOperator::LessThan(integer(part, bound)?));
         }
-        Self::new(part, part, Test::Exists)
+        Self::new(part, part, LabelOperator::Exists)
     }
 
     fn equality(
         part: &str,
         key: &str,
         value: &str,
-        test: impl FnOnce(Vec<String>) -> Test,
+        test: impl FnOnce(Vec<String>) -> LabelOperator,
     ) -> Result<Self, SelectorError> {
         Self::new(part, key, test(vec![value.trim().to_owned()]))
     }
 
-    fn new(part: &str, key: &str, test: Test) -> Result<Self, SelectorError> {
+    fn new(part: &str, key: &str, test: LabelOperator) -> Result<Self, SelectorError> {
         let key = key.trim();
         let values = match &test {
-            Test::In(values) | Test::NotIn(values) => values.as_slice(),
-            Test::Exists | Test::DoesNotExist | Test::GreaterThan(_) | Test::LessThan(_) => &[],
+            LabelOperator::In(values) | LabelOperator::NotIn(values) => values.as_slice(),
+            LabelOperator::Exists
+            | LabelOperator::DoesNotExist
+            | LabelOperator::GreaterThan(_)
+            | LabelOperator::LessThan(_) => &[],
         };
         let checked =
             check_label_key(key).and_then(|()| values.iter().try_for_each(|value| check_label_value(value)));
@@ -131,7 +136,7 @@ impl Requirement {
     }
 }
 
-impl Test {
+impl LabelOperator {
     fn holds(&self, label: Option<&str>) -> bool {
         match self {
             Self::In(values) => label.is_some_and(|label| values.iter().any(|value| value == label)),
@@ -266,7 +271,7 @@ mod tests {
         let mut wrong = Vec::new();
         for case in cases {
             let selector = case[0].as_str().unwrap();
-            let found = LabelSelector::parse(selector).map(|selector| {
+            let found = ListLabelSelector::parse(selector).map(|selector| {
                 (0..resources.len()).filter(|at| selector.matches(&resources[*at])).collect::<Vec<_>>()
             });
             if json!(found.as_ref().ok()) != case[1] {
@@ -278,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_are_read_as_in_kubernetes() {
+    fn selector_syntax_follows_kubernetes() {
         for (selector, expected) in [
             ("", true),
             ("class=store", true),
@@ -294,21 +299,21 @@ mod tests {
             ("driftless.dev/region=eu", true),
             ("class in (store),!tier,country", true),
         ] {
-            assert_eq!(LabelSelector::parse(selector).unwrap().matches(&store()), expected, "{selector}");
+            assert_eq!(ListLabelSelector::parse(selector).unwrap().matches(&store()), expected, "{selector}");
         }
     }
 
     #[test]
-    fn nonsense_is_refused_with_the_part_that_is_wrong() {
+    fn invalid_selector_error_names_offending_part() {
         for selector in ["a in b)", "a in (b", "(a)", "a on (b)", "=b", "a=b=c", "a b", "((", "a in ((b))"] {
-            assert!(LabelSelector::parse(selector).is_err(), "{selector}");
+            assert!(ListLabelSelector::parse(selector).is_err(), "{selector}");
         }
         let many = vec!["a=b"; 65].join(",");
-        assert!(LabelSelector::parse(&many).is_err());
+        assert!(ListLabelSelector::parse(&many).is_err());
     }
 
     #[test]
-    fn fields_are_name_and_namespace() {
+    fn field_selector_supports_name_and_namespace() {
         assert!(FieldSelector::parse("metadata.name=store-17").unwrap().matches(&store()));
         assert!(!FieldSelector::parse("metadata.namespace!=acme").unwrap().matches(&store()));
         assert!(FieldSelector::parse("spec.region=eu").is_err());

@@ -27,13 +27,13 @@ impl Threads {
     ///
     /// It blocks until all chunks are done, and propagates a panic of `work`.
     pub fn spread<T: Sync, R: Send>(&self, items: &[T], work: impl Fn(&[T]) -> R + Sync) -> Vec<R> {
-        let turn = match self.0.try_lock() {
-            Ok(turn) => Some(turn),
+        let guard = match self.0.try_lock() {
+            Ok(guard) => Some(guard),
             // A task panicked, but it left no shared state behind.
-            Err(TryLockError::Poisoned(turn)) => Some(turn.into_inner()),
+            Err(TryLockError::Poisoned(guard)) => Some(guard.into_inner()),
             Err(TryLockError::WouldBlock) => None,
         };
-        let threads = match turn {
+        let threads = match guard {
             // Skip `available_parallelism` for small inputs, because it reads several system files.
             Some(_) if items.len() <= ITEMS_PER_THREAD_MIN => 1,
             Some(_) => available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX),
@@ -57,7 +57,7 @@ impl Threads {
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, StatusError> {
-    let slot = Slot::default();
+    let slot = ResultSlot::default();
     let result = slot.clone();
     let work: Box<dyn FnOnce() + Send> = Box::new(move || result.fill(work()));
     tokio::task::spawn_blocking(work).await.map_err(StatusError::internal)?;
@@ -66,7 +66,7 @@ pub async fn blocking<T: Send + 'static>(
 
 /// Runs a future to completion even if the caller is cancelled, as when its client disconnects. A future that is not
 /// immediately ready is spawned as its own task.
-pub(crate) async fn to_the_end<T: Send + 'static>(
+pub(crate) async fn run_uncancellable<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, StatusError> {
     let mut work = Box::pin(work);
@@ -81,9 +81,9 @@ pub(crate) async fn to_the_end<T: Send + 'static>(
 ///
 /// The thread and the task that waits for it know nothing of the type. So the compiler translates them once, not for
 /// each type of result.
-pub struct Slot<T>(Arc<Mutex<Option<T>>>);
+pub struct ResultSlot<T>(Arc<Mutex<Option<T>>>);
 
-impl<T> Slot<T> {
+impl<T> ResultSlot<T> {
     /// Sets the result.
     pub fn fill(&self, result: T) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
@@ -95,13 +95,13 @@ impl<T> Slot<T> {
     }
 }
 
-impl<T> Default for Slot<T> {
+impl<T> Default for ResultSlot<T> {
     fn default() -> Self {
         Self(Arc::default())
     }
 }
 
-impl<T> Clone for Slot<T> {
+impl<T> Clone for ResultSlot<T> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_are_in_the_order_of_the_items_and_work_within_work_takes_no_more_threads() {
+    fn spread_preserves_order_and_nested_calls_spawn_no_threads() {
         let threads = Threads::default();
         let items: Vec<usize> = (0..10_000).collect();
         let parts = threads.spread(&items, |part| {

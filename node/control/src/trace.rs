@@ -15,24 +15,24 @@ use std::sync::Arc;
 
 use driftless_core::document::Effect;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
-use driftless_fleet::held::Held;
-use driftless_fleet::hub_answers::{Deliveries, HubName, Silence};
+use driftless_fleet::hub_answers::{Deliveries, HubName, HubUnavailable};
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
 use driftless_sync::proto::{PeerDelivery, PeerKind};
 use serde_json::{Value, json};
 
 use crate::Control;
 use crate::error::StatusError;
-use crate::read_model::resolved_site::Resolved;
+use crate::read_model::resolved_site::ResolvedSite;
 use crate::read_model::resolved_sites::every_site;
 use crate::read_model::site_status::resolved;
-use crate::selection::Selection;
+use crate::selection::ChangeSelection;
 use crate::threads::blocking;
-use verdict::{Site, State, Verdict};
+use verdict::{PropagationState, SiteTraceInputs, TraceVerdict};
 
 pub use subject::ChangeName;
 pub use subject::node_of;
-pub use subject::{Subject, find, find_readable, void};
+pub use subject::{TracedChange, find, find_readable, void};
 
 /// Maximum number of sites per response. Sites that have not applied the change come first.
 const SITES_SHOWN_MAX: usize = 256;
@@ -53,12 +53,17 @@ impl Control {
         site: Option<&str>,
     ) -> Result<Value, StatusError> {
         let subject = find(self, change).await?;
-        let only = site.map(|site| self.site_asked(&subject, namespace, site));
+        let only = site.map(|site| self.requested_site(&subject, namespace, site));
         self.trace_subject(&subject, only).await
     }
 
     /// Returns the namespace and name of the requested site. The namespace defaults to that of the change.
-    pub fn site_asked(&self, subject: &Subject, namespace: Option<&str>, site: &str) -> (String, String) {
+    pub fn requested_site(
+        &self,
+        subject: &TracedChange,
+        namespace: Option<&str>,
+        site: &str,
+    ) -> (String, String) {
         let own = subject.document().namespace();
         let own = if own.is_empty() { self.local().namespace.as_str() } else { own };
         (namespace.unwrap_or(own).to_owned(), site.to_owned())
@@ -67,7 +72,7 @@ impl Control {
     /// Traces a change that was already looked up, at one site or at all that it concerns.
     pub async fn trace_subject(
         &self,
-        subject: &Subject,
+        subject: &TracedChange,
         only: Option<(String, String)>,
     ) -> Result<Value, StatusError> {
         let scope = subject.place.scope.clone();
@@ -76,71 +81,80 @@ impl Control {
         let mut concerned = self.concerned(&scope, only.clone()).await?;
         let event = Arc::clone(&subject.event);
         let selection =
-            self.read(move |held| Selection::of(held, &event)).await?.map_err(StatusError::internal)?;
+            self.read(move |held| ChangeSelection::of(held, &event)).await?.map_err(StatusError::internal)?;
         if let Some(selection) = selection.filter(|_| only.is_none() && self.local().site.is_none()) {
             let (sites, is_selected) =
-                (every_site(self, subject.document().namespace()).await?, selection.test());
+                (every_site(self, subject.document().namespace()).await?, selection.predicate());
             concerned.sites.retain(|site| sites.get(site).is_none_or(|site| is_selected(site)));
         }
         if let (Some((namespace, site)), true) = (&only, concerned.sites.is_empty()) {
             return Err(StatusError::absent(format!("there is no site {site} in the namespace {namespace}")));
         }
-        let named = |told: PeerDelivery, hub: &HubName| match &told.peer {
+        let named = |delivery: PeerDelivery, hub: &HubName| match &delivery.peer {
             PeerKind::Site { namespace, site, .. } => {
-                Some(((namespace.clone(), site.clone()), (hub.clone(), told)))
+                Some(((namespace.clone(), site.clone()), (hub.clone(), delivery)))
             }
             PeerKind::Hub { .. } => None,
         };
         let mut by_site: BTreeMap<(String, String), Vec<(HubName, PeerDelivery)>> = BTreeMap::new();
-        let mut silent: Vec<(HubName, Silence)> = vec![];
-        for told in &deliveries.sites {
-            match &told.said {
+        let mut silent: Vec<(HubName, HubUnavailable)> = vec![];
+        for delivery in &deliveries.sites {
+            match &delivery.said {
                 Ok(peers) => {
-                    for (site, told) in peers.iter().cloned().filter_map(|peer| named(peer, &told.hub)) {
-                        by_site.entry(site).or_default().push(told);
+                    for (site, delivery) in
+                        peers.iter().cloned().filter_map(|peer| named(peer, &delivery.hub))
+                    {
+                        by_site.entry(site).or_default().push(delivery);
                     }
                 }
-                Err(silence) => silent.push((told.hub.clone(), silence.clone())),
+                Err(silence) => silent.push((delivery.hub.clone(), silence.clone())),
             }
         }
         let judged = concerned.sites.iter().map(|document| {
             let name = (document.namespace(), document.name());
-            let told = by_site.get(&(name.0.to_owned(), name.1.to_owned())).map_or(&[][..], Vec::as_slice);
+            let delivery =
+                by_site.get(&(name.0.to_owned(), name.1.to_owned())).map_or(&[][..], Vec::as_slice);
             let is_enrolled = concerned.enrolled.contains(document);
-            let site = Site { name, told, silent: &silent, hops: &hops, is_enrolled };
-            (document.clone(), self.judge(&site, &deliveries, &scope))
+            let site = SiteTraceInputs { name, reports: delivery, silent: &silent, hops: &hops, is_enrolled };
+            (document.clone(), self.site_verdict(&site, &deliveries, &scope))
         });
         let sites = self.with_outcomes(subject, judged.collect(), only.is_some()).await?;
-        Ok(self.told(subject, &deliveries, &hops, sites))
+        Ok(self.trace_json(subject, &deliveries, &hops, sites))
     }
 
     /// Returns the state of the change at each other hub.
-    fn hops(&self, deliveries: &Deliveries, scope: &Scope) -> Vec<(HubName, Verdict)> {
+    fn hops(&self, deliveries: &Deliveries, scope: &Scope) -> Vec<(HubName, TraceVerdict)> {
         let own = &self.local().node;
         // Hubs are matched by name, because some nodes may not know the region of a new hub yet.
-        let mut hops: BTreeMap<String, (HubName, Verdict)> = BTreeMap::new();
-        for told in &deliveries.sites {
-            if let Err(silence) = &told.said {
-                hops.insert(told.hub.name.clone(), (told.hub.clone(), verdict::of_silence(silence)));
+        let mut hops: BTreeMap<String, (HubName, TraceVerdict)> = BTreeMap::new();
+        for delivery in &deliveries.sites {
+            if let Err(silence) = &delivery.said {
+                hops.insert(delivery.hub.name.clone(), (delivery.hub.clone(), verdict::of_silence(silence)));
             }
         }
-        for told in &deliveries.hubs {
-            let PeerKind::Hub { name, region } = &told.peer else { continue };
+        for delivery in &deliveries.hubs {
+            let PeerKind::Hub { name, region } = &delivery.peer else { continue };
             let hub = HubName { name: name.clone(), region: region.clone() };
-            hops.insert(name.clone(), (hub, verdict::of_peer(own, told, scope)));
+            hops.insert(name.clone(), (hub, verdict::of_peer(own, delivery, scope)));
         }
         hops.into_values().collect()
     }
 
-    fn judge(&self, site: &Site<'_>, deliveries: &Deliveries, scope: &Scope) -> (Verdict, Option<HubName>) {
+    fn site_verdict(
+        &self,
+        site: &SiteTraceInputs<'_>,
+        deliveries: &Deliveries,
+        scope: &Scope,
+    ) -> (TraceVerdict, Option<HubName>) {
         match &self.local().site {
             Some((namespace, own)) if (namespace.as_str(), own.as_str()) == site.name => {
-                let state = if deliveries.holds { State::Durable } else { State::Unknown };
-                (Verdict::new(state, "Held", "this node belongs to the site and holds it"), None)
+                let state =
+                    if deliveries.holds { PropagationState::Durable } else { PropagationState::Unknown };
+                (TraceVerdict::new(state, "Held", "this node belongs to the site and holds it"), None)
             }
             Some(_) => {
                 let message = "an edge knows of its own site only; ask a hub";
-                (Verdict::new(State::Unknown, "AskAHub", message), None)
+                (TraceVerdict::new(PropagationState::Unknown, "AskAHub", message), None)
             }
             None => verdict::of_site(site, scope),
         }
@@ -151,7 +165,7 @@ impl Control {
         &self,
         scope: &Scope,
         only: Option<(String, String)>,
-    ) -> Result<Concerned, StatusError> {
+    ) -> Result<TraceSites, StatusError> {
         let scope = scope.clone();
         let local = self.local().site.clone();
         self.read(move |held| concerned(held, &scope, only.or(local))).await
@@ -160,8 +174,8 @@ impl Control {
     /// Adds the effect of the change at each site that has stored it durably.
     async fn with_outcomes(
         &self,
-        subject: &Subject,
-        judged: Vec<(Document, (Verdict, Option<HubName>))>,
+        subject: &TracedChange,
+        judged: Vec<(Document, (TraceVerdict, Option<HubName>))>,
         is_one: bool,
     ) -> Result<Vec<SiteTrace>, StatusError> {
         let namespaces: BTreeSet<String> =
@@ -169,7 +183,7 @@ impl Control {
         let only = judged.first().filter(|_| is_one).map(|(site, _)| site.name().to_owned());
         let mut found = BTreeMap::new();
         for namespace in namespaces {
-            let of_one = |resolved: &Resolved| {
+            let of_one = |resolved: &ResolvedSite| {
                 only.as_deref().is_none_or(|only| only == resolved.facts.document.name())
             };
             let sites = match &only {
@@ -183,10 +197,10 @@ impl Control {
             let subject = subject.clone();
             let now_ms = self.now_ms();
             let is_small = judged.len() <= SITES_SHOWN_MAX;
-            let sites: Vec<Arc<Resolved>> = sites.into_iter().filter(|site| of_one(site)).collect();
+            let sites: Vec<Arc<ResolvedSite>> = sites.into_iter().filter(|site| of_one(site)).collect();
             found.extend(
                 blocking(move || {
-                    let outcome = |site: Arc<Resolved>| {
+                    let outcome = |site: Arc<ResolvedSite>| {
                         let runs = site.is_applied() == Some(true);
                         let verdict = if is_small || !runs {
                             outcome::outcome(&subject, &desired, &site, now_ms)
@@ -203,10 +217,10 @@ impl Control {
         let traced = judged.into_iter().map(|(document, (verdict, hub))| {
             let outcome = found.remove(&document);
             let region = outcome.as_ref().map(|(.., region)| region.clone()).unwrap_or_default();
-            let is_durable = verdict.state == State::Durable;
+            let is_durable = verdict.state == PropagationState::Durable;
             match outcome.filter(|_| is_durable) {
                 Some((held, runs, _)) => {
-                    let held = Verdict { ago_ms: verdict.ago_ms, ..held };
+                    let held = TraceVerdict { ago_ms: verdict.ago_ms, ..held };
                     SiteTrace { document, region, hub, verdict: held, is_durable, runs }
                 }
                 None => SiteTrace { document, region, hub, verdict, is_durable, runs: false },
@@ -215,23 +229,23 @@ impl Control {
         Ok(traced.collect())
     }
 
-    fn told(
+    fn trace_json(
         &self,
-        subject: &Subject,
+        subject: &TracedChange,
         deliveries: &Deliveries,
-        hops: &[(HubName, Verdict)],
+        hops: &[(HubName, TraceVerdict)],
         mut sites: Vec<SiteTrace>,
     ) -> Value {
         let now_ms = self.now_ms();
         let count = |is: &dyn Fn(&SiteTrace) -> bool| sites.iter().filter(|site| is(site)).count();
         let counts = json!({
-            "interested": count(&|site| site.verdict.state != State::OutsideInterest),
+            "interested": count(&|site| site.verdict.state != PropagationState::OutsideInterest),
             "durable": count(&|site| site.is_durable),
             "applied": count(&|site| site.is_durable && site.runs),
-            "unknown": count(&|site| site.verdict.state == State::Unknown),
+            "unknown": count(&|site| site.verdict.state == PropagationState::Unknown),
         });
-        let mut reasons: BTreeMap<(State, &str), usize> = BTreeMap::new();
-        for Verdict { state, reason, .. } in sites.iter().map(|site| &site.verdict) {
+        let mut reasons: BTreeMap<(PropagationState, &str), usize> = BTreeMap::new();
+        for TraceVerdict { state, reason, .. } in sites.iter().map(|site| &site.verdict) {
             *reasons.entry((*state, reason)).or_default() += 1;
         }
         let reasons = reasons
@@ -242,11 +256,11 @@ impl Control {
         let left_out = sites.len().saturating_sub(SITES_SHOWN_MAX);
         sites.truncate(SITES_SHOWN_MAX);
         let own = if deliveries.holds {
-            Verdict::new(State::Durable, "Held", "this node holds it")
+            TraceVerdict::new(PropagationState::Durable, "Held", "this node holds it")
         } else {
-            Verdict::new(State::Unknown, "NotHeld", "this node does not hold it")
+            TraceVerdict::new(PropagationState::Unknown, "NotHeld", "this node does not hold it")
         };
-        let hub = |name: &str, region: &str, verdict: &Verdict| {
+        let hub = |name: &str, region: &str, verdict: &TraceVerdict| {
             let mut json = verdict.to_json(now_ms);
             json["name"] = name.into();
             json["region"] = region.into();
@@ -273,7 +287,7 @@ struct SiteTrace {
     region: String,
     /// Hub that reported the state.
     hub: Option<HubName>,
-    verdict: Verdict,
+    verdict: TraceVerdict,
     is_durable: bool,
     /// Whether the site reports that it runs its desired configuration.
     runs: bool,
@@ -291,17 +305,17 @@ impl SiteTrace {
 }
 
 /// Sites that a change is replicated to, and the sites that have an enrolled node.
-struct Concerned {
+struct TraceSites {
     sites: Vec<Document>,
     enrolled: BTreeSet<Document>,
 }
 
-fn concerned(held: &Held, scope: &Scope, only: Option<(String, String)>) -> Concerned {
+fn concerned(held: &NodeReplica, scope: &Scope, only: Option<(String, String)>) -> TraceSites {
     let any = BTreeMap::new();
     let namespace = only.as_ref().map(|(namespace, _)| namespace.as_str()).or_else(|| scope.namespace());
     let mut sites = held.names(Kind::Site, namespace, &any);
     let site = match (&only, scope.kind()) {
-        (_, ScopeKind::Quotas { .. }) => return Concerned { sites: vec![], enrolled: BTreeSet::new() },
+        (_, ScopeKind::Quotas { .. }) => return TraceSites { sites: vec![], enrolled: BTreeSet::new() },
         (Some((_, site)), _) => Some(site.as_str()),
         (None, ScopeKind::Site { site, .. }) => Some(site),
         (
@@ -315,7 +329,7 @@ fn concerned(held: &Held, scope: &Scope, only: Option<(String, String)>) -> Conc
     sites.retain(|found| site.is_none_or(|site| found.name() == site));
     let members = held.names(Kind::Member, None, &any).into_iter();
     let owner = |member: Document| Document::new(Kind::Site, member.namespace(), member.owner()?).ok();
-    Concerned { enrolled: members.filter_map(owner).collect(), sites }
+    TraceSites { enrolled: members.filter_map(owner).collect(), sites }
 }
 
 fn document_of_site(namespace: &str, site: &str) -> Vec<Document> {
@@ -323,7 +337,7 @@ fn document_of_site(namespace: &str, site: &str) -> Vec<Document> {
 }
 
 /// Renders the traced event's own metadata as JSON.
-pub(crate) fn subject_json(subject: &Subject) -> Value {
+pub(crate) fn subject_json(subject: &TracedChange) -> Value {
     let header = subject.event.header();
     let document = subject.document();
     let effect = if subject.void.is_some() { Effect::Void } else { Effect::Effective };

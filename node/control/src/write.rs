@@ -15,22 +15,22 @@ pub mod warnings;
 
 use std::collections::BTreeMap;
 
-use driftless_core::event::{Batch, NOTE_BYTES_MAX};
+use driftless_core::event::{BatchId, NOTE_BYTES_MAX};
 use driftless_core::name::Document;
 use driftless_core::replica::{View, WriteError};
 use driftless_core::schema::{self, FieldError};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::{catch_up, own_revocation};
 use serde_json::{Value, json};
 
 use crate::documents::views;
 use crate::error::named;
-use crate::error::{Cause, Named, StatusError};
+use crate::error::{ResourceName, StatusCause, StatusError};
 use crate::threads::blocking;
 use crate::{Control, GROUP_VERSION};
 use driftless_identity::caller::Caller;
-use plan::Plan;
+use plan::WritePlan;
 
 /// Server-managed metadata fields, which are ignored when clients send them.
 const SERVER_METADATA: [&str; 8] = [
@@ -46,7 +46,7 @@ const SERVER_METADATA: [&str; 8] = [
 
 /// Write operation that a client requests.
 #[derive(Debug, Clone)]
-pub enum Wish {
+pub enum WriteOperation {
     /// Create the document with this content.
     Create(Value),
     /// Replace the document by this content.
@@ -85,13 +85,13 @@ pub struct WriteRequest {
     /// The document to write.
     pub document: Document,
     /// The change to make.
-    pub wish: Wish,
+    pub operation: WriteOperation,
     /// The authenticated client.
     pub caller: Caller,
     /// The reason to record in the history.
     pub reason: String,
     /// Id of the command that this write is part of.
-    pub batch: Option<Batch>,
+    pub batch: Option<BatchId>,
     /// Time of the write, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// Name of the client's field manager.
@@ -123,14 +123,18 @@ pub struct WriteOutcome {
 }
 
 /// Plans and stages a write in a single command on the writer thread, so that no other write can interleave.
-pub fn write(control: &Control, held: &mut Held, request: WriteRequest) -> Result<WriteOutcome, StatusError> {
-    Plan::new(control, held, request)?.write(control, held)
+pub fn write(
+    control: &Control,
+    held: &mut NodeReplica,
+    request: WriteRequest,
+) -> Result<WriteOutcome, StatusError> {
+    WritePlan::new(control, held, request)?.write(control, held)
 }
 
 /// Appends `words` to a reason, truncating the reason so that the result fits the size limit.
 pub fn reason_with(reason: &str, words: &str) -> String {
-    let room = NOTE_BYTES_MAX.saturating_sub(words.len() + 1);
-    let kept = (0..=room.min(reason.len())).rfind(|end| reason.is_char_boundary(*end)).unwrap_or(0);
+    let available = NOTE_BYTES_MAX.saturating_sub(words.len() + 1);
+    let kept = (0..=available.min(reason.len())).rfind(|end| reason.is_char_boundary(*end)).unwrap_or(0);
     format!("{} {words}", &reason[..kept]).trim_start().to_owned()
 }
 
@@ -138,11 +142,11 @@ pub fn reason_with(reason: &str, words: &str) -> String {
 ///
 /// A node that just joined serves requests before it has received its own enrolment. A restored node first
 /// has to catch up. Both conditions end by themselves, so the node asks the client to try again.
-pub fn check_may_write(held: &Held) -> Result<(), StatusError> {
-    if let Some(why) = own_revocation::refuses(held).map_err(StatusError::internal)? {
-        return Err(StatusError::outcast(why));
+pub fn check_may_write(held: &NodeReplica) -> Result<(), StatusError> {
+    if let Some(why) = own_revocation::hub_block_reason(held).map_err(StatusError::internal)? {
+        return Err(StatusError::node_revoked(why));
     }
-    if let Some(why) = catch_up::waits(held).map_err(StatusError::internal)? {
+    if let Some(why) = catch_up::write_block_reason(held).map_err(StatusError::internal)? {
         return Err(StatusError::not_yet(why));
     }
     if held.authority().is_enrolled(&held.author()) {
@@ -154,13 +158,13 @@ pub fn check_may_write(held: &Held) -> Result<(), StatusError> {
     ))
 }
 
-fn invalid(named: Named<'_>, causes: Vec<Cause>) -> StatusError {
+fn invalid(named: ResourceName<'_>, causes: Vec<StatusCause>) -> StatusError {
     StatusError::invalid(named, causes)
 }
 
 /// Converts validation errors to the causes of a `Status`.
-pub fn causes(errors: Vec<FieldError>) -> Vec<Cause> {
-    errors.into_iter().map(|error| Cause { field: error.field, message: error.message }).collect()
+pub fn causes(errors: Vec<FieldError>) -> Vec<StatusCause> {
+    errors.into_iter().map(|error| StatusCause { field: error.field, message: error.message }).collect()
 }
 
 /// Returns the part of a resource that clients may write.
@@ -241,7 +245,7 @@ pub fn with_identity(document: &Document, mut resource: Value) -> Value {
 /// Converts an error of the replica to an error of the API.
 pub fn refusal(document: &Document, error: WriteError) -> StatusError {
     let named = named(document);
-    let whole = |message: String| invalid(named, vec![Cause { field: String::new(), message }]);
+    let whole = |message: String| invalid(named, vec![StatusCause { field: String::new(), message }]);
     match error {
         WriteError::AlreadyExists(_) => StatusError::already_exists(named),
         WriteError::NotFound(_) => StatusError::not_found(named),
@@ -255,7 +259,9 @@ pub fn refusal(document: &Document, error: WriteError) -> StatusError {
         WriteError::Flatten(error) => whole(error.to_string()),
         WriteError::Checkpoint(error) => whole(error.to_string()),
         WriteError::TooLarge { .. } => StatusError::too_large(&error.to_string()),
-        WriteError::Store(StoreError::NoRoom(no_room)) => StatusError::no_room(no_room.to_string()),
+        WriteError::Store(StoreError::NoRoom(no_room)) => {
+            StatusError::insufficient_storage(no_room.to_string())
+        }
         WriteError::Store(error) => StatusError::internal(error),
     }
 }
@@ -264,14 +270,14 @@ pub fn refusal(document: &Document, error: WriteError) -> StatusError {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use driftless_core::name::Kind;
-    use driftless_core::store::NoRoom;
+    use driftless_core::store::LowDiskSpace;
 
     use super::*;
 
     #[test]
-    fn a_nodes_own_trouble_is_no_fault_of_the_request() {
+    fn node_side_failures_map_to_server_errors() {
         let document = Document::new(Kind::Profile, "acme", "store-base").unwrap();
-        let no_room = NoRoom { dir: "/data".into(), free_bytes: 1, reserve_bytes: 2 };
+        let no_room = LowDiskSpace { dir: "/data".into(), free_bytes: 1, reserve_bytes: 2 };
         let told = |error| refusal(&document, error).to_json();
         let full = told(WriteError::Store(StoreError::NoRoom(no_room)));
         assert_eq!((&full["code"], full["message"].to_string().contains("/data")), (&json!(507), true));

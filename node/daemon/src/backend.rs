@@ -3,22 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use driftless_api::http::server::Holder;
+use driftless_api::http::server::CredentialHolder;
 use driftless_api::{
-    Backend, ClusterLine, Command, Freshness, Metric, Operation, Pending, PeopleOperation, Presence, Query,
-    Shown, StatusError, Stopping, Voucher,
+    Backend, BackendFuture, CallerCredential, ClusterChannel, CredentialOperation, CredentialOrigin,
+    Freshness, Metric, NodeOperation, ReplicaCommand, ReplicaQuery, SitePresence, StatusError, Stopping,
 };
-use driftless_content::Content;
+use driftless_content::ContentStore;
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
-use driftless_fleet::held::Held;
-use driftless_fleet::hub_answers::{Deliveries, HubName, Told};
+use driftless_fleet::hub_answers::{Deliveries, HubName, HubResponse};
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::{clock, own_revocation};
-use driftless_identity::caller::Local;
+use driftless_identity::caller::ServingNode;
 use driftless_identity::{AccessError, NodeIdentity, PeerIdentity};
 use driftless_store::Store;
-use driftless_sync::bundle::{Holdings, Record};
-use driftless_sync::proto::{CutTarget, EventPlace, PeerInfo, SiteReach};
+use driftless_sync::bundle::{AuxiliaryRecord, ScopeVectors};
+use driftless_sync::proto::{CutTarget, EventLocator, PeerInfo, SiteReach};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -34,24 +34,24 @@ const ENTRIES_WITHIN: Duration = Duration::from_secs(5);
 const CATCH_UP_POLL: Duration = Duration::from_millis(20);
 
 impl Backend for Runtime {
-    fn read(&self, query: Query) -> Pending<'_, Result<(), Stopping>> {
+    fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>> {
         let answer = self.owner.read_async(move |node| query(&node.replica));
         Box::pin(async { answer.await.map_err(|_| Stopping) })
     }
 
-    fn try_read(&self, query: &mut dyn FnMut(&Held)) {
+    fn try_read(&self, query: &mut dyn FnMut(&NodeReplica)) {
         self.reader().try_read(|node| query(&node.replica));
     }
 
-    fn write(&self, command: Command) -> Pending<'_, Result<(), Stopping>> {
+    fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
         let answer = self.owner.write_async(move |node| {
-            node.look_at_room_if_near();
+            node.check_disk_space_if_low();
             command(&mut node.replica);
         });
         Box::pin(async { answer.await.map_err(|_| Stopping) })
     }
 
-    fn local(&self) -> &Local {
+    fn local(&self) -> &ServingNode {
         self.local()
     }
 
@@ -65,26 +65,31 @@ impl Backend for Runtime {
 
     fn freshness(&self) -> Freshness {
         let now = clock::now_ms();
-        let heard = self.presences().hub_ms;
+        let last_contact = self.presences().hub_ms;
         match self.identity().is_hub() {
             // A hub accepts writes itself, so its state counts as current.
-            true => Freshness { as_of_ms: Some(now), last_contact_ms: heard.or(Some(now)) },
-            false => Freshness { as_of_ms: heard, last_contact_ms: heard },
+            true => Freshness { as_of_ms: Some(now), last_contact_ms: last_contact.or(Some(now)) },
+            false => Freshness { as_of_ms: last_contact, last_contact_ms: last_contact },
         }
     }
 
-    fn look_again(&self) -> Pending<'_, ()> {
-        Box::pin(self.look_again())
+    fn look_again(&self) -> BackendFuture<'_, ()> {
+        Box::pin(self.refresh_presence())
     }
 
-    fn presence(&self, namespace: &str, site: &str) -> Presence {
+    fn presence(&self, namespace: &str, site: &str) -> SitePresence {
         let key = (namespace.to_owned(), site.to_owned());
         let own = self.local().site.as_ref() == Some(&key);
         match own {
             // An edge's own site is always present.
             true => {
                 let now = Some(clock::now_ms());
-                Presence { last_seen_ms: now, is_connected: true, as_of_ms: now, ..Presence::default() }
+                SitePresence {
+                    last_seen_ms: now,
+                    is_connected: true,
+                    as_of_ms: now,
+                    ..SitePresence::default()
+                }
             }
             false => self.presences().site(namespace, site),
         }
@@ -94,29 +99,32 @@ impl Backend for Runtime {
         self.presences().hub(key).is_some_and(|(_, is_connected)| is_connected)
     }
 
-    fn links(&self, site: Scope) -> Pending<'_, Result<Vec<Value>, StatusError>> {
+    fn links(&self, site: Scope) -> BackendFuture<'_, Result<Vec<Value>, StatusError>> {
         Box::pin(self.links_json(site))
     }
 
     fn deliveries(
         &self,
-        place: EventPlace,
+        place: EventLocator,
         site: Option<(String, String)>,
-    ) -> Pending<'_, Result<Deliveries, StatusError>> {
+    ) -> BackendFuture<'_, Result<Deliveries, StatusError>> {
         Box::pin(async move {
-            let told = deliveries::deliveries(&self.owner, self.hub_name(), place, site).await;
-            told.map_err(|error| StatusError::unavailable(error.to_string()))
+            let result = deliveries::deliveries(&self.owner, self.hub_name(), place, site).await;
+            result.map_err(|error| StatusError::unavailable(error.to_string()))
         })
     }
 
-    fn reach(&self, places: Vec<EventPlace>) -> Pending<'_, Result<Vec<Told<Vec<SiteReach>>>, StatusError>> {
+    fn reach(
+        &self,
+        places: Vec<EventLocator>,
+    ) -> BackendFuture<'_, Result<Vec<HubResponse<Vec<SiteReach>>>, StatusError>> {
         Box::pin(async move {
-            let told = deliveries::reach(&self.owner, self.hub_name(), places).await;
-            told.map_err(|error| StatusError::unavailable(error.to_string()))
+            let result = deliveries::reach(&self.owner, self.hub_name(), places).await;
+            result.map_err(|error| StatusError::unavailable(error.to_string()))
         })
     }
 
-    fn metrics(&self) -> Pending<'_, Vec<Metric>> {
+    fn metrics(&self) -> BackendFuture<'_, Vec<Metric>> {
         Box::pin(async move {
             // A node that is stopping has no link metrics.
             let hub = self.identity().is_hub().then(|| self.identity().display_name());
@@ -126,23 +134,23 @@ impl Backend for Runtime {
                 links
             });
             let links = links.await.unwrap_or_default();
-            [links, self.upkeep_metrics(), self.own_metrics()].concat()
+            [links, self.maintenance_metrics(), self.own_metrics()].concat()
         })
     }
 
-    fn bearer(&self, token: &str) -> Result<Holder, AccessError> {
+    fn bearer(&self, token: &str) -> Result<CredentialHolder, AccessError> {
         self.holder_of_token(token)
     }
 
-    fn voucher(&self, shown: Shown<'_>) -> Voucher {
+    fn voucher(&self, shown: CallerCredential<'_>) -> CredentialOrigin {
         self.voucher_of(shown)
     }
 
-    fn people(&self, operation: PeopleOperation) -> Pending<'_, Result<Value, StatusError>> {
+    fn people(&self, operation: CredentialOperation) -> BackendFuture<'_, Result<Value, StatusError>> {
         Box::pin(self.manage_people(operation))
     }
 
-    fn operate(&self, operation: Operation) -> Pending<'_, Result<Value, StatusError>> {
+    fn operate(&self, operation: NodeOperation) -> BackendFuture<'_, Result<Value, StatusError>> {
         let runtime = self.clone();
         Box::pin(async move { runtime.perform(operation).await })
     }
@@ -151,15 +159,21 @@ impl Backend for Runtime {
         Some(self.identity())
     }
 
-    fn refuses_bundle_of(&self, maker: PeerIdentity) -> Pending<'_, Result<bool, Stopping>> {
+    fn refuses_bundle_of(&self, maker: PeerIdentity) -> BackendFuture<'_, Result<bool, Stopping>> {
         Box::pin(self.refuses_bundle_of(maker))
     }
 
-    fn snapshot_records(&self, with_keys: bool) -> Pending<'_, Result<Vec<Record>, StatusError>> {
+    fn snapshot_records(
+        &self,
+        with_keys: bool,
+    ) -> BackendFuture<'_, Result<Vec<AuxiliaryRecord>, StatusError>> {
         Box::pin(self.snapshot_records(with_keys))
     }
 
-    fn acknowledged(&self, site: Option<Scope>) -> Pending<'_, Result<Vec<(Author, Holdings)>, Stopping>> {
+    fn acknowledged(
+        &self,
+        site: Option<Scope>,
+    ) -> BackendFuture<'_, Result<Vec<(Author, ScopeVectors)>, Stopping>> {
         let answer = self.owner.read_async(move |node| {
             let is_asked_for = |peer: &PeerInfo| peer.kind.own_scope() == site;
             let peers = node.engine.acknowledged().filter(|(peer, _)| is_asked_for(peer));
@@ -168,11 +182,11 @@ impl Backend for Runtime {
         Box::pin(async { answer.await.map_err(|_| Stopping) })
     }
 
-    fn cluster(&self) -> Option<&ClusterLine> {
+    fn cluster(&self) -> Option<&ClusterChannel> {
         self.cluster_line()
     }
 
-    fn content(&self) -> Option<&Content> {
+    fn content(&self) -> Option<&ContentStore> {
         Some(self.content())
     }
 
@@ -181,7 +195,7 @@ impl Backend for Runtime {
         namespace: &'a str,
         site: &'a str,
         allow_incomplete: bool,
-    ) -> Pending<'a, Result<Store, StatusError>> {
+    ) -> BackendFuture<'a, Result<Store, StatusError>> {
         Box::pin(async move {
             let store = timeout(ENTRIES_WITHIN, self.store(namespace, site)).await;
             let store = store.map_err(|_| {
@@ -223,20 +237,20 @@ impl Runtime {
 
     /// Fails if this node's key is revoked, so that it issues no credentials with it.
     async fn check_key(&self) -> Result<(), StatusError> {
-        let why = self.owner.read_async(|node| own_revocation::refuses(&node.replica)).await;
+        let why = self.owner.read_async(|node| own_revocation::hub_block_reason(&node.replica)).await;
         let why = why.map_err(|error| StatusError::unavailable(error.to_string()))?;
         match why.map_err(|error| StatusError::internal(error.to_string()))? {
-            Some(why) => Err(StatusError::outcast(why)),
+            Some(why) => Err(StatusError::node_revoked(why)),
             None => Ok(()),
         }
     }
 
-    async fn perform(&self, operation: Operation) -> Result<Value, StatusError> {
+    async fn perform(&self, operation: NodeOperation) -> Result<Value, StatusError> {
         match operation {
-            Operation::Status => self.status_json().await,
-            Operation::Peers => self.peers_json().await,
-            Operation::Refused => self.refused_json().await,
-            Operation::Cut { peer, for_ms, by } => {
+            NodeOperation::Status => self.status_json().await,
+            NodeOperation::Peers => self.peers_json().await,
+            NodeOperation::Refused => self.refused_json().await,
+            NodeOperation::Cut { peer, for_ms, by } => {
                 tracing::warn!(peer = peer.as_deref().unwrap_or("all"), by, "links are cut by an operator");
                 let target = peer.clone().map_or(CutTarget::All, CutTarget::Named);
                 self.owner
@@ -245,7 +259,7 @@ impl Runtime {
                     .map_err(|error| StatusError::unavailable(error.to_string()))?;
                 Ok(json!({"cut": peer.unwrap_or_else(|| "all".to_owned()), "forMs": for_ms}))
             }
-            Operation::Heal { peer, by } => {
+            NodeOperation::Heal { peer, by } => {
                 tracing::warn!(
                     peer = peer.as_deref().unwrap_or("all"),
                     by,
@@ -254,15 +268,15 @@ impl Runtime {
                 let target = peer.clone().map_or(CutTarget::All, CutTarget::Named);
                 let healed = self.owner.write_async(move |node| node.engine.heal(&target)).await;
                 let healed = healed.map_err(|error| StatusError::unavailable(error.to_string()))?;
-                self.tell_healed();
+                self.redial_now();
                 Ok(json!({"healed": peer.unwrap_or_else(|| "all".to_owned()), "wasCut": healed}))
             }
-            Operation::Compact { by } => {
+            NodeOperation::Compact { by } => {
                 tracing::info!(by, "compacting the store");
                 self.compact().await
             }
-            Operation::Tokens => self.tokens().await,
-            Operation::TokenCreate { request, by } => {
+            NodeOperation::Tokens => self.tokens().await,
+            NodeOperation::TokenCreate { request, by } => {
                 self.check_key().await?;
                 tracing::info!(by, "a token is created");
                 match request.get("user") {
@@ -270,11 +284,11 @@ impl Runtime {
                     None => self.mint(request).await,
                 }
             }
-            Operation::Revoke { request, by } => self.revoke(request, by).await,
-            Operation::Decommission { request, by } => self.decommission(request, by).await,
-            Operation::Unsigned { by } => self.unsigned(by).await,
-            Operation::Signed { answer, by } => self.take_signed(answer, by).await,
-            Operation::TokenRevoke { id, by } => self.revoke_token(&id, by).await,
+            NodeOperation::Revoke { request, by } => self.revoke(request, by).await,
+            NodeOperation::Decommission { request, by } => self.decommission(request, by).await,
+            NodeOperation::Unsigned { by } => self.unsigned(by).await,
+            NodeOperation::Signed { answer, by } => self.import_signed(answer, by).await,
+            NodeOperation::TokenRevoke { id, by } => self.revoke_token(&id, by).await,
         }
     }
 }

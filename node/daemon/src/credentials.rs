@@ -15,18 +15,18 @@ pub(crate) mod people;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use driftless_api::http::server::Holder;
-use driftless_api::{Caller, Shown, Stopping, Voucher};
+use driftless_api::http::server::CredentialHolder;
+use driftless_api::{Caller, CallerCredential, CredentialOrigin, Stopping};
 use driftless_core::authority::{Authority, Enrolment};
 use driftless_core::ids::{Author, FleetId};
 use driftless_core::name::Kind;
 use driftless_core::replica::View;
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_seconds;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::caller::namespace_of_role;
 use driftless_identity::{
-    AccessError, AccessToken, Issued, NodeIdentity, NodeKind, PeerIdentity, Principal, TokenId,
+    AccessError, AccessToken, IssuedCredential, NodeIdentity, NodeKind, PeerIdentity, Principal, TokenId,
     operator_node_key,
 };
 use rustls_pki_types::CertificateDer;
@@ -35,7 +35,7 @@ use serde_json::Value;
 use super::Runtime;
 use super::authority::revoke;
 use super::credentials::implied_revocations::key_prefix;
-use super::credentials::people::Row;
+use super::credentials::people::KnownCredential;
 
 /// Revocation state of all credentials, derived from the fleet's documents.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub(crate) struct Credentials {
     withdrawn: BTreeSet<TokenId>,
     /// Revoked users, by the hash of their name, each with the Unix time in seconds up to which issued credentials are
     /// rejected.
-    people: BTreeMap<String, u64>,
+    revoked_users: BTreeMap<String, u64>,
     /// Time of the newest hub status, in Unix seconds. Hubs list a revoked credential only until it expires, so one
     /// that expired before this time may have been revoked.
     listed_at: u64,
@@ -64,7 +64,7 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// Derives the state from the replica. If any key has been revoked, this scans all enrolments.
-    pub(crate) fn of(replica: &Held) -> Result<Self, StoreError> {
+    pub(crate) fn of(replica: &NodeReplica) -> Result<Self, StoreError> {
         let authority = replica.authority();
         let mut credentials = Self { fleet: replica.fleet(), ..Self::default() };
         credentials.read_revocations(replica)?;
@@ -77,7 +77,7 @@ impl Credentials {
         Ok(credentials)
     }
 
-    fn read_revocations(&mut self, replica: &Held) -> Result<(), StoreError> {
+    fn read_revocations(&mut self, replica: &NodeReplica) -> Result<(), StoreError> {
         let authority = replica.authority();
         for view in readable(replica, Kind::Revocation)? {
             let spec = &view.resource["spec"];
@@ -94,9 +94,9 @@ impl Credentials {
         }
         // The authority state records a revocation even if its document is damaged. A key whose enrolment was
         // invalidated is treated as revoked.
-        let is_nobody = |key: &Author| authority.is_revoked(key) || authority.is_disowned(key);
+        let is_invalid = |key: &Author| authority.is_revoked(key) || authority.is_disowned(key);
         if authority.has_revocations() {
-            for (key, _) in authority.enrolled().filter(|(key, _)| is_nobody(key)) {
+            for (key, _) in authority.enrolled().filter(|(key, _)| is_invalid(key)) {
                 self.revoked.entry(*key).or_insert(true);
             }
             for (namespace, site) in without_nodes(authority) {
@@ -106,10 +106,10 @@ impl Credentials {
         Ok(())
     }
 
-    fn read_hub_status(&mut self, replica: &Held, status: &View) -> Result<(), StoreError> {
+    fn read_hub_status(&mut self, replica: &NodeReplica, status: &View) -> Result<(), StoreError> {
         self.withdrawn.extend(withdrawn_in(&status.resource).map(|(id, _)| id));
-        for (tag, until) in hub_status::ended_in(&status.resource) {
-            let known = self.people.entry(tag).or_default();
+        for (tag, until) in hub_status::revoked_users_in(&status.resource) {
+            let known = self.revoked_users.entry(tag).or_default();
             *known = until.max(*known);
         }
         // The other hubs derive these entries themselves, so those of a revoked hub are ignored.
@@ -132,35 +132,35 @@ impl Credentials {
     /// Checks that a trusted hub signed the token, and that it was not revoked.
     pub(crate) fn check(&self, runtime: &Runtime, token: &AccessToken) -> Result<(), AccessError> {
         token.check(&runtime.identity().fleet, |key| self.hubs.contains_key(key))?;
-        if self.has_ended(&token.id, &token.issued()) { Err(AccessError::Revoked) } else { Ok(()) }
+        if self.is_revoked(&token.id, &token.issued()) { Err(AccessError::Revoked) } else { Ok(()) }
     }
 
     /// Returns whether a token whose signature was already verified is still valid.
-    fn counts(&self, token: &AccessToken) -> bool {
-        self.hubs.contains_key(&token.issuer) && !self.has_ended(&token.id, &token.issued())
+    fn is_still_valid(&self, token: &AccessToken) -> bool {
+        self.hubs.contains_key(&token.issuer) && !self.is_revoked(&token.id, &token.issued())
     }
 
     /// Returns whether the credential of a user or service account was revoked, by id or by name.
-    pub(crate) fn has_ended(&self, id: &TokenId, credential: &Issued) -> bool {
+    pub(crate) fn is_revoked(&self, id: &TokenId, credential: &IssuedCredential) -> bool {
         self.withdrawn.contains(id)
-            || credential.issued.unwrap_or(1) <= self.ended_until(&credential.user, &credential.roles)
+            || credential.issued.unwrap_or(1) <= self.revoked_until(&credential.user, &credential.roles)
     }
 
     /// Returns the Unix time in seconds up to which issued credentials with this name and these roles are rejected; 0
     /// if none are.
-    pub(crate) fn ended_until(&self, name: &str, roles: &[String]) -> u64 {
-        if self.people.is_empty() {
+    pub(crate) fn revoked_until(&self, name: &str, roles: &[String]) -> u64 {
+        if self.revoked_users.is_empty() {
             return 0;
         }
         let by_role = roles.iter().map(|role| people::role_tag(&self.fleet, name, namespace_of_role(role)));
         let tags = by_role.chain([people::tag(&self.fleet, name)]);
-        tags.filter_map(|tag| self.people.get(&tag).copied()).max().unwrap_or_default()
+        tags.filter_map(|tag| self.revoked_users.get(&tag).copied()).max().unwrap_or_default()
     }
 
     /// Returns whether a credential in this hub's list of known credentials is still valid.
-    pub(crate) fn takes(&self, id: &TokenId, row: &Row) -> bool {
+    pub(crate) fn accepts(&self, id: &TokenId, row: &KnownCredential) -> bool {
         let is_refused = |issuer: Author| !self.hubs.contains_key(&issuer) || self.refuses_issuer(&issuer);
-        !self.has_ended(id, &row.issued) && !row.issuer.parse().is_ok_and(is_refused)
+        !self.is_revoked(id, &row.issued) && !row.issuer.parse().is_ok_and(is_refused)
     }
 
     /// Returns whether an issuer's key was revoked together with all credentials that it issued.
@@ -195,7 +195,7 @@ impl Credentials {
             Principal::Node { .. } => self.is_implied(&peer.key),
             Principal::Hub { .. } | Principal::User { .. } => peer
                 .issued()
-                .is_some_and(|(id, issued)| self.has_ended(&id, &issued) || self.is_outdated(peer)),
+                .is_some_and(|(id, issued)| self.is_revoked(&id, &issued) || self.is_outdated(peer)),
         };
         is_revoked || self.revoked.contains_key(&peer.key) || self.refuses_issuer(&peer.issuer_key)
     }
@@ -239,7 +239,7 @@ fn without_nodes(authority: &Authority) -> impl Iterator<Item = (String, String)
 ///
 /// It also skips the continuation parts of a revocation, whose names contain a dot, because they say nothing about
 /// credentials.
-fn readable(replica: &Held, kind: Kind) -> Result<Vec<View>, StoreError> {
+fn readable(replica: &NodeReplica, kind: Kind) -> Result<Vec<View>, StoreError> {
     let mut views = vec![];
     let documents = replica.names(kind, None, &BTreeMap::new()).into_iter();
     for document in documents.filter(|document| !document.name().contains('.')) {
@@ -267,7 +267,7 @@ fn is_own(node: &NodeIdentity, peer: &PeerIdentity) -> bool {
 
 impl Runtime {
     /// Authenticates a client certificate chain. The returned callback rechecks for revocation on each call.
-    pub(crate) fn holder_of_certificate(&self, chain: &[CertificateDer<'_>]) -> Option<Holder> {
+    pub(crate) fn holder_of_certificate(&self, chain: &[CertificateDer<'_>]) -> Option<CredentialHolder> {
         let peer = PeerIdentity::from_connection_certs(&self.identity().fleet, chain).ok()?;
         let node_key = chain.first().and_then(operator_node_key);
         let caller = Caller::from(&peer).at(self.local());
@@ -282,7 +282,9 @@ impl Runtime {
                 credentials.refuses(&peer, node_key) || (is_of_other_site && credentials.is_outdated(&peer));
             let is_good = is_own(&own, &peer) || !is_refused;
             if let Some((id, issued)) = peer.issued().filter(|_| is_good && !is_own(&own, &peer)) {
-                runtime.people().used(id, || Row::new(issued, peer.issuer.clone(), &peer.issuer_key));
+                runtime
+                    .credential_usage()
+                    .used(id, || KnownCredential::new(issued, peer.issuer.clone(), &peer.issuer_key));
             }
             is_good.then(|| caller.clone())
         }))
@@ -301,21 +303,23 @@ impl Runtime {
     }
 
     /// Returns who issued a presented credential: this node's own data directory, this hub, or another.
-    pub(crate) fn voucher_of(&self, shown: Shown<'_>) -> Voucher {
+    pub(crate) fn voucher_of(&self, shown: CallerCredential<'_>) -> CredentialOrigin {
         let own = self.identity();
         let issuer = match shown {
-            Shown::Certificates(chain) => match PeerIdentity::from_connection_certs(&own.fleet, chain) {
-                Ok(peer) if is_own(&own, &peer) => return Voucher::Own,
-                Ok(peer) => Some(peer.issuer_key),
-                Err(_) => None,
-            },
-            Shown::Token(text) => AccessToken::parse(text).ok().map(|token| token.issuer),
+            CallerCredential::Certificates(chain) => {
+                match PeerIdentity::from_connection_certs(&own.fleet, chain) {
+                    Ok(peer) if is_own(&own, &peer) => return CredentialOrigin::Own,
+                    Ok(peer) => Some(peer.issuer_key),
+                    Err(_) => None,
+                }
+            }
+            CallerCredential::Token(text) => AccessToken::parse(text).ok().map(|token| token.issuer),
         };
-        if issuer == Some(own.author()) { Voucher::Here } else { Voucher::Elsewhere }
+        if issuer == Some(own.author()) { CredentialOrigin::Here } else { CredentialOrigin::Elsewhere }
     }
 
     /// Authenticates an access token. The returned callback rechecks for revocation and expiry on each call.
-    pub(crate) fn holder_of_token(&self, text: &str) -> Result<Holder, AccessError> {
+    pub(crate) fn holder_of_token(&self, text: &str) -> Result<CredentialHolder, AccessError> {
         let token = AccessToken::parse(text)?;
         self.credentials().check(self, &token)?;
         if self.has_expired(&token) {
@@ -327,10 +331,12 @@ impl Runtime {
         }
         let runtime = self.clone();
         Ok(Arc::new(move || {
-            let is_good = runtime.credentials().counts(&token) && !runtime.has_expired(&token);
+            let is_good = runtime.credentials().is_still_valid(&token) && !runtime.has_expired(&token);
             if is_good {
                 let hub = || runtime.credentials().hubs.get(&token.issuer).cloned().unwrap_or_default();
-                runtime.people().used(token.id, || Row::new(token.issued(), hub(), &token.issuer));
+                runtime
+                    .credential_usage()
+                    .used(token.id, || KnownCredential::new(token.issued(), hub(), &token.issuer));
             }
             is_good.then(|| token.caller())
         }))
@@ -340,9 +346,9 @@ impl Runtime {
     /// contact stays valid.
     fn has_expired(&self, token: &AccessToken) -> bool {
         let time = self.time();
-        let was_good = |heard: u64| {
-            token.issued().issued.unwrap_or(0) <= heard
-                && heard.max(self.credentials().listed_at) < token.expires
+        let was_good = |contact_at: u64| {
+            token.issued().issued.unwrap_or(0) <= contact_at
+                && contact_at.max(self.credentials().listed_at) < token.expires
         };
         let stays_good = || !*time.is_linked.borrow() && time.clock.hub_heard().is_some_and(was_good);
         // A hub without a battery-backed clock boots in 1970, so use its certificate's start time as a lower bound.

@@ -24,25 +24,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_api::{Backend, Stopping};
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_sync::proto::Interest;
 use tokio::sync::watch;
 
 use crate::{EdgeOptions, Runtime};
 
 pub use crate::Active;
-pub use apply::Applier;
+pub use apply::ConfigApplier;
 pub(crate) use apply::active::adopt_from_older_release;
-pub use apply::check::Check;
+pub use apply::check::HealthCheck;
 #[doc(hidden)]
 pub use apply::files as render;
 pub use apply::hook::{HOOK_TIMEOUT, Hook, HookError};
 pub use command::CommandError;
-pub use driftless_identity::principal::Place;
+pub use driftless_identity::principal::SiteIdentity;
 pub use inventory::Inventory;
 pub use inventory::machines::MachinesError;
 pub use library::{Edge, EdgeBuilder, EdgeError};
-pub use status::Condition;
+pub use status::EdgeCondition;
+
+#[doc(hidden)]
+pub use crate::compat::edge::*;
 
 /// Options for applying a configuration, and for the inventory.
 #[derive(Debug, Clone, Default)]
@@ -71,20 +74,20 @@ impl From<&EdgeOptions> for EdgeConfig {
 
 /// Creates an edge's applier and inventory tasks, which run alongside its daemon, and a watch on its active
 /// configuration.
-pub fn tasks(place: Place, config: EdgeConfig) -> (Applier, Inventory, Active) {
+pub fn tasks(place: SiteIdentity, config: EdgeConfig) -> (ConfigApplier, Inventory, Active) {
     let (mut inventory, conditions) =
         Inventory::new(place.clone(), config.inventory_command, config.inventory_every);
-    let (applier, active) = Applier::new(place, config.render, config.on_change, conditions);
+    let (applier, active) = ConfigApplier::new(place, config.render, config.on_change, conditions);
     inventory.cluster = applier.line.heard.subscribe();
     (applier, inventory, active)
 }
 
 /// Runs both tasks until the node stops, and forwards the scopes that the site needs to the sync engine as its
 /// interest.
-pub async fn run(runtime: Runtime, applier: Applier, inventory: Inventory) {
+pub async fn run(runtime: Runtime, applier: ConfigApplier, inventory: Inventory) {
     let backend: Arc<dyn Backend> = Arc::new(runtime.clone());
     let (interest, mut wanted) = watch::channel(BTreeSet::new());
-    let ask = async {
+    let forward_interest = async {
         while wanted.changed().await.is_ok() {
             let scopes = wanted.borrow_and_update().clone();
             let set = runtime.owner.write_async(move |node| node.set_interest(Interest::Scopes(scopes)));
@@ -93,13 +96,13 @@ pub async fn run(runtime: Runtime, applier: Applier, inventory: Inventory) {
             }
         }
     };
-    tokio::join!(applier.run(Arc::clone(&backend), interest), inventory.run(backend), ask);
+    tokio::join!(applier.run(Arc::clone(&backend), interest), inventory.run(backend), forward_interest);
 }
 
 /// Reads the replica on the writer thread.
 async fn read<T: Send + 'static>(
     backend: &dyn Backend,
-    query: impl FnOnce(&Held) -> T + Send + 'static,
+    query: impl FnOnce(&NodeReplica) -> T + Send + 'static,
 ) -> Result<T, Stopping> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     // The receiver is gone if the calling task was cancelled.
@@ -110,7 +113,7 @@ async fn read<T: Send + 'static>(
 /// Writes to the replica on the writer thread. The writes are durable when this returns.
 async fn write<T: Send + 'static>(
     backend: &dyn Backend,
-    command: impl FnOnce(&mut Held) -> T + Send + 'static,
+    command: impl FnOnce(&mut NodeReplica) -> T + Send + 'static,
 ) -> Result<T, Stopping> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     backend.write(Box::new(|held| drop(sender.send(command(held))))).await?;

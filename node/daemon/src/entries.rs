@@ -9,40 +9,40 @@
 use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
 use driftless_fleet::hubs;
 use driftless_fleet::hubs::capabilities::{NodeVersion, lacking, other_hubs};
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_store::{Error, Watchers};
-use driftless_sync::proto::{Engine, Interest, PeerKind};
+use driftless_sync::proto::{Interest, PeerKind, SyncEngine};
 
 /// Key of the node-local record that marks this edge's initial sync of its site's entries as complete.
 const CAUGHT_UP_RECORD: &str = "entries-caught-up";
 
 /// A node's subscription to its site's entries, and whether the fleet's hubs support entries.
 #[derive(Debug, Default)]
-pub(crate) struct Entries {
+pub(crate) struct EntryReplication {
     /// The scope of the site's entries. `None` at a hub, which replicates all scopes.
     own: Option<Scope>,
     /// Whether an application has requested entries, since this start or (according to the replica) before it.
-    is_asked_for: bool,
+    is_requested: bool,
     /// Whether [`CAUGHT_UP_RECORD`] exists.
     has_caught_up: bool,
-    hubs: Hubs,
+    hubs: HubEntrySupport,
     pub(crate) watchers: Watchers,
 }
 
 /// Whether all hubs of the fleet support entries.
 #[derive(Debug, Default, PartialEq, Eq)]
-enum Hubs {
+enum HubEntrySupport {
     /// The replica contains no enrolled hub yet.
     #[default]
-    Unheard,
+    Unknown,
     /// Comma-separated names of the hubs that lack the capability.
     Old(String),
     Ready,
 }
 
-impl Entries {
+impl EntryReplication {
     pub(crate) fn of(node: &PeerKind) -> Self {
         let own = match node {
             PeerKind::Site { namespace, site, .. } => Some(Scope::entries(namespace, site)),
@@ -51,21 +51,21 @@ impl Entries {
         Self { own, ..Self::default() }
     }
 
-    pub(crate) fn ask(&mut self) {
-        self.is_asked_for = true;
+    pub(crate) fn request(&mut self) {
+        self.is_requested = true;
     }
 
     /// Restores the subscription from before a restart, since the edge serves stored entries without waiting for a hub.
-    pub(crate) fn resume(&mut self, replica: &Held) -> Result<(), StoreError> {
+    pub(crate) fn resume(&mut self, replica: &NodeReplica) -> Result<(), StoreError> {
         let Some(own) = &self.own else { return Ok(()) };
         self.has_caught_up = replica.local(CAUGHT_UP_RECORD)?.is_some();
-        self.is_asked_for = self.has_caught_up || replica.vector(own).events() > 0;
+        self.is_requested = self.has_caught_up || replica.vector(own).events() > 0;
         Ok(())
     }
 
     /// Returns whether this is an edge that replicates its site's entries.
     pub(crate) fn is_replicating(&self) -> bool {
-        self.own.is_some() && self.is_asked_for
+        self.own.is_some() && self.is_requested
     }
 
     /// Returns whether this node is a hub, or has at some time received all entries that a hub had for its site.
@@ -74,8 +74,12 @@ impl Entries {
     }
 
     /// Records durably that this edge has caught up, if it just has. All merged events must be committed.
-    pub(crate) fn record_catch_up(&mut self, engine: &Engine, replica: &mut Held) -> Result<(), StoreError> {
-        let Some(own) = self.own.as_ref().filter(|_| self.is_asked_for && !self.has_caught_up) else {
+    pub(crate) fn record_catch_up(
+        &mut self,
+        engine: &SyncEngine,
+        replica: &mut NodeReplica,
+    ) -> Result<(), StoreError> {
+        let Some(own) = self.own.as_ref().filter(|_| self.is_requested && !self.has_caught_up) else {
             return Ok(());
         };
         if replica.no_room().is_none() && engine.has_caught_up_on_entries(own, replica) {
@@ -86,23 +90,27 @@ impl Entries {
     }
 
     /// Re-reads from the replica whether the hubs support entries. Returns whether that has changed.
-    pub(crate) fn look(&mut self, replica: &Held) -> Result<bool, StoreError> {
-        let hubs = Hubs::of(replica)?;
+    pub(crate) fn refresh_hub_support(&mut self, replica: &NodeReplica) -> Result<bool, StoreError> {
+        let hubs = HubEntrySupport::of(replica)?;
         Ok(std::mem::replace(&mut self.hubs, hubs) != self.hubs)
     }
 
     /// Adds the scope of the site's entries to `interest` if it was requested, or removes it while a hub lacks support.
-    pub(crate) fn settle(&self, interest: &mut Interest) {
+    pub(crate) fn adjust_interest(&self, interest: &mut Interest) {
         let (Interest::Scopes(scopes), Some(own)) = (interest, &self.own) else { return };
-        if self.hubs != Hubs::Ready {
+        if self.hubs != HubEntrySupport::Ready {
             scopes.remove(own);
-        } else if self.is_asked_for {
+        } else if self.is_requested {
             scopes.insert(own.clone());
         }
     }
 
     /// Returns the names of the other hubs, and at an edge of the site's nodes, that lack a capability.
-    pub(crate) fn lacking(&self, replica: &Held, capability: Capability) -> Result<Vec<String>, StoreError> {
+    pub(crate) fn lacking(
+        &self,
+        replica: &NodeReplica,
+        capability: Capability,
+    ) -> Result<Vec<String>, StoreError> {
         let mut nodes = other_hubs(replica)?;
         if let Some(ScopeKind::Entries { namespace, collection: site }) = self.own.as_ref().map(Scope::kind)
             && let Ok(status) = Document::new(Kind::SiteStatus, namespace, site)
@@ -123,20 +131,22 @@ impl Entries {
     /// Fails if applications cannot write entries yet, because no hub is known or a hub lacks support.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match &self.hubs {
-            Hubs::Ready => Ok(()),
-            Hubs::Old(name) => Err(Error::OldHub(name.clone())),
-            Hubs::Unheard => Err(Error::NotYet("this node has not heard from a hub yet".to_owned())),
+            HubEntrySupport::Ready => Ok(()),
+            HubEntrySupport::Old(name) => Err(Error::OldHub(name.clone())),
+            HubEntrySupport::Unknown => {
+                Err(Error::NotYet("this node has not heard from a hub yet".to_owned()))
+            }
         }
     }
 }
 
-impl Hubs {
-    fn of(replica: &Held) -> Result<Self, StoreError> {
+impl HubEntrySupport {
+    fn of(replica: &NodeReplica) -> Result<Self, StoreError> {
         Ok(match lacking(other_hubs(replica)?, Capability::Entries) {
             Some(older) => {
                 Self::Old(older.nodes.into_iter().map(|hub| hub.name).collect::<Vec<_>>().join(", "))
             }
-            None if hubs::enrolled(replica)?.is_empty() => Self::Unheard,
+            None if hubs::enrolled(replica)?.is_empty() => Self::Unknown,
             None => Self::Ready,
         })
     }

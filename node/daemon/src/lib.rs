@@ -26,6 +26,7 @@
 
 mod authority;
 mod backend;
+mod compat;
 mod credentials;
 pub mod edge;
 mod enrolment;
@@ -55,4 +56,7 @@ pub use process::{run_edge, run_edge_with, run_hub, run_hub_with, until_stopped}
 pub use runtime::{Active, Runtime};
 pub use start::new_boot;
 pub use start::restore::{Restoration, RestoreError, Restored};
-pub use start::{Daemon, DaemonError, Extras, start_edge, start_edge_with, start_hub, start_hub_with};
+pub use start::{Daemon, DaemonError, ExtraOptions, start_edge, start_edge_with, start_hub, start_hub_with};
+
+#[doc(hidden)]
+pub use compat::root::*;

@@ -22,13 +22,13 @@ use std::time::Duration;
 use driftless_core::ids::Author;
 use driftless_core::name::Kind;
 use driftless_core::owner::Handle;
-use driftless_fleet::held::Held;
-use driftless_identity::quota::{Shares, network_of};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::quota::{KeyedQuota, network_of};
 use driftless_identity::{
     ALPN_JOIN, ALPN_SYNC, PeerIdentity, PeerIdentityError, Principal, quic_client_config_with,
 };
 use driftless_sync::proto::{PeerInfo, PeerKind, Reason, SessionId};
-use driftless_sync::quic::{self, Ended, OUTGOING_FRAMES_MAX, Outgoing, Pulse, Side};
+use driftless_sync::quic::{self, ConnectionSide, OUTGOING_FRAMES_MAX, Outgoing, Pulse, SessionEnd};
 use quinn::crypto::rustls::HandshakeData;
 use serde_json::Value;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -37,20 +37,20 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Runtime;
 use super::enrolment::admission;
-use super::owner::Node;
-use traffic::Counted;
+use super::owner::DaemonNode;
+use traffic::TrafficGuard;
 
 /// Time limit of a handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Initial and maximum backoff before a link is redialled.
-pub(crate) const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(20));
+pub(crate) const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(20));
 /// Duration after which a session counts as stable, which resets the redial backoff.
-pub(crate) const SETTLED: Duration = Duration::from_secs(10);
+pub(crate) const STABLE_SESSION: Duration = Duration::from_secs(10);
 /// Interval at which a hub checks for newly enrolled hubs to dial.
-const LOOK_AROUND: Duration = Duration::from_secs(1);
+const HUB_DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after startup during which a hub does not dial hubs whose names sort before its own, to avoid duplicate
 /// connections.
-const FIRST_TURN_MS: u64 = 1_000;
+const INITIAL_DIAL_DELAY_MS: u64 = 1_000;
 /// Number of concurrent handshakes at which new clients must validate their address first (QUIC Retry).
 const HANDSHAKES_BUSY: usize = 64;
 /// Maximum number of running handshakes.
@@ -71,8 +71,8 @@ const OUT_OF_DATE: u8 = 45;
 pub(crate) async fn accept(runtime: Runtime) {
     let mut sessions = JoinSet::new();
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-    let of_one = Shares::new(HANDSHAKES_PER_ADDRESS_MAX);
-    let joins_of_one = Shares::new(JOINS_PER_ADDRESS_MAX);
+    let of_one = KeyedQuota::new(HANDSHAKES_PER_ADDRESS_MAX);
+    let joins_of_one = KeyedQuota::new(JOINS_PER_ADDRESS_MAX);
     let joins = Arc::new(Semaphore::new(JOINS_MAX));
     while let Some(incoming) = runtime.endpoint().accept().await {
         while sessions.try_join_next().is_some() {}
@@ -95,7 +95,7 @@ pub(crate) async fn accept(runtime: Runtime) {
         let runtime = runtime.clone();
         sessions.spawn(async move {
             let Ok(connecting) = runtime.accept(incoming) else { return };
-            let Ok(Ok(connection)) = timeout(HANDSHAKE, connecting).await else { return };
+            let Ok(Ok(connection)) = timeout(HANDSHAKE_TIMEOUT, connecting).await else { return };
             drop((permit, share));
             match alpn(&connection).as_deref() {
                 Some(ALPN_JOIN) if runtime.identity().is_hub() => {
@@ -108,7 +108,7 @@ pub(crate) async fn accept(runtime: Runtime) {
                     Box::pin(admission::serve(&runtime, connection)).await;
                 }
                 Some(ALPN_SYNC) => {
-                    let reason = session(&runtime, &connection, Side::Accepted, None).await;
+                    let reason = session(&runtime, &connection, ConnectionSide::Accepted, None).await;
                     tracing::debug!(peer = %connection.remote_address(), reason, "accepted link ended");
                 }
                 _ => connection.close(1u32.into(), b"only hubs enrol nodes"),
@@ -126,7 +126,7 @@ const REFUSED: u32 = 2;
 
 /// Reason why this node refused to open a session on a connection.
 #[derive(Debug, thiserror::Error)]
-enum Refused {
+enum SessionRefusal {
     #[error("no certificate was presented")]
     Anonymous,
     #[error(transparent)]
@@ -146,7 +146,7 @@ enum Refused {
 pub(crate) async fn session(
     runtime: &Runtime,
     connection: &quinn::Connection,
-    side: Side,
+    side: ConnectionSide,
     opened: Option<oneshot::Sender<(SessionId, Author)>>,
 ) -> String {
     let (link, outgoing) = mpsc::channel(OUTGOING_FRAMES_MAX);
@@ -156,13 +156,13 @@ pub(crate) async fn session(
         Ok(admitted) => admitted,
         Err(refused) => {
             tracing::warn!(remote = %connection.remote_address(), %refused, "a peer was refused");
-            if let Refused::Session(why) = &refused
+            if let SessionRefusal::Session(why) = &refused
                 && let Ok(peer) = peer_of(connection, &runtime.identity().fleet)
             {
-                revocation_notice::give(runtime, connection, peer.key, why).await;
+                revocation_notice::send(runtime, connection, peer.key, why).await;
             }
             let (code, text) = match &refused {
-                Refused::Session(reason) => (reason.code(), reason.wire_text()),
+                SessionRefusal::Session(reason) => (reason.code(), reason.wire_text()),
                 other => (REFUSED, other.to_string()),
             };
             connection.close(code.into(), text.as_bytes());
@@ -171,8 +171,8 @@ pub(crate) async fn session(
     };
     let name = kind.to_string();
     tracing::info!(session = id.0, peer = name, ?side, "session opened");
-    let _counted = Counted::begin(runtime, id, kind.is_hub().then_some(&*name), connection);
-    let mut open = Open { owner: runtime.owner.clone(), session: Some(id) };
+    let _counted = TrafficGuard::begin(runtime, id, kind.is_hub().then_some(&*name), connection);
+    let mut open = OpenSessionGuard { owner: runtime.owner.clone(), session: Some(id) };
     // The receiver may have given up meanwhile.
     let _ = opened.map(|opened| opened.send((id, key)));
     let owner = runtime.owner.clone();
@@ -189,11 +189,11 @@ pub(crate) async fn session(
         });
         async { taken.await.unwrap_or(false) }
     };
-    let link = blobs::Link { peer: kind, connection: connection.clone() };
-    let (Ended { reason, silent }, ()) = tokio::select! {
+    let link = blobs::BlobLink { peer: kind, connection: connection.clone() };
+    let (SessionEnd { reason, silent }, ()) = tokio::select! {
         ended = async {
             let run = quic::run_with(connection, side, outgoing, deliver, &pulse);
-            tokio::join!(run, revocation_notice::take(runtime, connection))
+            tokio::join!(run, revocation_notice::receive(runtime, connection))
         } => ended,
         never = blobs::carry(runtime, id, link, offered) => match never {},
     };
@@ -211,27 +211,27 @@ pub(crate) async fn session(
         node.engine.take_revocation_claim()
     });
     if closed.await.unwrap_or(false) {
-        revocation_notice::ask(runtime);
+        revocation_notice::request(runtime);
     }
     reason
 }
 
 /// Guard that reports the end of a session to the writer thread even if the session's task is cancelled.
-struct Open {
-    owner: Handle<Node>,
+struct OpenSessionGuard {
+    owner: Handle<DaemonNode>,
     /// The session's id; `None` once its end has been reported.
     session: Option<SessionId>,
 }
 
-impl Drop for Open {
+impl Drop for OpenSessionGuard {
     fn drop(&mut self) {
         let Some(session) = self.session else { return };
-        let told =
+        let report =
             self.owner.write_async(move |node| node.closed(session, "given up by this node".to_owned(), 0));
         // If the writer thread's queue is full, a task has to wait for capacity. Without a runtime, the node is
         // stopping anyway.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(told);
+            runtime.spawn(report);
         }
     }
 }
@@ -247,22 +247,22 @@ struct Admitted {
 async fn admit(
     runtime: &Runtime,
     connection: &quinn::Connection,
-    side: Side,
+    side: ConnectionSide,
     link: (mpsc::Sender<Outgoing>, Arc<Pulse>),
-) -> Result<Admitted, Refused> {
+) -> Result<Admitted, SessionRefusal> {
     let identity = runtime.identity();
     let PeerIdentity { principal, key, issuer_key, .. } =
         peer_of(connection, &identity.fleet).map_err(|error| match error {
-            PeerIdentityError::ChainLength(0) => Refused::Anonymous,
+            PeerIdentityError::ChainLength(0) => SessionRefusal::Anonymous,
             error => error.into(),
         })?;
     if key == identity.author() && matches!(&principal, Principal::Hub { .. }) {
-        return Err(Refused::Oneself);
+        return Err(SessionRefusal::Oneself);
     }
     let mut kind = match principal {
         Principal::Hub { name } => PeerKind::Hub { region: String::new(), name },
         Principal::Node { namespace, site, node } => PeerKind::Site { namespace, site, node },
-        other => return Err(Refused::NotANode(other)),
+        other => return Err(SessionRefusal::NotANode(other)),
     };
     let named = kind.clone();
     let admitted = runtime.owner.write_async(move |node| {
@@ -270,9 +270,9 @@ async fn admit(
             let known = hubs(&node.replica).into_iter().find(|hub| hub.name == *name);
             *region = known.map(|hub| hub.region).unwrap_or_default();
         }
-        node.admit(PeerInfo { key, kind, dialled: side == Side::Dialled }, issuer_key, link)
+        node.admit(PeerInfo { key, kind, dialled: side == ConnectionSide::Dialled }, issuer_key, link)
     });
-    let id = admitted.await.map_err(|_| Refused::Stopping)??;
+    let id = admitted.await.map_err(|_| SessionRefusal::Stopping)??;
     Ok(Admitted { id, kind: named, key })
 }
 
@@ -287,7 +287,7 @@ pub(crate) struct KnownHub {
 }
 
 /// Returns the hubs of the fleet by name. If the store fails, there are none, and the node stops soon after.
-pub(crate) fn hubs(replica: &Held) -> Vec<KnownHub> {
+pub(crate) fn hubs(replica: &NodeReplica) -> Vec<KnownHub> {
     let any = driftless_core::replica::LabelSelector::new();
     let text = |value: &Value, pointer: &str| {
         value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
@@ -315,7 +315,7 @@ async fn dial_session(runtime: &Runtime, address: &str) -> Result<(String, Optio
     let tls = quic_client_config_with(&runtime.identity(), ALPN_SYNC, &runtime.time().clock)?;
     let connection = dial(runtime.endpoint(), address, tls, runtime.ping_every()).await?;
     let (opened, mut met) = oneshot::channel();
-    let reason = session(runtime, &connection, Side::Dialled, Some(opened)).await;
+    let reason = session(runtime, &connection, ConnectionSide::Dialled, Some(opened)).await;
     Ok((reason, met.try_recv().ok().map(|(_, key)| key)))
 }
 
@@ -362,7 +362,7 @@ pub(crate) fn random_fraction() -> f64 {
 }
 
 /// The peer that a link dials. Its addresses are re-read before each round of attempts.
-enum Target {
+enum DialTarget {
     /// One configured address, whichever node listens there.
     Given(String),
     /// Bootstrap addresses, used until the fleet's documents name other hubs.
@@ -371,7 +371,7 @@ enum Target {
     Hub(String),
 }
 
-impl Target {
+impl DialTarget {
     async fn addresses(&self, runtime: &Runtime) -> Vec<String> {
         match self {
             Self::Given(address) => vec![address.clone()],
@@ -383,8 +383,8 @@ impl Target {
 }
 
 /// Maintains one link to `target`, redialling with backoff whenever it ends.
-async fn keep_link(runtime: Runtime, target: Target) {
-    let mut backoff = Backoff::new(PAUSE);
+async fn keep_link(runtime: Runtime, target: DialTarget) {
+    let mut backoff = Backoff::new(REDIAL_BACKOFF);
     let mut healed = runtime.healed();
     let mut failures: BTreeSet<String> = BTreeSet::new();
     // The peer at a given address may dial too, and one session is enough.
@@ -405,7 +405,7 @@ async fn keep_link(runtime: Runtime, target: Target) {
                 }
                 Err(error) => tracing::debug!(address, %error, "the peer cannot be reached; trying again"),
             }
-            if since.elapsed() >= SETTLED {
+            if since.elapsed() >= STABLE_SESSION {
                 backoff.reset();
                 failures.clear();
                 break;
@@ -420,11 +420,11 @@ pub(crate) async fn keep_edge_links(runtime: Runtime, hubs: Vec<String>, peers: 
     let mut links = JoinSet::new();
     // With only one configured hub, there is no other hub to probe.
     if hubs.len() != 1 {
-        links.spawn(uplink::ask_around(runtime.clone(), hubs.clone()));
+        links.spawn(uplink::cross_check_hubs(runtime.clone(), hubs.clone()));
     }
-    links.spawn(uplink::keep(runtime.clone(), hubs));
+    links.spawn(uplink::maintain(runtime.clone(), hubs));
     for peer in peers {
-        links.spawn(keep_link(runtime.clone(), Target::Given(peer)));
+        links.spawn(keep_link(runtime.clone(), DialTarget::Given(peer)));
     }
     while links.join_next().await.is_some() {}
 }
@@ -435,19 +435,19 @@ pub(crate) async fn keep_hub_links(runtime: Runtime) {
     let mut links = JoinSet::new();
     let seeds = runtime.identity().hub_addresses.clone();
     if !seeds.is_empty() {
-        links.spawn(keep_link(runtime.clone(), Target::Seeds(seeds)));
+        links.spawn(keep_link(runtime.clone(), DialTarget::Seeds(seeds)));
     }
     loop {
         for hub in runtime.other_hubs().await {
             if dialling.insert(hub.name.clone()) {
-                links.spawn(keep_link(runtime.clone(), Target::Hub(hub.name)));
+                links.spawn(keep_link(runtime.clone(), DialTarget::Hub(hub.name)));
             }
         }
-        sleep(LOOK_AROUND).await;
+        sleep(HUB_DISCOVERY_INTERVAL).await;
     }
 }
 
-impl Node {
+impl DaemonNode {
     /// Returns the hubs whose keys are not revoked, or none if this node's own key is revoked.
     pub(crate) fn hubs_to_dial(&self) -> Vec<KnownHub> {
         let authority = self.replica.authority();
@@ -461,7 +461,7 @@ impl Runtime {
     /// Returns all hubs except this one.
     async fn other_hubs(&self) -> Vec<KnownHub> {
         let own = self.identity().display_name();
-        let hubs = self.owner.read_async(Node::hubs_to_dial).await.unwrap_or_default();
+        let hubs = self.owner.read_async(DaemonNode::hubs_to_dial).await.unwrap_or_default();
         hubs.into_iter().filter(|hub| hub.name != own).collect()
     }
 
@@ -481,7 +481,7 @@ impl Runtime {
                 peer.session.is_some()
                     && matches!(&peer.peer.kind, PeerKind::Hub { name: other, .. } if *other == name)
             });
-            if linked || (own > name && node.now_ms() < FIRST_TURN_MS) {
+            if linked || (own > name && node.now_ms() < INITIAL_DIAL_DELAY_MS) {
                 return vec![];
             }
             let hub = node.hubs_to_dial().into_iter().find(|hub| hub.name == name);

@@ -19,39 +19,39 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use driftless_api::{Metric, MetricKind};
-use driftless_core::owner::Stopped;
-use driftless_core::replica::Lost;
+use driftless_core::owner::WriterStopped;
+use driftless_core::replica::LostRange;
 use driftless_fleet::site_reports::CATCHING_UP;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::Runtime;
-use super::owner::Node;
+use super::owner::DaemonNode;
 use super::status::refusals;
 
 /// Interval between two maintenance rounds on the writer thread.
-const BEAT: Duration = Duration::from_secs(1);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between two scrub steps; [`STEP_MAX`] is the maximum.
 const STEP_MIN: Duration = Duration::from_secs(1);
 const STEP_MAX: Duration = Duration::from_secs(10);
 /// Approximate number of events that one scrub step reads.
 const EVENTS_PER_STEP: u64 = 200;
 /// Timeout of a repair request, after which the next peer is asked.
-const ASK_AGAIN: Duration = Duration::from_secs(10);
+const REPAIR_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Time without a commit after which the node counts as idle.
 const IDLE: Duration = Duration::from_secs(5);
 /// Interval at which the shared log is flushed to segments even if it is short.
-const SETTLE_AGAIN: Duration = Duration::from_secs(6 * 60 * 60);
+const FULL_FLUSH_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// Maximum number of damaged records or lost ranges that a condition's message lists.
 const NAMED_MAX: usize = 5;
 
 /// Maintains the store for as long as the node runs.
-pub(crate) async fn keep(runtime: Runtime) {
+pub(crate) async fn run(runtime: Runtime) {
     let mut outdated = 0;
-    while rest(&runtime, outdated > 0).await.is_ok() {
+    while replay_until_next_round(&runtime, outdated > 0).await.is_ok() {
         let kept = runtime.owner.write_async(|node| {
-            node.keep_up();
+            node.run_maintenance();
             let refused = vec![refusals::metric(node)];
             let metrics =
                 [metrics(node), disk_reserve::metrics(node), compaction::metrics(node), refused].concat();
@@ -65,11 +65,11 @@ pub(crate) async fn keep(runtime: Runtime) {
 
 /// Waits until the next maintenance round, meanwhile replaying outdated documents in at most half of the writer
 /// thread's time.
-async fn rest(runtime: &Runtime, mut has_outdated: bool) -> Result<(), Stopped> {
-    let ends_at = Instant::now() + BEAT;
+async fn replay_until_next_round(runtime: &Runtime, mut has_outdated: bool) -> Result<(), WriterStopped> {
+    let ends_at = Instant::now() + MAINTENANCE_INTERVAL;
     while has_outdated && Instant::now() < ends_at {
         let began = Instant::now();
-        has_outdated = runtime.owner.write_async(Node::execute_outdated).await?;
+        has_outdated = runtime.owner.write_async(DaemonNode::replay_outdated).await?;
         tokio::time::sleep(began.elapsed()).await;
     }
     tokio::time::sleep_until(ends_at).await;
@@ -81,7 +81,7 @@ fn milliseconds(duration: Duration) -> u64 {
 }
 
 /// Returns conditions about missing and damaged data for the node's status.
-pub(crate) fn conditions(node: &Node) -> Vec<Value> {
+pub(crate) fn conditions(node: &DaemonNode) -> Vec<Value> {
     let own = node.replica.author();
     let missing = node.replica.faults().map(|(scope, faults)| {
         let places = |mine: bool| {
@@ -132,7 +132,7 @@ pub(crate) fn conditions(node: &Node) -> Vec<Value> {
 }
 
 /// Returns a condition while the node has provisional events, with the hubs that wrote them.
-fn catching_up(node: &Node) -> Option<Value> {
+fn catching_up(node: &DaemonNode) -> Option<Value> {
     let (mut authors, mut events) = (BTreeSet::new(), 0);
     for (scope, chain, last) in node.replica.provisional_heads() {
         authors.insert(chain.author);
@@ -155,7 +155,7 @@ fn catching_up(node: &Node) -> Option<Value> {
 }
 
 /// Returns the `ExecutingAnew` condition while documents await replay, during which lists may show invalidated values.
-fn outdated(node: &Node) -> Option<Value> {
+fn outdated(node: &DaemonNode) -> Option<Value> {
     let documents = node.replica.outdated();
     (documents > 0).then(|| {
         json!({
@@ -171,18 +171,18 @@ fn outdated(node: &Node) -> Option<Value> {
 
 /// Returns the `EventsLost` condition, with the lost sequence ranges and the number of quarantined events that depend
 /// on them.
-fn lost(node: &Node) -> Option<Value> {
+fn lost(node: &DaemonNode) -> Option<Value> {
     let lost = node.replica.lost();
-    let aside = node.replica.set_aside();
-    if lost.is_empty() && aside.is_empty() {
+    let quarantined = node.replica.set_aside();
+    if lost.is_empty() && quarantined.is_empty() {
         return None;
     }
-    let named = lost.iter().take(NAMED_MAX).map(|Lost { scope, chain, from_seq, to_seq }| {
+    let named = lost.iter().take(NAMED_MAX).map(|LostRange { scope, chain, from_seq, to_seq }| {
         format!("{from_seq} to {to_seq} of {} in {scope}, boot {}", chain.author, chain.boot)
     });
     let named: Vec<String> = named.collect();
     let more = lost.len().saturating_sub(named.len());
-    let waiting = aside.values().sum::<u64>();
+    let waiting = quarantined.values().sum::<u64>();
     let events: u64 = lost.iter().map(|lost| lost.to_seq + 1 - lost.from_seq).sum();
     Some(json!({
         "type": "EventsLost",
@@ -197,13 +197,13 @@ fn lost(node: &Node) -> Option<Value> {
 }
 
 /// Returns metrics of scrubbing and repair.
-fn metrics(node: &Node) -> Vec<Metric> {
+fn metrics(node: &DaemonNode) -> Vec<Metric> {
     let counts = node.replica.scrub_counts();
     let missing: u64 = node
         .replica
         .faults()
         .flat_map(|(_, faults)| faults)
-        .map(driftless_core::replica::Fault::places)
+        .map(driftless_core::replica::MissingRange::places)
         .sum();
     let counter = |name, help, value: u64| Metric::one(name, help, MetricKind::Counter, value as f64);
     vec![
@@ -251,23 +251,23 @@ fn metrics(node: &Node) -> Vec<Metric> {
 
 #[cfg(test)]
 mod tests {
-    use super::schedule::{Due, Upkeep};
+    use super::schedule::{DueMaintenance, MaintenanceSchedule};
     use super::*;
 
     #[test]
-    fn scrubbing_takes_a_day_for_many_scopes_and_settling_waits_for_quiet() {
-        let mut upkeep = Upkeep::new(Duration::from_secs(24 * 60 * 60));
-        let at = |upkeep: &mut Upkeep, now_ms, position| upkeep.due(now_ms, position, 5_000);
-        let due = |scrub, ask, settle| Due { scrub, ask, settle, settle_all: true };
+    fn scrub_is_spread_over_a_day_and_flush_waits_for_idle() {
+        let mut upkeep = MaintenanceSchedule::new(Duration::from_secs(24 * 60 * 60));
+        let at = |upkeep: &mut MaintenanceSchedule, now_ms, position| upkeep.due(now_ms, position, 5_000);
+        let due = |scrub, ask, settle| DueMaintenance { scrub, repair: ask, flush: settle, flush_all: true };
         assert_eq!(at(&mut upkeep, 100, 7), due(true, true, false));
-        upkeep.asked(100);
+        upkeep.record_repair_request(100);
         assert_eq!(at(&mut upkeep, 5_099, 7), due(false, false, false));
         assert_eq!(at(&mut upkeep, 8_700, 7), due(false, false, true));
-        upkeep.settled(8_700);
-        let few = Due { settle_all: false, ..due(true, false, false) };
+        upkeep.record_flush(8_700);
+        let few = DueMaintenance { flush_all: false, ..due(true, false, false) };
         assert_eq!(at(&mut upkeep, 8_740, 8), few);
-        assert!(!at(&mut upkeep, 6 * 60 * 60 * 1_000, 8).settle_all, "a small tail waits for hours");
-        assert!(at(&mut upkeep, 6 * 60 * 60 * 1_000 + 8_700, 8).settle_all);
-        assert!(at(&mut upkeep, 10_100, 8).ask);
+        assert!(!at(&mut upkeep, 6 * 60 * 60 * 1_000, 8).flush_all, "a small tail waits for hours");
+        assert!(at(&mut upkeep, 6 * 60 * 60 * 1_000 + 8_700, 8).flush_all);
+        assert!(at(&mut upkeep, 10_100, 8).repair);
     }
 }

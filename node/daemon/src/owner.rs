@@ -13,36 +13,39 @@ use driftless_core::capability::Capability;
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
 use driftless_core::owner::Commit;
-use driftless_core::replica::{ClosingPolicy, CommitId, Replica, SCRUB_STEP_BYTES, WriteError};
+use driftless_core::replica::{CommitId, EpochFencePolicy, Replica, SCRUB_STEP_BYTES, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_ms;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::{catch_up, own_revocation};
 use driftless_store::{Error, Home, Watchers};
 use driftless_sync::proto::interest::INTEREST_SCOPES_MAX;
 use driftless_sync::proto::{
-    Answer, Condition, CutTarget, Engine, EngineConfig, Input, Interest, Output, PeerInfo, Question, Reason,
-    SessionId,
+    CutTarget, EngineConfig, EngineInput, Interest, Output, PeerInfo, PropagationQuery, PropagationResponse,
+    Reason, SessionId, SyncCondition, SyncEngine,
 };
 use driftless_sync::quic::{Outgoing, Pulse};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::credentials::Credentials;
-use super::entries::Entries;
-use super::maintenance::disk_room::Room;
-use super::maintenance::schedule::{Due, Rewrites, Upkeep};
+use super::entries::EntryReplication;
+use super::maintenance::disk_room::DiskSpaceMonitor;
+use super::maintenance::schedule::{DueMaintenance, MaintenanceSchedule, Rewrites};
+
+#[doc(hidden)]
+pub use crate::compat::owner::*;
 
 /// The state of a hub or edge that its writer thread owns: replica, sync engine, and outgoing queues to peers.
-pub struct Node {
+pub struct DaemonNode {
     /// The node's replica of the event log and its documents.
-    pub replica: Held,
+    pub replica: NodeReplica,
     /// The sans-IO state machine of the replication protocol.
-    pub engine: Engine,
+    pub engine: SyncEngine,
     started: Instant,
-    links: BTreeMap<SessionId, Link>,
+    links: BTreeMap<SessionId, PeerLinkQueue>,
     next_session: u64,
     /// Response channels of pending queries to hubs, by session and query number. Dropped when the session ends.
-    asked: BTreeMap<(SessionId, u64), oneshot::Sender<Answer>>,
+    pending_queries: BTreeMap<(SessionId, u64), oneshot::Sender<PropagationResponse>>,
     outputs: Vec<Output>,
     /// First error of the store, which the next commit returns.
     failure: Option<StoreError>,
@@ -51,10 +54,10 @@ pub struct Node {
     credentials: watch::Sender<Arc<Credentials>>,
     /// Version of the replica's authority state from which `credentials` was derived.
     credentials_of: u64,
-    upkeep: Upkeep,
+    upkeep: MaintenanceSchedule,
     /// Scope in which an edge has yet to fence its old writer epochs. This is needed once per start.
-    closing: Option<Scope>,
-    room: Room,
+    scope_to_fence: Option<Scope>,
+    disk_space: DiskSpaceMonitor,
     /// Scopes that this node subscribes to, excluding entries.
     interest: Interest,
     /// Whether the applier has set the interest since the node started.
@@ -63,14 +66,14 @@ pub struct Node {
     required: BTreeSet<Scope>,
     /// The replica's count of confirmations of provisional events, as of the last commit.
     confirmations: u64,
-    pub(crate) entries: Entries,
+    pub(crate) entries: EntryReplication,
     /// Whether this is a hub whose own key was revoked.
     is_revoked: bool,
     pub(crate) rewrites: Rewrites,
 }
 
 /// The writer thread's end of a connection to one peer.
-struct Link {
+struct PeerLinkQueue {
     queue: mpsc::Sender<Outgoing>,
     /// The peer's key, and the key that signed its certificate.
     certified: Option<(Author, Author)>,
@@ -78,39 +81,44 @@ struct Link {
     pulse: Option<Arc<Pulse>>,
 }
 
-impl Node {
+impl DaemonNode {
     /// Creates the node state around a replica. `dir` is the store's directory, if it is on disk, and `scrub_within`
     /// the period of a full scrub.
     #[expect(clippy::disallowed_methods, reason = "shell: the engine's time starts with the node")]
-    pub fn new(replica: Held, config: EngineConfig, scrub_within: Duration, dir: Option<PathBuf>) -> Self {
+    pub fn new(
+        replica: NodeReplica,
+        config: EngineConfig,
+        scrub_within: Duration,
+        dir: Option<PathBuf>,
+    ) -> Self {
         let positions = watch::Sender::new(replica.position());
         let mut node = Self {
             interest: config.interest.clone(),
             has_site_interest: false,
             required: BTreeSet::new(),
             confirmations: 0,
-            entries: Entries::of(&config.local.kind),
-            closing: config.local.kind.own_scope(),
-            engine: Engine::new(config),
+            entries: EntryReplication::of(&config.local.kind),
+            scope_to_fence: config.local.kind.own_scope(),
+            engine: SyncEngine::new(config),
             started: Instant::now(),
             links: BTreeMap::new(),
             next_session: 1,
-            asked: BTreeMap::new(),
+            pending_queries: BTreeMap::new(),
             outputs: vec![],
             failure: None,
             positions,
             deadline: watch::Sender::new(None),
             credentials: watch::Sender::default(),
             credentials_of: 0,
-            upkeep: Upkeep::new(scrub_within),
-            room: Room::new(dir),
+            upkeep: MaintenanceSchedule::new(scrub_within),
+            disk_space: DiskSpaceMonitor::new(dir),
             rewrites: Rewrites::default(),
             is_revoked: false,
             replica,
         };
         let resumed = node.entries.resume(&node.replica);
-        node.note(resumed);
-        node.look_at_hubs();
+        node.record_store_error(resumed);
+        node.refresh_hub_support();
         node
     }
 
@@ -139,8 +147,8 @@ impl Node {
     pub fn connected(&mut self, peer: PeerInfo, link: mpsc::Sender<Outgoing>) -> SessionId {
         let session = SessionId(self.next_session);
         self.next_session += 1;
-        self.links.insert(session, Link { queue: link, certified: None, pulse: None });
-        self.handle(Input::Connected { session, peer });
+        self.links.insert(session, PeerLinkQueue { queue: link, certified: None, pulse: None });
+        self.handle(EngineInput::Connected { session, peer });
         session
     }
 
@@ -155,7 +163,7 @@ impl Node {
         (link, pulse): (mpsc::Sender<Outgoing>, Arc<Pulse>),
     ) -> Result<SessionId, Reason> {
         if self.is_revoked {
-            return Err(outcast());
+            return Err(revoked_hub_reason());
         }
         let now_ms = self.now_ms();
         let key = peer.key;
@@ -179,7 +187,7 @@ impl Node {
     /// Passes frames received on a session to the engine. Returns `false` if the session has ended.
     pub fn frames(&mut self, session: SessionId, frames: Vec<Vec<u8>>) -> bool {
         for bytes in frames {
-            self.handle(Input::Frame { session, bytes });
+            self.handle(EngineInput::Frame { session, bytes });
         }
         self.links.contains_key(&session)
     }
@@ -187,7 +195,7 @@ impl Node {
     /// Drops a session whose connection has ended, after `silent_ms` of silence.
     pub fn closed(&mut self, session: SessionId, reason: String, silent_ms: u64) {
         self.links.remove(&session);
-        self.handle(Input::Closed { session, reason, silent_ms });
+        self.handle(EngineInput::Closed { session, reason, silent_ms });
     }
 
     /// Closes a session because the site's uplink has moved to another hub or node.
@@ -197,7 +205,7 @@ impl Node {
 
     /// Advances the engine's clock.
     pub fn tick(&mut self) {
-        self.handle(Input::Tick);
+        self.handle(EngineInput::Tick);
     }
 
     /// Returns whether this is a hub whose own key was revoked, as of the last maintenance.
@@ -207,34 +215,34 @@ impl Node {
 
     /// Checks whether this hub's own key was revoked. If so, it ends all sessions, so that sites connect to
     /// another hub.
-    fn look_at_key(&mut self) {
-        let why = match own_revocation::refuses(&self.replica) {
+    fn check_own_revocation(&mut self) {
+        let why = match own_revocation::hub_block_reason(&self.replica) {
             Ok(why) => why,
-            Err(error) => return self.note(Err(error)),
+            Err(error) => return self.record_store_error(Err(error)),
         };
         if let Some(why) = why
             && !std::mem::replace(&mut self.is_revoked, true)
         {
             tracing::error!(why);
-            self.engine.end_all(&outcast(), &mut self.outputs);
+            self.engine.end_all(&revoked_hub_reason(), &mut self.outputs);
         }
     }
 
-    pub(crate) fn room(&self) -> &Room {
-        &self.room
+    pub(crate) fn disk_space(&self) -> &DiskSpaceMonitor {
+        &self.disk_space
     }
 
     /// Checks the free disk space before a write, unless the last periodic check found plenty.
-    pub(crate) fn look_at_room_if_near(&mut self) {
-        if !self.room.is_plenty() {
-            self.look_at_room();
+    pub(crate) fn check_disk_space_if_low(&mut self) {
+        if !self.disk_space.is_plenty() {
+            self.check_disk_space();
         }
     }
 
     /// Checks the free disk space. Below the reserve, makes the replica read-only and closes all sessions.
-    pub(crate) fn look_at_room(&mut self) {
+    pub(crate) fn check_disk_space(&mut self) {
         let was_short = self.replica.no_room().is_some();
-        let no_room = self.room.look(was_short);
+        let no_room = self.disk_space.check(was_short);
         match (&no_room, was_short) {
             (Some(no_room), false) => {
                 tracing::error!(%no_room, "the node refuses writes until disk space is freed");
@@ -248,9 +256,9 @@ impl Node {
 
     /// Does one round of maintenance. See [`super::maintenance`], [`super::maintenance::disk_reserve`] and
     /// [`super::maintenance::compaction`].
-    pub(crate) fn keep_up(&mut self) {
-        self.look_at_key();
-        self.look_at_room();
+    pub(crate) fn run_maintenance(&mut self) {
+        self.check_own_revocation();
+        self.check_disk_space();
         // Runs even when the disk is full, because an aborted rewrite frees the space that it has taken.
         self.rewrite_if_due();
         if self.replica.no_room().is_some() {
@@ -258,43 +266,43 @@ impl Node {
         }
         let now_ms = self.now_ms();
         let due = self.upkeep.due(now_ms, self.replica.position(), self.replica.scopes().count());
-        let kept = self.keep_store(now_ms, due);
-        self.note(kept);
-        if due.ask && self.engine.ask_for_missing(now_ms, &self.replica, &mut self.outputs) > 0 {
-            self.upkeep.asked(now_ms);
+        let kept = self.flush_and_scrub(now_ms, due);
+        self.record_store_error(kept);
+        if due.repair && self.engine.ask_for_missing(now_ms, &self.replica, &mut self.outputs) > 0 {
+            self.upkeep.record_repair_request(now_ms);
         }
-        self.close_boots();
+        self.fence_old_epochs();
         self.evict_unwanted_provisional();
-        match catch_up::look(&mut self.replica, &self.engine) {
+        match catch_up::try_finish(&mut self.replica, &self.engine) {
             Ok(true) => {
                 tracing::warn!("this restored node holds all events of its peers, and takes changes again")
             }
             Ok(false) => {}
-            Err(error) => self.note(Err(error)),
+            Err(error) => self.record_store_error(Err(error)),
         }
-        if let Some(scope) = self.engine.hopeless(&self.replica) {
+        if let Some(scope) = self.engine.unrecoverable_scope(&self.replica) {
             tracing::error!(%scope, "no peer has the lost events; the node starts again without the events that build on them");
             let given_up = self.replica.give_up(&scope);
-            self.note(given_up.and(Err(StoreError::Poisoned)));
+            self.record_store_error(given_up.and(Err(StoreError::Poisoned)));
         }
     }
 
     /// Fences an edge's old writer epochs if there are many. Waits until the edge has all of its own events that a hub
     /// has.
-    fn close_boots(&mut self) {
-        let Some(scope) = self.closing.clone() else { return };
+    fn fence_old_epochs(&mut self) {
+        let Some(scope) = self.scope_to_fence.clone() else { return };
         if !self.engine.has_all_of(&scope, &self.replica) {
             return;
         }
-        match self.replica.close_boots(&scope, ClosingPolicy::default(), now_ms()) {
+        match self.replica.fence_old_epochs(&scope, EpochFencePolicy::default(), now_ms()) {
             Ok(true) => return,
             Ok(false) => {}
-            Err(WriteError::Store(error)) => self.note(Err(error)),
+            Err(WriteError::Store(error)) => self.record_store_error(Err(error)),
             Err(error) => {
                 tracing::warn!(%error, "cannot fence old writer epochs; retrying at the next start")
             }
         }
-        self.closing = None;
+        self.scope_to_fence = None;
     }
 
     /// Evicts catalog scopes that were partly fetched before a restart and that the site no longer needs, since no peer
@@ -305,26 +313,26 @@ impl Node {
         if self.has_site_interest && provisional.scopes().all(is_unwanted) {
             let scopes: Vec<Scope> = provisional.scopes().cloned().collect();
             let evicted = scopes.iter().try_for_each(|scope| self.replica.forget(scope));
-            self.note(evicted);
+            self.record_store_error(evicted);
         }
     }
 
     /// Replays a batch of outdated documents. Returns `false` if none is left or the disk is full.
-    pub(crate) fn execute_outdated(&mut self) -> bool {
+    pub(crate) fn replay_outdated(&mut self) -> bool {
         if self.replica.no_room().is_some() {
             return false;
         }
         let executed = self.replica.execute_outdated();
         let is_left = matches!(executed, Ok(true));
-        self.note(executed.map(|_| ()));
+        self.record_store_error(executed.map(|_| ()));
         is_left
     }
 
-    fn keep_store(&mut self, now_ms: u64, due: Due) -> Result<(), StoreError> {
-        if due.settle && !due.settle_all {
-            self.replica.settle_idle()?;
-        } else if due.settle && !self.replica.settle_some()? {
-            self.upkeep.settled(now_ms);
+    fn flush_and_scrub(&mut self, now_ms: u64, due: DueMaintenance) -> Result<(), StoreError> {
+        if due.flush && !due.flush_all {
+            self.replica.flush_when_idle()?;
+        } else if due.flush && !self.replica.flush_oldest()? {
+            self.upkeep.record_flush(now_ms);
         }
         if due.scrub {
             self.replica.scrub(SCRUB_STEP_BYTES)?;
@@ -335,38 +343,38 @@ impl Node {
     /// Sets the scopes that this node subscribes to.
     pub fn set_interest(&mut self, interest: Interest) {
         (self.interest, self.has_site_interest) = (interest, true);
-        self.settle_interest();
+        self.update_interest();
     }
 
     /// Subscribes to the site's entries on behalf of an application. Returns `false` if the node has not received its
     /// enrolment yet.
-    pub(crate) fn ask_for_entries(&mut self) -> bool {
-        self.entries.ask();
-        self.settle_interest();
+    pub(crate) fn request_entries(&mut self) -> bool {
+        self.entries.request();
+        self.update_interest();
         self.replica.authority().is_enrolled(&self.replica.author())
     }
 
     /// Re-checks whether all hubs support entries, and updates the interest if that has changed.
-    fn look_at_hubs(&mut self) {
-        match self.entries.look(&self.replica) {
-            Ok(true) => self.settle_interest(),
+    fn refresh_hub_support(&mut self) {
+        match self.entries.refresh_hub_support(&self.replica) {
+            Ok(true) => self.update_interest(),
             Ok(false) => {}
-            Err(error) => self.note(Err(error)),
+            Err(error) => self.record_store_error(Err(error)),
         }
     }
 
-    fn settle_interest(&mut self) {
+    fn update_interest(&mut self) {
         let mut interest = self.interest.clone();
-        self.entries.settle(&mut interest);
+        self.entries.adjust_interest(&mut interest);
         self.required.clone_from(self.engine.required_scopes());
         if let Interest::Scopes(scopes) = &mut interest {
-            let room = INTEREST_SCOPES_MAX.saturating_sub(scopes.len());
-            let added: Vec<Scope> = self.required.difference(scopes).take(room).cloned().collect();
+            let capacity = INTEREST_SCOPES_MAX.saturating_sub(scopes.len());
+            let added: Vec<Scope> = self.required.difference(scopes).take(capacity).cloned().collect();
             scopes.extend(added);
         }
         let now_ms = self.now_ms();
         let outcome = self.engine.set_interest(now_ms, interest, &mut self.replica, &mut self.outputs);
-        self.note(outcome);
+        self.record_store_error(outcome);
     }
 
     /// Cuts links on behalf of an operator.
@@ -377,10 +385,14 @@ impl Node {
 
     /// Sends a query to the hub of a session. Returns `None` if it cannot be sent now. The receiver fails if the
     /// session ends before the response.
-    pub fn inquire(&mut self, session: SessionId, question: Question) -> Option<oneshot::Receiver<Answer>> {
+    pub fn inquire(
+        &mut self,
+        session: SessionId,
+        question: PropagationQuery,
+    ) -> Option<oneshot::Receiver<PropagationResponse>> {
         let number = self.engine.inquire(session, question, &mut self.outputs)?;
         let (answered, pending) = oneshot::channel();
-        self.asked.insert((session, number), answered);
+        self.pending_queries.insert((session, number), answered);
         Some(pending)
     }
 
@@ -389,17 +401,17 @@ impl Node {
         self.engine.stop(&mut self.outputs);
     }
 
-    fn handle(&mut self, input: Input) {
+    fn handle(&mut self, input: EngineInput) {
         let now_ms = self.now_ms();
         let outcome = self.engine.handle(now_ms, input, &mut self.replica, &mut self.outputs);
-        self.note(outcome);
+        self.record_store_error(outcome);
         if *self.engine.required_scopes() != self.required {
-            self.settle_interest();
+            self.update_interest();
         }
     }
 
     /// Records the first store error. The next commit returns it, which stops the node.
-    pub(crate) fn note(&mut self, outcome: Result<(), StoreError>) {
+    pub(crate) fn record_store_error(&mut self, outcome: Result<(), StoreError>) {
         if let Err(error) = outcome {
             self.failure.get_or_insert(error);
         }
@@ -434,11 +446,11 @@ impl Node {
                 Output::Condition(condition) => log_condition(&condition),
                 Output::Answered { session, number, answer } => {
                     // The requesting task may have been cancelled.
-                    let _ = self.asked.remove(&(session, number)).map(|asked| asked.send(answer));
+                    let _ = self.pending_queries.remove(&(session, number)).map(|asked| asked.send(answer));
                 }
             }
         }
-        self.asked.retain(|(session, _), _| self.links.contains_key(session));
+        self.pending_queries.retain(|(session, _), _| self.links.contains_key(session));
     }
 
     /// Updates the state of all credentials, and ends the sessions of peers that are now refused.
@@ -454,7 +466,7 @@ impl Node {
     }
 }
 
-impl Commit for Node {
+impl Commit for DaemonNode {
     fn commit(&mut self) -> Result<(), StoreError> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
@@ -465,19 +477,19 @@ impl Commit for Node {
         if committed.scopes.contains(&Scope::fleet()) || authority_version != self.credentials_of {
             self.credentials_of = authority_version;
             self.renew_credentials()?;
-            self.look_at_hubs();
+            self.refresh_hub_support();
         }
         let has_confirmed =
             std::mem::replace(&mut self.confirmations, self.replica.confirmations()) != self.confirmations;
         if !committed.scopes.is_empty() || has_confirmed || self.engine.wants_commit() {
-            self.handle(Input::Committed { changed: committed.scopes.into_iter().collect() });
+            self.handle(EngineInput::Committed { changed: committed.scopes.into_iter().collect() });
         }
         self.dispatch();
         self.entries.record_catch_up(&self.engine, &mut self.replica)?;
-        let has_news = self.positions.send_if_modified(|position| {
+        let has_advanced = self.positions.send_if_modified(|position| {
             std::mem::replace(position, committed.position) != committed.position || has_confirmed
         });
-        if has_news {
+        if has_advanced {
             self.entries.watchers.wake();
         }
         let next = self.engine.next_timeout().map(|at_ms| self.started + Duration::from_millis(at_ms));
@@ -489,12 +501,12 @@ impl Commit for Node {
         if self.replica.no_room().is_some() {
             return Ok(());
         }
-        self.replica.settle()?;
+        self.replica.flush_to_segments()?;
         self.replica.flush_store()
     }
 }
 
-impl Home for Node {
+impl Home for DaemonNode {
     fn replica(&self) -> &Replica {
         &self.replica
     }
@@ -518,8 +530,8 @@ impl Home for Node {
     }
 
     fn prepare(&mut self) -> Result<(), Error> {
-        self.look_at_room_if_near();
-        match catch_up::waits(&self.replica)? {
+        self.check_disk_space_if_low();
+        match catch_up::write_block_reason(&self.replica)? {
             Some(why) => Err(Error::NotYet(why.to_owned())),
             None => self.entries.check(),
         }
@@ -527,17 +539,17 @@ impl Home for Node {
 }
 
 /// Returns the close reason that a revoked hub sends to its peers.
-fn outcast() -> Reason {
+fn revoked_hub_reason() -> Reason {
     Reason::Peer("this hub's own key was revoked: use another hub".to_owned())
 }
 
-fn log_condition(condition: &Condition) {
+fn log_condition(condition: &SyncCondition) {
     match condition {
-        Condition::OwnHistoryRecovered { boot, scope, events, .. } => tracing::warn!(
+        SyncCondition::OwnHistoryRecovered { boot, scope, events, .. } => tracing::warn!(
             %boot, %scope, events,
             "peers hold events of this node that it does not hold itself, because its disk was lost or rolled back; fetching them"
         ),
-        Condition::SameKeyTwice { key } => {
+        SyncCondition::SameKeyTwice { key } => {
             tracing::warn!(%key, "two live nodes use this key, because a data directory was copied: stop the copy and restart the original");
         }
     }

@@ -10,15 +10,15 @@ use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::options::{EdgeOptions, HubOptions};
-use super::start::{Daemon, DaemonError, Extras, start_edge_with, start_hub_with};
+use super::start::{Daemon, DaemonError, ExtraOptions, start_edge_with, start_hub_with};
 
 /// Runs a hub until a signal or an error of its store stops it.
 pub async fn run_hub(options: HubOptions) -> Result<(), DaemonError> {
-    run_hub_with(options, Extras::default()).await
+    run_hub_with(options, ExtraOptions::default()).await
 }
 
 /// Runs a hub like [`run_hub`], with additional options.
-pub async fn run_hub_with(options: HubOptions, extras: Extras) -> Result<(), DaemonError> {
+pub async fn run_hub_with(options: HubOptions, extras: ExtraOptions) -> Result<(), DaemonError> {
     let exit_with_stdin = options.exit_with_stdin;
     raise_open_files();
     serve(start_hub_with(options, extras).await?, exit_with_stdin).await
@@ -26,11 +26,11 @@ pub async fn run_hub_with(options: HubOptions, extras: Extras) -> Result<(), Dae
 
 /// Runs an edge until a signal or an error of its store stops it.
 pub async fn run_edge(options: EdgeOptions) -> Result<(), DaemonError> {
-    run_edge_with(options, Extras::default()).await
+    run_edge_with(options, ExtraOptions::default()).await
 }
 
 /// Runs an edge like [`run_edge`], with additional options.
-pub async fn run_edge_with(options: EdgeOptions, extras: Extras) -> Result<(), DaemonError> {
+pub async fn run_edge_with(options: EdgeOptions, extras: ExtraOptions) -> Result<(), DaemonError> {
     let exit_with_stdin = options.exit_with_stdin;
     raise_open_files();
     serve(start_edge_with(options, extras).await?, exit_with_stdin).await

@@ -5,25 +5,25 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use driftless_api::{ClusterLine, Metric};
-use driftless_content::Content;
-use driftless_core::owner::{Handle, Reader};
-use driftless_identity::caller::Local;
-use driftless_identity::{NodeIdentity, Role};
+use driftless_api::{ClusterChannel, Metric};
+use driftless_content::ContentStore;
+use driftless_core::owner::{DirectReader, Handle};
+use driftless_identity::caller::ServingNode;
+use driftless_identity::{NodeIdentity, NodeRole};
 use driftless_store::{Error, Store};
 use serde_json::Value;
 use tokio::sync::watch;
 
 use super::credentials::Credentials;
-use super::credentials::people::People;
+use super::credentials::people::CredentialRegistry;
 use super::links::blobs::BlobLinks;
-use super::links::presence::Presences;
+use super::links::presence::CachedPresence;
 use super::links::revocation_notice::Notices;
-use super::links::traffic::Traffic;
-use super::owner::Node;
+use super::links::traffic::LinkTraffic;
+use super::owner::DaemonNode;
 use crate::enrolment::renewal::Renewals;
-use crate::enrolment::time::Time;
-use crate::links::endpoint::Accepting;
+use crate::enrolment::time::NodeTime;
+use crate::links::endpoint::AcceptConfigs;
 
 /// Watch on an edge's active configuration; `None` until there is one.
 pub type Active = watch::Receiver<Option<Arc<Value>>>;
@@ -32,17 +32,17 @@ pub type Active = watch::Receiver<Option<Arc<Value>>>;
 #[derive(Clone)]
 pub struct Runtime {
     /// Handle to the writer thread, which owns the replica and the sync engine.
-    pub owner: Handle<Node>,
-    shared: Arc<Shared>,
+    pub owner: Handle<DaemonNode>,
+    shared: Arc<RuntimeShared>,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct RuntimeShared {
     /// Current identity, replaced when certificates are renewed.
     pub(crate) identity: RwLock<Arc<NodeIdentity>>,
-    pub(crate) reader: Reader<Node>,
+    pub(crate) reader: DirectReader<DaemonNode>,
     pub(crate) endpoint: quinn::Endpoint,
-    pub(crate) accepting: RwLock<Accepting>,
-    pub(crate) local: Local,
+    pub(crate) accepting: RwLock<AcceptConfigs>,
+    pub(crate) local: ServingNode,
     /// Addresses by which others reach this node's QUIC socket.
     pub(crate) advertised: Vec<String>,
     /// Time of silence after which links are pinged.
@@ -52,21 +52,21 @@ pub(crate) struct Shared {
     pub(crate) api_tls: watch::Sender<Arc<rustls::ServerConfig>>,
     pub(crate) positions: watch::Receiver<u64>,
     pub(crate) active: Option<Active>,
-    pub(crate) cluster: Option<Arc<ClusterLine>>,
+    pub(crate) cluster: Option<Arc<ClusterChannel>>,
     pub(crate) credentials: watch::Receiver<Arc<Credentials>>,
     /// Presence of sites and hubs, as of the last reading from the engine.
-    pub(crate) presences: RwLock<Arc<Presences>>,
+    pub(crate) presences: RwLock<Arc<CachedPresence>>,
     /// Last use of each credential.
-    pub(crate) people: People,
+    pub(crate) credential_usage: CredentialRegistry,
     pub(crate) notices: Notices,
-    pub(crate) time: Time,
+    pub(crate) time: NodeTime,
     pub(crate) renewals: Renewals,
     /// Counters of bytes sent and received on links.
-    pub(crate) traffic: Traffic,
-    pub(crate) content: Content,
+    pub(crate) traffic: LinkTraffic,
+    pub(crate) content: ContentStore,
     pub(crate) blob_links: BlobLinks,
     /// Lock that serialises on-demand refreshes of the presence snapshot.
-    pub(crate) looks: tokio::sync::Mutex<()>,
+    pub(crate) presence_refresh: tokio::sync::Mutex<()>,
     /// Signal to redial links immediately, for example after an operator has healed them.
     pub(crate) healed: watch::Sender<()>,
     /// Metrics of the store's maintenance, as of its last round.
@@ -76,7 +76,7 @@ pub(crate) struct Shared {
 }
 
 impl Runtime {
-    pub(crate) fn new(owner: Handle<Node>, shared: Shared) -> Self {
+    pub(crate) fn new(owner: Handle<DaemonNode>, shared: RuntimeShared) -> Self {
         Self { owner, shared: Arc::new(shared) }
     }
 
@@ -97,7 +97,7 @@ impl Runtime {
             return Ok(store.clone());
         }
         let mut positions = self.positions();
-        while !self.owner.write_async(Node::ask_for_entries).await? {
+        while !self.owner.write_async(DaemonNode::request_entries).await? {
             positions.changed().await.map_err(|_| Error::Closed)?;
         }
         let store = Store::at(&self.owner, namespace, site, &self.identity().principal().to_string())?;
@@ -105,11 +105,11 @@ impl Runtime {
     }
 
     /// Returns the node's blob store, with the download state of each release.
-    pub fn content(&self) -> &Content {
+    pub fn content(&self) -> &ContentStore {
         &self.shared.content
     }
 
-    pub(crate) fn cluster_line(&self) -> Option<&ClusterLine> {
+    pub(crate) fn cluster_line(&self) -> Option<&ClusterChannel> {
         self.shared.cluster.as_deref()
     }
 
@@ -145,7 +145,7 @@ impl Runtime {
         self.shared.healed.subscribe()
     }
 
-    pub(crate) fn tell_healed(&self) {
+    pub(crate) fn redial_now(&self) {
         self.shared.healed.send_replace(());
     }
 
@@ -157,7 +157,7 @@ impl Runtime {
         self.shared.credentials.clone()
     }
 
-    pub(crate) fn reader(&self) -> &Reader<Node> {
+    pub(crate) fn reader(&self) -> &DirectReader<DaemonNode> {
         &self.shared.reader
     }
 
@@ -174,12 +174,12 @@ impl Runtime {
         accepting.accept(incoming, self.endpoint().open_connections())
     }
 
-    pub(crate) fn accept_with(&self, accepting: Accepting) {
+    pub(crate) fn accept_with(&self, accepting: AcceptConfigs) {
         self.endpoint().set_server_config(Some(accepting.usual.clone()));
         *self.shared.accepting.write().unwrap_or_else(PoisonError::into_inner) = accepting;
     }
 
-    pub(crate) fn local(&self) -> &Local {
+    pub(crate) fn local(&self) -> &ServingNode {
         &self.shared.local
     }
 
@@ -193,23 +193,23 @@ impl Runtime {
 
     pub(crate) fn region(&self) -> String {
         match &self.identity().role {
-            Role::Hub { region, .. } | Role::Edge { region, .. } => region.clone(),
+            NodeRole::Hub { region, .. } | NodeRole::Edge { region, .. } => region.clone(),
         }
     }
 
-    pub(crate) fn presences(&self) -> Arc<Presences> {
+    pub(crate) fn presences(&self) -> Arc<CachedPresence> {
         Arc::clone(&self.shared.presences.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(crate) fn people(&self) -> &People {
-        &self.shared.people
+    pub(crate) fn credential_usage(&self) -> &CredentialRegistry {
+        &self.shared.credential_usage
     }
 
     pub(crate) fn notices(&self) -> &Notices {
         &self.shared.notices
     }
 
-    pub(crate) fn time(&self) -> &Time {
+    pub(crate) fn time(&self) -> &NodeTime {
         &self.shared.time
     }
 
@@ -217,15 +217,15 @@ impl Runtime {
         &self.shared.renewals
     }
 
-    pub(crate) fn traffic(&self) -> &Traffic {
+    pub(crate) fn traffic(&self) -> &LinkTraffic {
         &self.shared.traffic
     }
 
-    pub(crate) async fn turn_to_look(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.shared.looks.lock().await
+    pub(crate) async fn lock_presence_refresh(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.shared.presence_refresh.lock().await
     }
 
-    pub(crate) fn upkeep_metrics(&self) -> Vec<Metric> {
+    pub(crate) fn maintenance_metrics(&self) -> Vec<Metric> {
         self.shared.metrics.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -233,7 +233,7 @@ impl Runtime {
         *self.shared.metrics.write().unwrap_or_else(PoisonError::into_inner) = metrics;
     }
 
-    pub(crate) fn set_presences(&self, presences: Presences) {
+    pub(crate) fn set_presences(&self, presences: CachedPresence) {
         *self.shared.presences.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(presences);
     }
 }

@@ -15,18 +15,18 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use driftless_api::Api;
-use driftless_api::http::server::Server;
-use driftless_core::ids::{Author, Boot};
+use driftless_api::http::server::ApiServer;
+use driftless_core::ids::{Author, WriterEpoch};
 use driftless_core::name::Scope;
-use driftless_core::owner::{Handle, Owner};
-use driftless_core::replica::{Config, OpenError, Replica, WriteError};
-use driftless_core::store::{DiskOptions, DiskStore, Order, Store, StoreEngine, StoreError};
+use driftless_core::owner::{Handle, WriterThread};
+use driftless_core::replica::{OpenError, Replica, ReplicaConfig, WriteError};
+use driftless_core::store::{DiskOptions, DiskStore, ScanOrder, Store, StoreEngine, StoreError};
 use driftless_fleet::clock::{now_ms, now_seconds};
-use driftless_identity::caller::Local;
+use driftless_identity::caller::ServingNode;
 use driftless_identity::files::keep_private;
 use driftless_identity::{
-    ApiCertificate, IdentityError, JoiningNode, KubeconfigError, NodeIdentity, ParseTokenError, Role,
-    SecretKey, SitePattern, TlsError, Token, TokenPurpose, https_server_config_with, hub_resource,
+    ApiCertificate, IdentityError, JoinToken, JoiningNode, KubeconfigError, NodeIdentity, NodeRole,
+    ParseTokenError, SecretKey, SitePattern, TlsError, TokenPurpose, https_server_config_with, hub_resource,
     write_admin_kubeconfig,
 };
 use driftless_sync::proto::{EngineConfig, Interest, PeerInfo, PeerKind};
@@ -39,31 +39,31 @@ use tokio::task::JoinSet;
 use super::credentials::{implied_revocations, people};
 use super::enrolment::exchange::{self, JoinFailure};
 use super::enrolment::renewal::{self, Renewals};
-use super::enrolment::time::Time;
+use super::enrolment::time::NodeTime;
 use super::enrolment::{admission, former_keys};
 use super::links::blobs::BlobLinks;
 use super::links::revocation_notice::Notices;
-use super::links::traffic::Traffic;
+use super::links::traffic::LinkTraffic;
 use super::links::{self, endpoint, presence};
 use super::maintenance::{self, compaction, deletion, override_expiry};
 use super::options::{EdgeOptions, HubOptions};
-use super::owner::Node;
-use super::runtime::{Active, Runtime, Shared};
+use super::owner::DaemonNode;
+use super::runtime::{Active, Runtime, RuntimeShared};
 use crate::edge;
 use crate::options::api_url;
 
 use addresses::{Advertise, bind, host_name, hosts_of, local_address};
-pub use extras::Extras;
-use extras::Keeping;
+use extras::ContentSetup;
+pub use extras::ExtraOptions;
 use fixed_settings::{FixedSettings, StartCheck};
 
 /// Directory of the store within the data directory.
 const STORE_DIR: &str = "store";
 /// Time that a stopping node gives its peers to receive its close messages.
-const FAREWELL: Duration = Duration::from_millis(500);
+const CLOSE_GRACE: Duration = Duration::from_millis(500);
 /// Extra time, beyond a dead connection's timeout, after which two sessions with the same key are reported as a cloned
 /// node.
-const TWINS_AFTER: Duration = Duration::from_secs(5);
+const DUPLICATE_KEY_GRACE: Duration = Duration::from_secs(5);
 
 /// Reason why a node did not start. The data on disk is unchanged, except for the progress of a first start.
 /// The next start continues from there.
@@ -147,7 +147,7 @@ pub struct Daemon {
     pub(crate) tasks: JoinSet<()>,
     /// Shutdown signal for an edge's applier, which first finishes the current attempt.
     applier: Option<watch::Sender<bool>>,
-    owner: Owner,
+    owner: WriterThread,
 }
 
 impl Daemon {
@@ -190,10 +190,10 @@ impl Daemon {
         // A panic of the API's task was reported there, and the store is closed in any case.
         let _ = self.api.await;
         // If the writer thread has exited, there are no sessions to close.
-        let _ = self.runtime.owner.write_async(Node::stop).await;
+        let _ = self.runtime.owner.write_async(DaemonNode::stop).await;
         // Peers receive the reason before their connection ends. A peer that does not answer only loses the
         // connection.
-        let _ = tokio::time::timeout(FAREWELL, self.runtime.endpoint().wait_idle()).await;
+        let _ = tokio::time::timeout(CLOSE_GRACE, self.runtime.endpoint().wait_idle()).await;
         self.runtime.endpoint().close(0u32.into(), b"the node stops");
         let idle = self.runtime.endpoint().wait_idle();
         let _ = tokio::time::timeout(Duration::from_secs(1), idle).await;
@@ -208,22 +208,22 @@ impl Daemon {
 
 /// Starts a hub. The first start creates a fleet, or joins one with a token.
 pub async fn start_hub(options: HubOptions) -> Result<Daemon, DaemonError> {
-    start_hub_with(options, Extras::default()).await
+    start_hub_with(options, ExtraOptions::default()).await
 }
 
 /// Starts a hub like [`start_hub`], with additional options.
-pub async fn start_hub_with(options: HubOptions, extras: Extras) -> Result<Daemon, DaemonError> {
+pub async fn start_hub_with(options: HubOptions, extras: ExtraOptions) -> Result<Daemon, DaemonError> {
     let store = open_store(&options.data_dir, options.store, None)?;
-    let has_store = holds_something(&store)?;
+    let has_store = has_records(&store)?;
     let socket = bind(options.listen)?;
     let advertise = Advertise::new(&options.advertise, local_address(&socket, options.listen)?)?;
     let fixed = FixedSettings::of_hub(&options, &extras);
     let (identity, check) = hub_identity(&options, &fixed, &advertise, has_store).await?;
-    let Role::Hub { name, region } = identity.role.clone() else {
+    let NodeRole::Hub { name, region } = identity.role.clone() else {
         return Err(DaemonError::OtherRole { dir: options.data_dir, found: "edge" });
     };
     let kind = PeerKind::Hub { name: name.clone(), region };
-    let start = Start {
+    let start = StartParameters {
         identity,
         kind,
         interest: Interest::All,
@@ -233,15 +233,15 @@ pub async fn start_hub_with(options: HubOptions, extras: Extras) -> Result<Daemo
         site: None,
         active: None,
         cluster: None,
-        keeping: Keeping::open(&options.data_dir, extras.content)?,
+        keeping: ContentSetup::open(&options.data_dir, extras.content)?,
         ping_every: options.ping_every,
         scrub_within: options.scrub_within,
     };
     let mut daemon = start.run(store, socket, options.api, &options.data_dir).await?;
     let runtime = daemon.runtime.clone();
-    daemon.tasks.spawn(renewal::keep_certificates(runtime.clone(), vec![]));
+    daemon.tasks.spawn(renewal::renew_when_due(runtime.clone(), vec![]));
     daemon.tasks.spawn(links::keep_hub_links(runtime.clone()));
-    daemon.tasks.spawn(former_keys::retire_former_keys(runtime.clone(), vec![]));
+    daemon.tasks.spawn(former_keys::revoke_former_keys(runtime.clone(), vec![]));
     daemon.tasks.spawn(implied_revocations::publish(runtime.clone()));
     daemon.tasks.spawn(description::describe_hub(runtime, name, advertise));
     Ok(daemon)
@@ -249,19 +249,19 @@ pub async fn start_hub_with(options: HubOptions, extras: Extras) -> Result<Daemo
 
 /// Starts an edge. The first start needs a token.
 pub async fn start_edge(options: EdgeOptions) -> Result<Daemon, DaemonError> {
-    start_edge_with(options, Extras::default()).await
+    start_edge_with(options, ExtraOptions::default()).await
 }
 
 /// Starts an edge like [`start_edge`], with additional options.
-pub async fn start_edge_with(options: EdgeOptions, extras: Extras) -> Result<Daemon, DaemonError> {
+pub async fn start_edge_with(options: EdgeOptions, extras: ExtraOptions) -> Result<Daemon, DaemonError> {
     let store = open_store(&options.data_dir, options.store, options.render.as_deref())?;
     let socket = bind(options.listen)?;
     let (identity, check) = edge_identity(&options, &FixedSettings::of_edge(&options, &extras)).await?;
-    let Role::Edge { namespace, site, node, .. } = identity.role.clone() else {
+    let NodeRole::Edge { namespace, site, node, .. } = identity.role.clone() else {
         return Err(DaemonError::OtherRole { dir: options.data_dir, found: "hub" });
     };
     let scopes = [Scope::fleet(), Scope::profiles(&namespace), Scope::site(&namespace, &site)];
-    let place = driftless_identity::principal::Place {
+    let place = driftless_identity::principal::SiteIdentity {
         namespace: namespace.clone(),
         site: site.clone(),
         node: node.clone(),
@@ -270,10 +270,10 @@ pub async fn start_edge_with(options: EdgeOptions, extras: Extras) -> Result<Dae
     let (mut applier, inventory, active) = edge::tasks(place, edge::EdgeConfig::from(&options));
     applier.wait_for_earlier_runs(&options.data_dir);
     applier.check_with(extras.check);
-    let keeping = Keeping::open(&options.data_dir, extras.content)?;
+    let keeping = ContentSetup::open(&options.data_dir, extras.content)?;
     applier.keep_content_with(keeping.wanted.clone(), &keeping.content);
     let ending = applier.ending();
-    let start = Start {
+    let start = StartParameters {
         identity,
         kind,
         interest: Interest::Scopes(scopes.into()),
@@ -291,9 +291,9 @@ pub async fn start_edge_with(options: EdgeOptions, extras: Extras) -> Result<Dae
     let runtime = daemon.runtime.clone();
     // Restore the active configuration before reporting readiness, so that it is served even without a network.
     applier.restore(&runtime).await.map_err(|stopping| DaemonError::Stopped(stopping.to_string()))?;
-    daemon.tasks.spawn(renewal::keep_certificates(runtime.clone(), options.hubs.clone()));
+    daemon.tasks.spawn(renewal::renew_when_due(runtime.clone(), options.hubs.clone()));
     daemon.tasks.spawn(renewal::follow_addresses(runtime.clone(), options.hubs.clone()));
-    daemon.tasks.spawn(former_keys::retire_former_keys(runtime.clone(), options.hubs.clone()));
+    daemon.tasks.spawn(former_keys::revoke_former_keys(runtime.clone(), options.hubs.clone()));
     daemon.tasks.spawn(links::keep_edge_links(runtime.clone(), options.hubs, options.peers));
     daemon.applier = Some(ending);
     daemon.tasks.spawn(edge::run(runtime, applier, inventory));
@@ -332,7 +332,7 @@ async fn hub_identity(
 ) -> Result<(NodeIdentity, StartCheck), DaemonError> {
     let dir = &options.data_dir;
     let hosts = hosts_of(&advertise.addresses(None));
-    driftless_identity::settle(dir)?;
+    driftless_identity::finish_key_rotation(dir)?;
     if NodeIdentity::exists(dir) {
         return Ok(fixed.compare(NodeIdentity::load(dir)?));
     }
@@ -345,14 +345,14 @@ async fn hub_identity(
         tracing::info!(fleet = %identity.fleet, hub = name, "a fleet was created");
         return Ok((identity, StartCheck::First));
     };
-    let token = Token::parse(text)?;
+    let token = JoinToken::parse(text)?;
     fixed.check_token(&token)?;
     Ok((exchange::join(JoiningNode::begin(dir)?, &token, &[], &name, None, &hosts).await?, StartCheck::First))
 }
 
-fn holds_something(store: &impl Store) -> Result<bool, StoreError> {
+fn has_records(store: &impl Store) -> Result<bool, StoreError> {
     let mut found = false;
-    store.scan(&[], &[u8::MAX], Order::Ascending, &mut |_, _| {
+    store.scan(&[], &[u8::MAX], ScanOrder::Ascending, &mut |_, _| {
         found = true;
         ControlFlow::Break(())
     })?;
@@ -364,12 +364,12 @@ async fn edge_identity(
     fixed: &FixedSettings<'_>,
 ) -> Result<(NodeIdentity, StartCheck), DaemonError> {
     let dir = &options.data_dir;
-    driftless_identity::settle(dir)?;
+    driftless_identity::finish_key_rotation(dir)?;
     if NodeIdentity::exists(dir) {
         return Ok(fixed.compare(NodeIdentity::load(dir)?));
     }
     let Some(text) = &options.join else { return Err(DaemonError::NotJoined(dir.clone())) };
-    let token = Token::parse(text)?;
+    let token = JoinToken::parse(text)?;
     fixed.check_token(&token)?;
     let named = match &token.spec().purpose {
         TokenPurpose::Edge { site: SitePattern::Named(site), .. } => Some(site.clone()),
@@ -382,7 +382,7 @@ async fn edge_identity(
 }
 
 /// The startup parameters that differ between a hub and an edge.
-struct Start {
+struct StartParameters {
     identity: NodeIdentity,
     kind: PeerKind,
     interest: Interest,
@@ -391,13 +391,13 @@ struct Start {
     advertise: Option<Advertise>,
     site: Option<(String, String)>,
     active: Option<Active>,
-    cluster: Option<Arc<driftless_api::ClusterLine>>,
-    keeping: Keeping,
+    cluster: Option<Arc<driftless_api::ClusterChannel>>,
+    keeping: ContentSetup,
     ping_every: Duration,
     scrub_within: Duration,
 }
 
-impl Start {
+impl StartParameters {
     async fn run(
         mut self,
         store: DiskStore,
@@ -405,14 +405,14 @@ impl Start {
         api: SocketAddr,
         data_dir: &Path,
     ) -> Result<Daemon, DaemonError> {
-        let time = Time::at_start(data_dir, &self.identity);
+        let time = NodeTime::at_start(data_dir, &self.identity);
         let api_certificate = ApiCertificate::load(data_dir, &self.identity)?;
         let renewals =
             Renewals::new(data_dir, time.is_guessed || (api_certificate.is_none() && !self.kind.is_hub()));
         let boot = new_boot(self.kind.is_hub())?;
         let local = PeerInfo { key: self.identity.author(), kind: self.kind, dialled: false };
         let key = &self.identity;
-        let config = Config { fleet: key.fleet, key: signing_key(&key.key), boot };
+        let config = ReplicaConfig { fleet: key.fleet, key: signing_key(&key.key), boot };
         // An edge writes entries in a separate writer epoch that is never fenced, because their history is kept.
         let further = match &key.authority {
             Some(authority) => Some((signing_key(authority), new_boot(local.kind.is_hub())?)),
@@ -427,11 +427,11 @@ impl Start {
         };
         let mut engine = EngineConfig::new(local, self.interest);
         engine.limits.rate_bytes_per_second = self.rate_limit.map(NonZeroU64::get);
-        let dead_within = quic::Pulse::silence_max(self.ping_every) + TWINS_AFTER;
+        let dead_within = quic::Pulse::silence_max(self.ping_every) + DUPLICATE_KEY_GRACE;
         engine.limits.twins_ms = u64::try_from(dead_within.as_millis()).unwrap_or(u64::MAX);
         let scrub_within = self.scrub_within;
         let (dir, store_engine) = (store.dir().to_owned(), store.engine());
-        let (handle, owner) = Handle::spawn("driftless-owner", move || -> Result<Node, OpenError> {
+        let (handle, owner) = Handle::spawn("driftless-owner", move || -> Result<DaemonNode, OpenError> {
             let mut replica = Replica::open(Box::new(store) as Box<dyn Store>, config)?;
             if let Some((key, boot)) = further {
                 replica.add_author(key, boot);
@@ -440,10 +440,10 @@ impl Start {
             if let Err(error) = edge::adopt_from_older_release(&mut replica) {
                 tracing::warn!(%error, "cannot check whether an older release applied the active configuration");
             }
-            let mut node = Node::new(replica, engine, scrub_within, Some(dir));
+            let mut node = DaemonNode::new(replica, engine, scrub_within, Some(dir));
             node.engine.offer_blobs();
             required.into_iter().for_each(|required| node.engine.require_scopes(required));
-            node.look_at_room();
+            node.check_disk_space();
             Ok(node)
         })?;
         let (check, advertise, name) = (self.check, self.advertise, self.identity.display_name());
@@ -454,7 +454,7 @@ impl Start {
         });
         let advertised = advertised.await.map_err(|stopped| DaemonError::Stopped(stopped.to_string()))??;
         self.identity = renewal::with_hosts(self.identity, &hosts_of(&advertised), data_dir)?;
-        if let (Some(_), Role::Hub { name, region }) = (&self.identity.authority, &self.identity.role) {
+        if let (Some(_), NodeRole::Hub { name, region }) = (&self.identity.authority, &self.identity.role) {
             let resource = hub_resource(name, region, &self.identity.author());
             let by = self.identity.principal().to_string();
             let key = self.identity.author();
@@ -473,7 +473,7 @@ impl Start {
             enrolled.await.map_err(|stopped| DaemonError::Stopped(stopped.to_string()))??;
         }
         let quic = local_address(&socket, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))?;
-        let accepting = endpoint::Accepting::new(&self.identity, &time.clock, self.ping_every)?;
+        let accepting = endpoint::AcceptConfigs::new(&self.identity, &time.clock, self.ping_every)?;
         let endpoint = endpoint::open(&self.identity, boot, &accepting, socket, quic)?;
         let listener = TcpListener::bind(api).await.map_err(|source| DaemonError::Listen {
             what: "the API",
@@ -485,18 +485,18 @@ impl Start {
         write_admin_kubeconfig(data_dir, &self.identity, &api_url(api))?;
         let (positions, deadline, tag, people) = handle
             .read_async(|node| {
-                (node.positions(), node.deadline(), node.replica.tag(), people::remembered(&node.replica))
+                (node.positions(), node.deadline(), node.replica.tag(), people::load(&node.replica))
             })
             .await
             .map_err(|stopped| DaemonError::Stopped(stopped.to_string()))?;
-        let credentials = handle.write_async(Node::credentials).await;
+        let credentials = handle.write_async(DaemonNode::credentials).await;
         let credentials = credentials.map_err(|stopped| DaemonError::Stopped(stopped.to_string()))??;
         let local = local_of(&self.identity, self.site, tag);
         let api_tls = https_server_config_with(&self.identity, api_certificate.as_ref(), &time.clock)?;
         let api_tls = watch::Sender::new(Arc::new(api_tls));
         let tls = api_tls.subscribe();
-        let Keeping { content, planner, wanted } = self.keeping;
-        let shared = Shared {
+        let ContentSetup { content, planner, wanted } = self.keeping;
+        let shared = RuntimeShared {
             identity: RwLock::new(Arc::new(self.identity)),
             reader: handle.reader().await.map_err(|stopped| DaemonError::Stopped(stopped.to_string()))?,
             endpoint,
@@ -512,21 +512,21 @@ impl Start {
             cluster: self.cluster,
             credentials,
             presences: RwLock::default(),
-            people: people?,
+            credential_usage: people?,
             notices: Notices::default(),
             time,
             renewals,
-            traffic: Traffic::default(),
+            traffic: LinkTraffic::default(),
             content,
             blob_links: BlobLinks::new(self.rate_limit),
-            looks: tokio::sync::Mutex::default(),
+            presence_refresh: tokio::sync::Mutex::default(),
             healed: watch::Sender::new(()),
             metrics: RwLock::default(),
         };
         let runtime = Runtime::new(handle, shared);
         let (stop, stopping) = watch::channel(false);
         let served = Api::new(Arc::new(runtime.clone()));
-        let server = Server {
+        let server = ApiServer {
             tls,
             identify: {
                 let runtime = runtime.clone();
@@ -539,10 +539,10 @@ impl Start {
         tasks.spawn(links::accept(runtime.clone()));
         tasks.spawn(tick(runtime.clone(), deadline));
         tasks.spawn(presence::watch(runtime.clone()));
-        tasks.spawn(maintenance::keep(runtime.clone()));
+        tasks.spawn(maintenance::run(runtime.clone()));
         tasks.spawn(compaction::remove_backups(data_dir.join(STORE_DIR)));
-        tasks.spawn(maintenance::content::keep(runtime.clone(), planner, wanted.subscribe(), scrub_within));
-        if matches!(runtime.identity().role, Role::Hub { .. }) {
+        tasks.spawn(maintenance::content::run(runtime.clone(), planner, wanted.subscribe(), scrub_within));
+        if matches!(runtime.identity().role, NodeRole::Hub { .. }) {
             tasks.spawn(maintenance::content::catalog::follow(runtime.clone(), served.clone(), wanted));
             tasks.spawn(maintenance::content::releasing::follow(runtime.clone()));
             tasks.spawn(override_expiry::watch(runtime.clone()));
@@ -566,17 +566,17 @@ async fn tick(runtime: Runtime, mut deadline: watch::Receiver<Option<std::time::
         };
         tokio::select! {
             changed = deadline.changed() => if changed.is_err() { return },
-            () = due => if runtime.owner.write_async(Node::tick).await.is_err() { return },
+            () = due => if runtime.owner.write_async(DaemonNode::tick).await.is_err() { return },
         }
     }
 }
 
-fn local_of(identity: &NodeIdentity, site: Option<(String, String)>, log_tag: u64) -> Local {
+fn local_of(identity: &NodeIdentity, site: Option<(String, String)>, log_tag: u64) -> ServingNode {
     let region = match &identity.role {
-        Role::Hub { region, .. } | Role::Edge { region, .. } => region.clone(),
+        NodeRole::Hub { region, .. } | NodeRole::Edge { region, .. } => region.clone(),
     };
     let namespace = site.as_ref().map_or_else(|| "default".to_owned(), |(namespace, _)| namespace.clone());
-    Local { node: identity.display_name(), site, region, namespace, fleet: identity.fleet, log_tag }
+    ServingNode { node: identity.display_name(), site, region, namespace, fleet: identity.fleet, log_tag }
 }
 
 fn signing_key(key: &SecretKey) -> SigningKey {
@@ -584,9 +584,9 @@ fn signing_key(key: &SecretKey) -> SigningKey {
 }
 
 /// Generates a new writer epoch. Those of edges are ordered by time, so that old ones can be fenced later.
-pub fn new_boot(is_hub: bool) -> Result<Boot, getrandom::Error> {
+pub fn new_boot(is_hub: bool) -> Result<WriterEpoch, getrandom::Error> {
     let mut random = [0; 16];
     getrandom::fill(&mut random)?;
     let [_, _, _, _, _, _, _, _, last @ ..] = random;
-    Ok(if is_hub { Boot::of_hub(random) } else { Boot::of_site(now_ms(), last) })
+    Ok(if is_hub { WriterEpoch::of_hub(random) } else { WriterEpoch::of_site(now_ms(), last) })
 }

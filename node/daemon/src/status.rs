@@ -12,13 +12,13 @@ use driftless_core::name::{Kind, Scope};
 use driftless_core::store::Store as _;
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::{catch_up, own_revocation};
-use driftless_sync::proto::{Condition, CutTarget, PeerKind, PeerStatus};
+use driftless_sync::proto::{CutTarget, PeerKind, PeerStatus, SyncCondition};
 use serde_json::{Value, json};
 
 use super::authority::decommission;
-use super::links::presence::{Presences, why_not_synced};
+use super::links::presence::{CachedPresence, why_not_synced};
 use super::links::{KnownHub, hubs};
-use super::owner::Node;
+use super::owner::DaemonNode;
 use super::{Runtime, maintenance};
 
 /// Maximum number of listed forks; the log has all of them.
@@ -32,7 +32,7 @@ impl Runtime {
             let now = now_ms();
             let engine_now = node.now_ms();
             let wall = |engine_ms: u64| now.saturating_sub(engine_now.saturating_sub(engine_ms));
-            let presences = Presences::of(node);
+            let presences = CachedPresence::of(node);
             let peers = node.engine.peers();
             let lags = lag::lags(node, &peers, now);
             let row = |peer: &PeerStatus| {
@@ -114,7 +114,7 @@ impl Runtime {
 }
 
 /// Returns the status row of another hub, including when it was last seen.
-fn hub_row(presences: &Presences, hub: &KnownHub) -> Value {
+fn hub_row(presences: &CachedPresence, hub: &KnownHub) -> Value {
     let heard = hub.key.and_then(|key| presences.hub(key));
     let heard_ms = heard.map(|(heard_ms, _)| heard_ms);
     let is_connected = heard.is_some_and(|(_, is_connected)| is_connected);
@@ -122,7 +122,7 @@ fn hub_row(presences: &Presences, hub: &KnownHub) -> Value {
     json!({"name": hub.name, "region": hub.region, "phase": phase, "lastHeard": heard_ms})
 }
 
-fn peer_row(node: &Node, peer: &PeerStatus, wall: &impl Fn(u64) -> u64) -> Value {
+fn peer_row(node: &DaemonNode, peer: &PeerStatus, wall: &impl Fn(u64) -> u64) -> Value {
     let region = match &peer.peer.kind {
         PeerKind::Hub { region, .. } => Some(region.clone()),
         PeerKind::Site { .. } => None,
@@ -150,7 +150,7 @@ fn why_not_connected(peer: &PeerStatus) -> Option<String> {
 }
 
 /// Returns the `NoHub` condition, with the last known reason, if the edge's site has no uplink.
-fn no_hub(node: &Node) -> Option<Value> {
+fn no_hub(node: &DaemonNode) -> Option<Value> {
     let peers = node.engine.peers();
     let hubs = peers.iter().filter(|peer| peer.peer.kind.is_hub());
     let last = hubs.max_by_key(|peer| peer.since_ms);
@@ -162,28 +162,32 @@ fn no_hub(node: &Node) -> Option<Value> {
     (!node.engine.site_has_uplink()).then(|| json!({"type": "NoHub", "message": message}))
 }
 
-fn conditions(node: &Node, is_hub: bool) -> Vec<Value> {
-    let told = node.engine.conditions().iter().map(condition_json);
-    let waits = catch_up::waits(&node.replica).map(|why| why.map(str::to_owned));
+fn conditions(node: &DaemonNode, is_hub: bool) -> Vec<Value> {
+    let conditions = node.engine.conditions().iter().map(condition_json);
+    let waits = catch_up::write_block_reason(&node.replica).map(|why| why.map(str::to_owned));
     let waits = waits.unwrap_or_else(|error| Some(error.to_string()));
     let waits = waits.map(|message| json!({"type": "Restored", "message": message}));
-    let revoked = own_revocation::why(&node.replica).unwrap_or_else(|error| Some(error.to_string()));
+    let revoked =
+        own_revocation::revocation_message(&node.replica).unwrap_or_else(|error| Some(error.to_string()));
     let revoked = revoked.map(|message| json!({"type": "Revoked", "message": message}));
     let risk = node.replica.store().power_loss_risk();
     let risk = risk.map(|risk| json!({"type": "NotDurable", "message": risk.to_string()}));
-    let told = revoked
+    let conditions = revoked
         .into_iter()
-        .chain(told)
+        .chain(conditions)
         .chain(risk)
         .chain(maintenance::conditions(node))
         .chain(decommission::conditions(node));
-    let told = told.chain(waits).chain(refusals::condition(node)).chain(forks(node));
-    told.chain(crate::enrolment::time::condition()).chain(if is_hub { None } else { no_hub(node) }).collect()
+    let conditions = conditions.chain(waits).chain(refusals::condition(node)).chain(forks(node));
+    conditions
+        .chain(crate::enrolment::time::condition())
+        .chain(if is_hub { None } else { no_hub(node) })
+        .collect()
 }
 
 /// Returns a `Forked` condition for each forked chain. Forks are recorded in the log, so every node that stores the
 /// scope reports them.
-fn forks(node: &Node) -> impl Iterator<Item = Value> {
+fn forks(node: &DaemonNode) -> impl Iterator<Item = Value> {
     node.replica.authority().forks().take(FORKS_SHOWN_MAX).map(|(scope, chain, place)| {
         let who = node_of(&node.replica, &chain.author);
         let own = if chain.author == node.replica.author() { "; a copy of this node is running: stop the copy and restart this node" } else { "; a copy of that node is running, or its key was stolen: stop the copy, or revoke the key" };
@@ -201,16 +205,16 @@ fn forks(node: &Node) -> impl Iterator<Item = Value> {
     })
 }
 
-fn condition_json(condition: &Condition) -> Value {
+fn condition_json(condition: &SyncCondition) -> Value {
     match condition {
-        Condition::OwnHistoryRecovered { author, boot, scope, events } => json!({
+        SyncCondition::OwnHistoryRecovered { author, boot, scope, events } => json!({
             "type": "OwnHistoryRecovered",
             "message": format!(
                 "peers held {events} events of this node in {scope} (boot {boot}) that its own disk did not, because the disk was lost, restored or rolled back; the node fetched them"
             ),
             "author": author.to_string(),
         }),
-        Condition::SameKeyTwice { key } => json!({
+        SyncCondition::SameKeyTwice { key } => json!({
             "type": "SameKeyTwice",
             "message": "two live nodes use one key, because a data directory was copied: stop the copy and restart the original. If you cannot stop the copy, give the original a new key (`driftless rekey --stolen`)",
             "author": key.to_string(),

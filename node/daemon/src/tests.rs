@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
 use driftless_identity::{
-    NodeIdentity, PeerIdentity, SigningRequest, Token, encode_certificates, https_client_config,
+    JoinToken, NodeIdentity, PeerIdentity, SigningRequest, encode_certificates, https_client_config,
 };
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ fn document() -> Document {
 }
 
 async fn put(node: &Daemon, resource: Value) {
-    let write = Write::new(document(), ChangeRequest::Put(resource), "ann", clock::now_ms());
+    let write = DocumentWrite::new(document(), ChangeRequest::Put(resource), "ann", clock::now_ms());
     node.runtime()
         .owner
         .write_async(move |node| node.replica.write(write).map(|_| ()))
@@ -62,7 +62,7 @@ async fn put(node: &Daemon, resource: Value) {
 }
 
 /// Waits until the test profile at a node has this value of `replicas`, checking after each commit.
-async fn shows(node: &Daemon, replicas: u64) {
+async fn wait_for_replicas(node: &Daemon, replicas: u64) {
     let mut positions = node.runtime().positions();
     let shown = async {
         loop {
@@ -79,7 +79,7 @@ async fn shows(node: &Daemon, replicas: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_hubs_and_an_edge_join_sync_and_come_back() {
+async fn hubs_and_edge_join_sync_and_restart() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
     let first = hub(&path("hub-1"), "hub-1", None).await;
@@ -88,24 +88,24 @@ async fn two_hubs_and_an_edge_join_sync_and_come_back() {
     let join = token(&first, json!({"role": "edge", "site": "store-01", "labels": {"class": "store"}})).await;
     let joined = edge(&path("edge"), Some(join)).await;
     put(&first, profile(2)).await;
-    shows(&joined, 2).await;
-    shows(&second, 2).await;
+    wait_for_replicas(&joined, 2).await;
+    wait_for_replicas(&second, 2).await;
     put(&second, profile(3)).await;
-    shows(&joined, 3).await;
+    wait_for_replicas(&joined, 3).await;
     second.stop().await.unwrap();
     joined.stop().await.unwrap();
     put(&first, profile(4)).await;
     let second = hub(&path("hub-2"), "hub-2", None).await;
     let joined = edge(&path("edge"), None).await;
-    shows(&second, 4).await;
-    shows(&joined, 4).await;
+    wait_for_replicas(&second, 4).await;
+    wait_for_replicas(&joined, 4).await;
     for daemon in [first, second, joined] {
         daemon.stop().await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_node_that_cannot_start_names_the_next_step() {
+async fn start_errors_name_the_remedy() {
     let dir = tempfile::tempdir().unwrap();
     let lost = start_edge(EdgeOptions::new(dir.path().join("new"))).await.err().unwrap();
     assert!(lost.to_string().contains("--join"), "{lost}");
@@ -172,7 +172,7 @@ async fn add_sites(hub: &Daemon) {
 }
 
 /// Waits until a condition holds at a hub, checking after each of its commits.
-async fn comes_to(hub: &Daemon, is_so: impl Fn(&node::Node) -> bool + Send + Sync + Clone + 'static) {
+async fn wait_until(hub: &Daemon, is_so: impl Fn(&node::DaemonNode) -> bool + Send + Sync + Clone + 'static) {
     let mut positions = hub.runtime().positions();
     let so = async {
         loop {
@@ -187,8 +187,8 @@ async fn comes_to(hub: &Daemon, is_so: impl Fn(&node::Node) -> bool + Send + Syn
 }
 
 /// Waits until all sites are valid at a hub, and the revocation state of `writer` is `is_revoked`.
-async fn holds_all_sites(hub: &Daemon, writer: Author, is_revoked: bool) {
-    comes_to(hub, move |node| {
+async fn wait_for_all_sites(hub: &Daemon, writer: Author, is_revoked: bool) {
+    wait_until(hub, move |node| {
         let listed = node.replica.names(Kind::Site, None, &Default::default()).len();
         (listed, node.replica.authority().is_revoked(&writer)) == (sites(), is_revoked)
     })
@@ -202,7 +202,7 @@ async fn holds_all_sites(hub: &Daemon, writer: Author, is_revoked: bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "second tier: large"]
-async fn events_of_a_hub_at_thousands_of_sites_stand_when_its_key_is_revoked() {
+async fn revoking_a_hub_keeps_its_events_at_thousands_of_sites_valid() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("hub-1");
     let us = dir.path().join("hub-2");
@@ -212,17 +212,17 @@ async fn events_of_a_hub_at_thousands_of_sites_stand_when_its_key_is_revoked() {
     let second = hub(&us, "hub-2", Some(join.clone())).await;
     let old = second.runtime().identity();
     let own = old.author();
-    comes_to(&second, move |node| node.replica.authority().is_enrolled(&own)).await;
+    wait_until(&second, move |node| node.replica.authority().is_enrolled(&own)).await;
     add_sites(&second).await;
-    holds_all_sites(&first, old.author(), false).await;
+    wait_for_all_sites(&first, old.author(), false).await;
 
     // After rotating its key, the hub requests the old key's revocation in several parts.
-    join_again(&us, &old, &Token::parse(&join).unwrap(), false).await.unwrap();
+    join_again(&us, &old, &JoinToken::parse(&join).unwrap(), false).await.unwrap();
     second.stop().await.unwrap();
     let second = hub(&us, "hub-2", None).await;
     assert_ne!(second.runtime().identity().author(), old.author());
-    holds_all_sites(&first, old.author(), true).await;
-    holds_all_sites(&second, old.author(), true).await;
+    wait_for_all_sites(&first, old.author(), true).await;
+    wait_for_all_sites(&second, old.author(), true).await;
 
     // An operator revokes the key too, once with the authority's key on the hub, and once offline.
     let key = old.author().to_string();
@@ -233,9 +233,9 @@ async fn events_of_a_hub_at_thousands_of_sites_stand_when_its_key_is_revoked() {
     assert!(request.sentences().unwrap().len() > 2);
     let authority = first.runtime().identity().authority.clone().unwrap();
     let answer = json!(request.sign(&authority, clock::now_seconds()).unwrap());
-    second.runtime().take_signed(answer, "ann".to_owned()).await.unwrap();
+    second.runtime().import_signed(answer, "ann".to_owned()).await.unwrap();
     for hub in [&first, &second] {
-        holds_all_sites(hub, old.author(), true).await;
+        wait_for_all_sites(hub, old.author(), true).await;
     }
     first.stop().await.unwrap();
     second.stop().await.unwrap();

@@ -16,9 +16,12 @@ use std::collections::BTreeMap;
 use driftless_core::ids::Author;
 use driftless_core::name::Kind;
 use driftless_core::store::StoreError;
-use driftless_sync::proto::{Engine, PeerKind, PeerState};
+use driftless_sync::proto::{PeerKind, PeerState, SyncEngine};
 
-use crate::held::Held;
+use crate::node_replica::NodeReplica;
+
+#[doc(hidden)]
+pub use crate::compat::catch_up::*;
 
 /// Key of the local record that marks the node as catching up. Its value is empty until a complete bundle arrives, and
 /// then records whether a hub or a site created it.
@@ -27,58 +30,58 @@ const BY_HUB: &[u8] = b"hub";
 const BY_SITE: &[u8] = b"site";
 
 /// Marks the node as restored from a snapshot, so that it rejects writes until it has caught up.
-pub fn note(held: &mut Held) -> Result<(), StoreError> {
-    held.set_local(KEY, Some(vec![]))
+pub fn mark_restored(replica: &mut NodeReplica) -> Result<(), StoreError> {
+    replica.set_local(KEY, Some(vec![]))
 }
 
 /// Returns an explanation if the node rejects writes because it is still catching up. Costs one store read.
-pub fn waits(held: &Held) -> Result<Option<&'static str>, StoreError> {
+pub fn write_block_reason(replica: &NodeReplica) -> Result<Option<&'static str>, StoreError> {
     let why = "this node was restored from a snapshot, and takes no changes until it has fetched its own \
                later events from a hub (the only hub of a fleet fetches them from the sites); `driftless peers` \
                shows its links. If no peer is left that has them, restore the node again with `--alone`";
-    Ok(held.local(KEY)?.map(|_| why))
+    Ok(replica.local(KEY)?.map(|_| why))
 }
 
 /// Records that the node has imported a complete bundle and now has everything that its creator had. This counts as
 /// being in sync with that peer.
-pub fn carried(held: &mut Held, maker: &PeerKind) -> Result<(), StoreError> {
-    match held.local(KEY)? {
-        Some(_) => held.set_local(KEY, Some(if maker.is_hub() { BY_HUB } else { BY_SITE }.to_vec())),
+pub fn record_bundle(replica: &mut NodeReplica, maker: &PeerKind) -> Result<(), StoreError> {
+    match replica.local(KEY)? {
+        Some(_) => replica.set_local(KEY, Some(if maker.is_hub() { BY_HUB } else { BY_SITE }.to_vec())),
         None => Ok(()),
     }
 }
 
 /// Ends the catch-up once this node has all events of the required peers. Returns true if it ended in this call.
-pub fn look(held: &mut Held, engine: &Engine) -> Result<bool, StoreError> {
-    let Some(carried) = held.local(KEY)? else { return Ok(false) };
-    let has_others = has_other_hubs(held)?;
+pub fn try_finish(replica: &mut NodeReplica, engine: &SyncEngine) -> Result<bool, StoreError> {
+    let Some(carried) = replica.local(KEY)? else { return Ok(false) };
+    let has_others = has_other_hubs(replica)?;
     let mut peers = engine.peers();
     peers.retain(|peer| peer.session.is_some() && (peer.peer.kind.is_hub() || !has_others));
-    let shown: BTreeMap<Author, _> =
+    let peer_acknowledged: BTreeMap<Author, _> =
         engine.acknowledged().map(|(peer, vectors)| (peer.key, vectors)).collect();
     // If an in-sync peer sent no version vector for a scope, both sides have the same events in it.
-    let mut whole = peers.iter().map(|peer| {
-        let mut vectors = shown.get(&peer.peer.key).into_iter().flatten();
+    let mut caught_up_with = peers.iter().map(|peer| {
+        let mut vectors = peer_acknowledged.get(&peer.peer.key).into_iter().flatten();
         peer.state == PeerState::InSync
             && vectors.all(|(scope, theirs)| {
-                let own = held.vector(scope);
+                let own = replica.vector(scope);
                 theirs.iter().all(|(chain, head)| own.covers(&chain, head.seq))
             })
     });
-    let has_come = if has_others {
-        carried == BY_HUB || whole.any(|is| is)
+    let is_caught_up = if has_others {
+        carried == BY_HUB || caught_up_with.any(|is| is)
     } else {
-        (carried == BY_SITE || !peers.is_empty()) && whole.all(|is| is)
+        (carried == BY_SITE || !peers.is_empty()) && caught_up_with.all(|is| is)
     };
-    if has_come {
-        held.set_local(KEY, None)?;
+    if is_caught_up {
+        replica.set_local(KEY, None)?;
     }
-    Ok(has_come)
+    Ok(is_caught_up)
 }
 
 /// Returns whether the fleet has another hub whose key was not revoked.
-fn has_other_hubs(held: &Held) -> Result<bool, StoreError> {
-    let hubs = held.list(Kind::Hub, None, &BTreeMap::new())?;
+fn has_other_hubs(replica: &NodeReplica) -> Result<bool, StoreError> {
+    let hubs = replica.list(Kind::Hub, None, &BTreeMap::new())?;
     let mut keys = hubs.iter().filter_map(|hub| hub.resource["spec"]["key"].as_str()?.parse::<Author>().ok());
-    Ok(keys.any(|key| key != held.author() && !held.authority().is_revoked(&key)))
+    Ok(keys.any(|key| key != replica.author() && !replica.authority().is_revoked(&key)))
 }

@@ -15,7 +15,7 @@ static CORRECTION: RwLock<Option<Correction>> = RwLock::new(None);
 /// A clock offset, stored as the same instant by the hub's clock, the system clock and the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 struct Correction {
-    told_ms: u64,
+    hub_ms: u64,
     machine_ms: u64,
     at: Instant,
 }
@@ -24,7 +24,7 @@ impl Correction {
     /// Returns the corrected time, or `None` if the system clock has jumped since the correction.
     fn time_ms(self, machine_ms: u64, elapsed: Duration) -> Option<u64> {
         let expected_ms = self.machine_ms.saturating_add(milliseconds(elapsed));
-        let time_ms = self.told_ms.saturating_add(machine_ms).saturating_sub(self.machine_ms);
+        let time_ms = self.hub_ms.saturating_add(machine_ms).saturating_sub(self.machine_ms);
         (machine_ms.abs_diff(expected_ms) <= TOLERANCE_MS).then_some(time_ms)
     }
 }
@@ -50,11 +50,11 @@ pub fn machine_ms() -> u64 {
 /// Sets the process's clock offset from a hub's time. Returns whether the system clock is off by more than
 /// [`TOLERANCE_MS`].
 #[expect(clippy::disallowed_methods, reason = "shell: reads the clock")]
-pub fn correct(told_ms: u64) -> bool {
+pub fn correct(hub_ms: u64) -> bool {
     let machine_ms = machine_ms();
-    let is_wrong = machine_ms.abs_diff(told_ms) > TOLERANCE_MS;
+    let is_wrong = machine_ms.abs_diff(hub_ms) > TOLERANCE_MS;
     *CORRECTION.write().unwrap_or_else(PoisonError::into_inner) =
-        is_wrong.then(|| Correction { told_ms, machine_ms, at: Instant::now() });
+        is_wrong.then(|| Correction { hub_ms, machine_ms, at: Instant::now() });
     is_wrong
 }
 
@@ -68,12 +68,12 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any instant will do")]
-    fn a_difference_lasts_until_the_clock_is_set() {
-        let (told_ms, hour) = (1_790_000_000_000, Duration::from_secs(3_600));
+    fn offset_applies_until_system_clock_is_set() {
+        let (hub_ms, hour) = (1_790_000_000_000, Duration::from_secs(3_600));
         for machine_ms in [0, 4_070_000_000_000] {
-            let correction = Correction { told_ms, machine_ms, at: Instant::now() };
-            assert_eq!(correction.time_ms(machine_ms + 3_600_000, hour), Some(told_ms + 3_600_000));
-            assert_eq!(correction.time_ms(told_ms + 3_600_000, hour), None);
+            let correction = Correction { hub_ms, machine_ms, at: Instant::now() };
+            assert_eq!(correction.time_ms(machine_ms + 3_600_000, hour), Some(hub_ms + 3_600_000));
+            assert_eq!(correction.time_ms(hub_ms + 3_600_000, hour), None);
         }
     }
 }

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_without_finalizers_is_due() {
+    fn marked_resource_without_finalizers_is_due() {
         let of = |annotations: Value| json!({"metadata": {"annotations": annotations}});
         let mark = "meta.driftless.dev/deletion";
         assert!(is_due(&of(json!({mark: "2026-11-22T14:00:00Z", "a": "b"}))));

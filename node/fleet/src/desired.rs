@@ -9,12 +9,15 @@ use std::collections::BTreeSet;
 
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::replica::{Replica, ReplicaView};
-use driftless_core::resolve::{Cluster, Inputs, Resolution, resolve, resolve_with_cluster};
+use driftless_core::resolve::{Inputs, Resolution, ResolvedCluster, resolve, resolve_with_cluster};
 use driftless_core::store::StoreError;
 use driftless_sync::proto::RequiredScopes;
 use serde_json::Value;
 
-use crate::inputs::{NamespaceInputs, Relevant, SiteFacts};
+use crate::inputs::{NamespaceInputs, RelevantObjects, SiteFacts};
+
+#[doc(hidden)]
+pub use crate::compat::desired::*;
 
 /// Maximum number of apps that a site's nodes replicate, chosen in name order. Further apps are missing from
 /// resolution.
@@ -22,7 +25,7 @@ const APPS_MAX: usize = 1_024;
 
 /// A site's desired configuration, and the scopes that its nodes must replicate.
 #[derive(Debug, Clone)]
-pub struct Survey {
+pub struct SiteSurvey {
     /// The site and its desired configuration; `None` if the site is not in this node's replica.
     pub site: Option<(SiteFacts, Resolution)>,
     /// The scopes that the node must replicate.
@@ -31,13 +34,13 @@ pub struct Survey {
 
 /// By-products of resolving a site, used for prefetching content and for the site's cluster.
 #[derive(Debug, Clone)]
-pub struct Background {
+pub struct SurveyDetails {
     /// The profiles, overrides, apps and releases that may affect the site.
     pub inputs: NamespaceInputs,
     /// The configuration that the site will have after the next rollout waves, if any of them includes it.
     pub next: Option<Resolution>,
     /// The resolved settings for the site's Kubernetes cluster.
-    pub cluster: Cluster,
+    pub cluster: ResolvedCluster,
 }
 
 /// Resolves a site's desired configuration and determines the scopes that it needs.
@@ -49,27 +52,27 @@ pub struct Background {
 /// selector hides which profiles apply, the apps of every candidate profile are included, so the node keeps its
 /// catalog.
 pub fn survey(
-    held: &Replica,
+    replica: &Replica,
     namespace: &str,
     site: &str,
-    relevant: &mut Relevant,
-) -> Result<Survey, StoreError> {
-    survey_with_inputs(held, namespace, site, relevant).map(|(survey, _)| survey)
+    relevant: &mut RelevantObjects,
+) -> Result<SiteSurvey, StoreError> {
+    survey_with_inputs(replica, namespace, site, relevant).map(|(survey, _)| survey)
 }
 
 /// Like [`survey`], but also returns the [`SurveyDetails`] if the site exists.
 pub fn survey_with_inputs(
-    held: &Replica,
+    replica: &Replica,
     namespace: &str,
     site: &str,
-    relevant: &mut Relevant,
-) -> Result<(Survey, Option<Background>), StoreError> {
-    survey_in(&held.latest(), namespace, site, relevant)
+    relevant: &mut RelevantObjects,
+) -> Result<(SiteSurvey, Option<SurveyDetails>), StoreError> {
+    survey_in(&replica.latest(), namespace, site, relevant)
 }
 
 /// Returns a callback with which the sync engine determines the scopes that a site needs in a given replica view.
 pub fn required_scopes(namespace: String, site: String) -> RequiredScopes {
-    let (mut relevant, mut scopes) = (Relevant::default(), BTreeSet::new());
+    let (mut relevant, mut scopes) = (RelevantObjects::default(), BTreeSet::new());
     Box::new(move |view| {
         if !relevant.passes_over_in(view) {
             match survey_in(view, &namespace, &site, &mut relevant) {
@@ -84,23 +87,23 @@ pub fn required_scopes(namespace: String, site: String) -> RequiredScopes {
 
 /// Like [`survey_with_inputs`], but in a view of the replica. An edge applies the result for [`Replica::complete`].
 pub fn survey_in(
-    held: &ReplicaView<'_>,
+    replica: &ReplicaView<'_>,
     namespace: &str,
     site: &str,
-    relevant: &mut Relevant,
-) -> Result<(Survey, Option<Background>), StoreError> {
+    relevant: &mut RelevantObjects,
+) -> Result<(SiteSurvey, Option<SurveyDetails>), StoreError> {
     let own = Scope::site(namespace, site);
     let mut interest: BTreeSet<Scope> = [Scope::fleet(), Scope::profiles(namespace), own].into();
     let entries = Scope::entries(namespace, site);
-    if held.replica().documents_in(&entries) > 0 {
+    if replica.replica().documents_in(&entries) > 0 {
         interest.insert(entries);
     }
     let facts = match Document::new(Kind::Site, namespace, site) {
-        Ok(document) => SiteFacts::collect_in(held, &document)?,
+        Ok(document) => SiteFacts::collect_in(replica, &document)?,
         Err(_) => None,
     };
-    let Some(facts) = facts else { return Ok((Survey { site: None, interest }, None)) };
-    let collected = NamespaceInputs::collect_in(held, &facts, relevant)?;
+    let Some(facts) = facts else { return Ok((SiteSurvey { site: None, interest }, None)) };
+    let collected = NamespaceInputs::collect_in(replica, &facts, relevant)?;
     let inputs = collected.inputs(&facts);
     let (resolution, cluster) = resolve_with_cluster(&inputs);
     // An invalid name has no scope; resolution reports the error.
@@ -113,17 +116,17 @@ pub fn survey_in(
         next
     });
     Ok((
-        Survey { site: Some((facts, resolution)), interest },
-        Some(Background { inputs: collected, next, cluster }),
+        SiteSurvey { site: Some((facts, resolution)), interest },
+        Some(SurveyDetails { inputs: collected, next, cluster }),
     ))
 }
 
 fn wanted_apps<'i>(inputs: &Inputs<'i>, resolution: &Resolution) -> BTreeSet<&'i str> {
     let unknown = resolution.failed.is_some() && resolution.profiles.is_empty();
     let profile = |name: &str| resolution.profiles.iter().any(|matched| matched.name == name);
-    let exception = |name: &str| resolution.overrides.iter().any(|applied| applied == name);
+    let is_applied_override = |name: &str| resolution.overrides.iter().any(|applied| applied == name);
     let profiles = inputs.profiles.iter().filter(|object| unknown || profile(object.name));
-    let overrides = inputs.overrides.iter().filter(|object| unknown || exception(object.name));
+    let overrides = inputs.overrides.iter().filter(|object| unknown || is_applied_override(object.name));
     profiles.chain(overrides).flat_map(|object| apps_of(object.spec)).collect()
 }
 

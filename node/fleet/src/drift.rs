@@ -4,19 +4,22 @@
 use std::sync::Arc;
 
 use driftless_core::json::canonical::same_value;
-use driftless_core::resolve::path::Path;
+use driftless_core::resolve::path::ValuePath;
 use driftless_core::schema::objects::field_at;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::window::setting;
 
+#[doc(hidden)]
+pub use crate::compat::drift::*;
+
 /// Profile annotation that sets drift modes, such as `Inform, net=Enforce, pos.debug=Ignore`.
 pub const MODES: &str = "driftless.dev/drift";
 
 /// How an edge handles drift.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mode {
+pub enum DriftMode {
     /// The edge reports the drift and restores the desired value.
     #[default]
     Enforce,
@@ -28,7 +31,7 @@ pub enum Mode {
 
 /// One value whose observed state differs from the active configuration.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Difference {
+pub struct ConfigDrift {
     /// Where the drift was observed: a file name, or `check`.
     pub source: &'static str,
     /// Path of the value, starting with `values` or `apps`. Empty if the source differs as a whole.
@@ -43,8 +46,8 @@ pub struct Difference {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Rules {
     /// Default mode for the values that the profile sets.
-    own: Option<Mode>,
-    paths: Vec<(Path, Mode)>,
+    own: Option<DriftMode>,
+    paths: Vec<(ValuePath, DriftMode)>,
 }
 
 /// A site's drift modes: each of its profiles with that profile's rules, highest priority first.
@@ -79,7 +82,7 @@ impl Modes {
     ///
     /// The highest profile that has a rule for the path or sets its value decides. Otherwise the highest profile with a
     /// default mode does.
-    pub fn at(&self, keys: &[String]) -> Mode {
+    pub fn at(&self, keys: &[String]) -> DriftMode {
         let path = keys.split_first().filter(|(part, _)| *part == "values").map(|(_, path)| path);
         let decided = self.0.iter().find_map(|(rules, profile)| {
             let named = rules.named(path?);
@@ -93,7 +96,7 @@ impl Modes {
     ///
     /// The highest profile that has a rule for the field or sets it decides, and otherwise the highest one that lists
     /// the app.
-    pub fn in_cluster(&self, app: &str, object: &str, field: &[String]) -> Option<Mode> {
+    pub fn in_cluster(&self, app: &str, object: &str, field: &[String]) -> Option<DriftMode> {
         let path = [&[object.to_owned()], field].concat();
         let by_field = self.0.iter().find_map(|(rules, profile)| {
             let sets = profile["spec"]["objects"].get(object).and_then(|object| field_at(object, field));
@@ -108,7 +111,7 @@ impl Modes {
 
 impl Rules {
     /// Returns the mode of the rule with the longest prefix of `path`.
-    fn named(&self, path: &[String]) -> Option<Mode> {
+    fn named(&self, path: &[String]) -> Option<DriftMode> {
         let named = self.paths.iter().filter(|(above, _)| path.starts_with(above.keys()));
         named.max_by_key(|(above, _)| above.keys().len()).map(|(_, mode)| *mode)
     }
@@ -116,9 +119,9 @@ impl Rules {
     /// Parses the annotation [`MODES`].
     pub fn parse(text: &str) -> Result<Self, String> {
         let mode = |word: &str| match word.trim().to_lowercase().as_str() {
-            "enforce" => Ok(Mode::Enforce),
-            "inform" => Ok(Mode::Inform),
-            "ignore" => Ok(Mode::Ignore),
+            "enforce" => Ok(DriftMode::Enforce),
+            "inform" => Ok(DriftMode::Inform),
+            "ignore" => Ok(DriftMode::Ignore),
             _ => Err(format!(
                 "{word:?} is none of Enforce, Inform and Ignore; write \"Inform, net.policy=Enforce\""
             )),
@@ -128,7 +131,7 @@ impl Rules {
             match rule.rsplit_once('=') {
                 None => rules.own = Some(mode(rule)?),
                 Some((path, word)) => {
-                    let path = Path::parse(path.trim())
+                    let path = ValuePath::parse(path.trim())
                         .map_err(|error| format!("{path:?} is not a path: {error}"))?;
                     rules.paths.push((path, mode(word)?));
                 }
@@ -138,7 +141,7 @@ impl Rules {
     }
 }
 
-impl Difference {
+impl ConfigDrift {
     /// Creates a drift entry for a source that differs as a whole.
     pub fn whole(source: &'static str) -> Self {
         Self { source, keys: vec![], desired: None, observed: None }
@@ -156,7 +159,7 @@ impl Difference {
     /// Returns the path for display: `pos.replicas`, `app pos.version`, or an empty string for a whole source.
     pub fn path(&self) -> String {
         let Some((part, keys)) = self.keys.split_first() else { return String::new() };
-        let path = Path::new(keys).map_or_else(|_| keys.join("."), |path| path.to_string());
+        let path = ValuePath::new(keys).map_or_else(|_| keys.join("."), |path| path.to_string());
         if part == "apps" { format!("app {path}") } else { path }
     }
 
@@ -178,7 +181,7 @@ fn compare(
     keys: &mut Vec<String>,
     desired: Option<&Value>,
     observed: Option<&Value>,
-    found: &mut Vec<Difference>,
+    found: &mut Vec<ConfigDrift>,
 ) {
     let mut below = |key: &String, desired, observed| {
         keys.push(key.clone());
@@ -196,7 +199,7 @@ fn compare(
         }
         (Some(desired), Some(observed)) if same_value(desired, observed) => {}
         (None, None) => {}
-        _ => found.push(Difference {
+        _ => found.push(ConfigDrift {
             source,
             keys: keys.clone(),
             desired: desired.cloned(),
@@ -222,27 +225,27 @@ mod tests {
             profile("", json!({"net": {"policy": "deny"}, "pos": {"tills": 2}})),
         ]);
         for (path, mode) in [
-            ("values.pos.tills", Mode::Inform),
-            ("values.pos.log.level", Mode::Ignore),
-            ("values.pos.log.audit", Mode::Enforce),
-            ("values.net.policy", Mode::Enforce),
-            ("values.added", Mode::Inform),
+            ("values.pos.tills", DriftMode::Inform),
+            ("values.pos.log.level", DriftMode::Ignore),
+            ("values.pos.log.audit", DriftMode::Enforce),
+            ("values.net.policy", DriftMode::Enforce),
+            ("values.added", DriftMode::Inform),
         ] {
-            assert_eq!(modes.at(Path::parse(path).unwrap().keys()), mode, "{path}");
+            assert_eq!(modes.at(ValuePath::parse(path).unwrap().keys()), mode, "{path}");
         }
-        assert_eq!(Modes::of(&[]).at(&[]), Mode::Enforce);
+        assert_eq!(Modes::of(&[]).at(&[]), DriftMode::Enforce);
         assert!(Rules::parse("pos=Report").is_err());
     }
 
     #[test]
-    fn the_differences_lead_from_the_desired_to_the_observed() {
+    fn applying_differences_turns_desired_into_observed() {
         let mut desired =
             json!({"values": {"a": {"b": 1, "c": [1], "d": 2}}, "apps": {"pos": {"version": "1"}}});
         let observed =
             json!({"values": {"a": {"c": [1, 2], "d": 2}, "e": {"f": 1}}, "apps": {"pos": {"version": "2"}}});
-        let found = Difference::between("config.json", &desired, &observed);
+        let found = ConfigDrift::between("config.json", &desired, &observed);
         assert_eq!(
-            found.iter().map(Difference::path).collect::<Vec<_>>(),
+            found.iter().map(ConfigDrift::path).collect::<Vec<_>>(),
             ["a.b", "a.c", "e", "app pos.version"]
         );
         found.iter().for_each(|difference| difference.keep_in(&mut desired));

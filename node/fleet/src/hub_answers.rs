@@ -2,6 +2,9 @@
 
 use driftless_sync::proto::PeerDelivery;
 
+#[doc(hidden)]
+pub use crate::compat::hub_answers::*;
+
 /// Name and region of a hub.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HubName {
@@ -13,16 +16,16 @@ pub struct HubName {
 
 /// One hub's response to a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Told<T> {
+pub struct HubResponse<T> {
     /// The responding hub. In a list of responses, the local node comes first.
     pub hub: HubName,
     /// The response, or the reason why there is none.
-    pub said: Result<T, Silence>,
+    pub said: Result<T, HubUnavailable>,
 }
 
 /// Reason why a hub did not respond to a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Silence {
+pub enum HubUnavailable {
     /// This node has no session with the hub.
     NotConnected {
         /// Time without a session, in milliseconds; `None` if there was none since this node started.
@@ -46,5 +49,5 @@ pub struct Deliveries {
     /// Deliveries between the queried node and the other hubs.
     pub hubs: Vec<PeerDelivery>,
     /// Deliveries to the nodes of sites, as each hub reports them.
-    pub sites: Vec<Told<Vec<PeerDelivery>>>,
+    pub sites: Vec<HubResponse<Vec<PeerDelivery>>>,
 }

@@ -20,42 +20,45 @@ use std::sync::Arc;
 use driftless_core::document::DocumentState;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, ReplicaView, View};
-use driftless_core::resolve::moves::{Move, Moves};
-use driftless_core::resolve::{Inputs, ObjectInput, Reach, Reaching, SiteInput, Subject};
+use driftless_core::resolve::moves::{RolloutMove, RolloutMoves};
+use driftless_core::resolve::{Inputs, ObjectInput, SelectorIndex, SelectorReach, SiteAttributes, SiteInput};
 use driftless_core::store::StoreError;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::override_expiry::lifetime_end;
 use crate::site_reports::TAKEN_UP;
-use object::Object;
-use one_site::ForOthers;
+use object::InputObject;
+use one_site::OtherSitesFilter;
 
-pub use as_of::{Forgotten, PastDocuments};
-pub use one_site::Relevant;
+pub use as_of::{HistoryCompacted, PastDocuments};
+pub use one_site::RelevantObjects;
 pub use pinned_revisions::pin;
 pub(crate) use pinned_revisions::spec_at;
-pub use pinned_revisions::{Pins, applying_state, state_at};
+pub use pinned_revisions::{PinnedRevisionCache, applying_state, state_at};
 // The type's name in the first release, kept for source compatibility.
 #[doc(hidden)]
 pub use read_model::ReadModel as KeptInputs;
 pub use read_model::{ReadModel, SitesFacts, site_of};
-pub use selectors::Reaches;
+pub use selectors::AffectedSites;
 pub(crate) use versions::versions_in;
+
+#[doc(hidden)]
+pub use crate::compat::inputs::*;
 
 /// The profiles, overrides, apps and releases of one namespace, which determine its sites' desired configurations. Each
 /// list is sorted by name.
 #[derive(Debug, Clone)]
 pub struct NamespaceInputs {
     namespace: String,
-    profiles: Vec<Object>,
-    selector_overrides: Vec<Object>,
+    profiles: Vec<InputObject>,
+    selector_overrides: Vec<InputObject>,
     /// Overrides of single sites, by site.
-    site_overrides: Arc<BTreeMap<String, Vec<Object>>>,
+    site_overrides: Arc<BTreeMap<String, Vec<InputObject>>>,
     /// Time of the last write to each site's local override, by site.
     local_written_ms: Arc<BTreeMap<String, u64>>,
-    apps: Vec<Object>,
-    releases: Vec<Object>,
+    apps: Vec<InputObject>,
+    releases: Vec<InputObject>,
 }
 
 /// The per-site inputs of resolution: a `Site` resource and the status that the site reports.
@@ -71,22 +74,26 @@ pub struct SiteFacts {
     claims: BTreeMap<String, String>,
     /// Overrides that the site reports as expired, by name, each with the expiry time that has passed.
     expired: BTreeMap<String, String>,
-    taken_up: BTreeMap<String, u64>,
+    activated: BTreeMap<String, u64>,
     stamp: [u64; 2],
 }
 
 /// A namespace's objects, indexed for resolving many of its sites.
 #[derive(Debug, Clone)]
 pub struct ManyInputs<'a> {
-    moving_profiles: Vec<&'a Object>,
-    moving_apps: Vec<&'a Object>,
+    moving_profiles: Vec<&'a InputObject>,
+    moving_apps: Vec<&'a InputObject>,
     local_written_ms: &'a BTreeMap<String, u64>,
-    objects: Reaching<'a>,
+    objects: SelectorIndex<'a>,
 }
 
 impl NamespaceInputs {
     /// Collects all objects that affect the sites of a namespace.
-    pub fn collect(replica: &Replica, namespace: &str, pins: &mut Pins) -> Result<Self, StoreError> {
+    pub fn collect(
+        replica: &Replica,
+        namespace: &str,
+        pins: &mut PinnedRevisionCache,
+    ) -> Result<Self, StoreError> {
         Self::collect_all_in(&replica.latest(), namespace, pins)
     }
 
@@ -94,9 +101,9 @@ impl NamespaceInputs {
     pub fn collect_all_in(
         replica: &ReplicaView<'_>,
         namespace: &str,
-        pins: &mut Pins,
+        pins: &mut PinnedRevisionCache,
     ) -> Result<Self, StoreError> {
-        Self::read(replica, namespace, deciding(replica, namespace)?, pins, |_| true)
+        Self::read(replica, namespace, profiles_and_overrides(replica, namespace)?, pins, |_| true)
     }
 
     /// Collects only the objects that may affect one site, which resolves exactly as it would with all of them.
@@ -107,7 +114,7 @@ impl NamespaceInputs {
     pub fn collect_for(
         replica: &Replica,
         site: &SiteFacts,
-        relevant: &mut Relevant,
+        relevant: &mut RelevantObjects,
     ) -> Result<Self, StoreError> {
         Self::collect_in(&replica.latest(), site, relevant)
     }
@@ -116,19 +123,20 @@ impl NamespaceInputs {
     pub(crate) fn collect_in(
         replica: &ReplicaView<'_>,
         site: &SiteFacts,
-        relevant: &mut Relevant,
+        relevant: &mut RelevantObjects,
     ) -> Result<Self, StoreError> {
         let namespace = site.document.namespace();
         let bare = site.bare();
         // If the site's labels or spec are invalid, any object may affect it.
-        let subject = Subject::of(&bare);
-        let matters = |reach: Reach<'_>| subject.as_ref().is_none_or(|subject| reach.includes(subject));
-        let others = ForOthers::than(&bare, replica);
-        let (passed, documents): (Vec<_>, Vec<_>) =
+        let subject = SiteAttributes::of(&bare);
+        let matters =
+            |reach: SelectorReach<'_>| subject.as_ref().is_none_or(|subject| reach.includes(subject));
+        let others = OtherSitesFilter::new(&bare, replica);
+        let (skipped, documents): (Vec<_>, Vec<_>) =
             relevant.to_read(replica, site)?.into_iter().partition(|document| others.contains(document));
-        passed.iter().for_each(|document| relevant.pins.forget(document));
+        skipped.iter().for_each(|document| relevant.pins.forget(document));
         let collected = Self::read(replica, namespace, documents, &mut relevant.pins, matters)?;
-        relevant.note(replica, site, &collected);
+        relevant.remember(replica, site, &collected);
         Ok(collected)
     }
 
@@ -137,10 +145,10 @@ impl NamespaceInputs {
         replica: &ReplicaView<'_>,
         namespace: &str,
         documents: impl IntoIterator<Item = Document>,
-        pins: &mut Pins,
-        matters: impl Fn(Reach<'_>) -> bool,
+        pins: &mut PinnedRevisionCache,
+        matters: impl Fn(SelectorReach<'_>) -> bool,
     ) -> Result<Self, StoreError> {
-        let mut desired = Self::nothing(namespace);
+        let mut desired = Self::empty(namespace);
         for (kind, objects) in [(Kind::App, &mut desired.apps), (Kind::Release, &mut desired.releases)] {
             replica.get_each(&replica.names(kind, namespace)?, &mut |view| {
                 pins.applying_in(replica, view).map(|object| objects.push(object))
@@ -151,23 +159,23 @@ impl NamespaceInputs {
             let document = view.document.clone();
             if document.kind() == Kind::Profile {
                 let profile = pins.applying_in(replica, view)?;
-                if profile.specs().any(|spec| matters(Reach::of_profile(spec))) {
+                if profile.specs().any(|spec| matters(SelectorReach::of_profile(spec))) {
                     desired.profiles.push(profile);
                 } else {
                     pins.forget(&document);
                 }
-            } else if matters(Reach::of_override(document.name(), &view.resource["spec"])) {
+            } else if matters(SelectorReach::of_override(document.name(), &view.resource["spec"])) {
                 if document.is_local_override() {
                     desired.note_local(&document, replica.state(&document)?.as_deref());
                 }
-                desired.overrides_of(document.owner()).push(Object::of(view));
+                desired.overrides_of(document.owner()).push(InputObject::of(view));
             }
             Ok(())
         })?;
         Ok(desired)
     }
 
-    fn nothing(namespace: &str) -> Self {
+    fn empty(namespace: &str) -> Self {
         Self {
             namespace: namespace.to_owned(),
             profiles: Vec::new(),
@@ -188,13 +196,13 @@ impl NamespaceInputs {
         replica: &Replica,
         document: &Document,
         mut resource: Option<Value>,
-        pins: &mut Pins,
+        pins: &mut PinnedRevisionCache,
     ) -> Result<(), StoreError> {
         // Rollouts continue through a change that does not touch their base, so keep their status.
         if let (Some(resource), Some(moves)) =
             (resource.as_mut().filter(|new| new.is_object()), self.moves(document))
         {
-            let changed = Moves::of(resource);
+            let changed = RolloutMoves::of(resource);
             if moves.all().iter().all(|found| moves.written(&found.slot) == changed.written(&found.slot)) {
                 resource["status"] =
                     replica.get(document)?.map_or(Value::Null, |view| view.resource["status"].clone());
@@ -208,9 +216,9 @@ impl NamespaceInputs {
     }
 
     /// Replaces the object of this name, adds it, or removes it.
-    fn put(&mut self, document: &Document, object: Option<Object>) {
+    fn put(&mut self, document: &Document, object: Option<InputObject>) {
         let Some(objects) = self.objects_mut(document) else { return };
-        match (place_of(objects, document), object) {
+        match (index_of(objects, document), object) {
             (Ok(at), Some(object)) => objects[at] = object,
             (Ok(at), None) => drop(objects.remove(at)),
             (Err(at), Some(object)) => objects.insert(at, object),
@@ -225,11 +233,11 @@ impl NamespaceInputs {
 
     /// Returns every spec of an object that some site may run. There are several during a rollout.
     pub fn specs(&self, document: &Document) -> impl Iterator<Item = &Value> + use<'_> {
-        self.object(document).into_iter().flat_map(Object::specs)
+        self.object(document).into_iter().flat_map(InputObject::specs)
     }
 
     /// Returns the rollout steps of a profile or app, if it has any.
-    pub fn moves(&self, document: &Document) -> Option<&Moves> {
+    pub fn moves(&self, document: &Document) -> Option<&RolloutMoves> {
         Some(&self.object(document)?.moving.as_ref()?.moves)
     }
 
@@ -240,7 +248,7 @@ impl NamespaceInputs {
     }
 
     /// Returns the kind, name and rollout steps of each profile or app that has any.
-    pub fn moving(&self) -> impl Iterator<Item = (Kind, &str, &Moves)> {
+    pub fn moving(&self) -> impl Iterator<Item = (Kind, &str, &RolloutMoves)> {
         let profiles = self.profiles.iter().map(|profile| (Kind::Profile, profile));
         let all = profiles.chain(self.apps.iter().map(|app| (Kind::App, app)));
         all.filter_map(|(kind, object)| Some((kind, &*object.name, &object.moving.as_ref()?.moves)))
@@ -248,12 +256,12 @@ impl NamespaceInputs {
 
     /// Returns the named profiles in the given order, as stored and regardless of pins.
     pub fn profiles<'n>(&self, names: impl Iterator<Item = &'n str>) -> Vec<Arc<Value>> {
-        let by_name: BTreeMap<&str, &Object> =
+        let by_name: BTreeMap<&str, &InputObject> =
             self.profiles.iter().map(|object| (&*object.name, object)).collect();
         names.filter_map(|name| Some(Arc::clone(&by_name.get(name)?.written))).collect()
     }
 
-    fn object(&self, document: &Document) -> Option<&Object> {
+    fn object(&self, document: &Document) -> Option<&InputObject> {
         let objects = match document.kind() {
             Kind::Profile => &self.profiles,
             Kind::App => &self.apps,
@@ -264,20 +272,21 @@ impl NamespaceInputs {
             },
             _ => return None,
         };
-        objects.get(place_of(objects, document).ok()?)
+        objects.get(index_of(objects, document).ok()?)
     }
 
     /// Returns the inputs for resolving one site.
     pub fn inputs<'a>(&'a self, site: &'a SiteFacts) -> Inputs<'a> {
         let own = self.site_overrides.get(site.document.name());
-        let is_over = |object: &ObjectInput<'_>| site.says_is_over(object, &self.local_written_ms);
-        let overrides = self.selector_overrides.iter().chain(own.into_iter().flatten()).map(Object::input);
+        let is_over = |object: &ObjectInput<'_>| site.reports_expired(object, &self.local_written_ms);
+        let overrides =
+            self.selector_overrides.iter().chain(own.into_iter().flatten()).map(InputObject::input);
         let overrides = overrides.filter(|object| !is_over(object));
         Inputs {
             profiles: self.profiles.iter().map(|profile| profile.input_at(site)).collect(),
             overrides: overrides.collect(),
             apps: self.apps.iter().flat_map(|app| app.targets_at(site).chain([app.input()])).collect(),
-            releases: self.releases.iter().map(Object::input).collect(),
+            releases: self.releases.iter().map(InputObject::input).collect(),
             ..self.bare(site)
         }
     }
@@ -290,30 +299,30 @@ impl NamespaceInputs {
     /// Indexes the objects for resolving many sites, parsing each selector only once.
     pub fn of_many(&self) -> ManyInputs<'_> {
         let [apps, releases] =
-            [&self.apps, &self.releases].map(|objects| objects.iter().map(Object::input).collect());
+            [&self.apps, &self.releases].map(|objects| objects.iter().map(InputObject::input).collect());
         let (moving_profiles, still): (Vec<_>, _) =
             self.profiles.iter().partition(|profile| profile.moving.is_some());
-        let profiles = still.into_iter().map(Object::input).collect();
+        let profiles = still.into_iter().map(InputObject::input).collect();
         let own = self.site_overrides.values().flatten();
-        let overrides = self.selector_overrides.iter().chain(own).map(Object::input).collect();
+        let overrides = self.selector_overrides.iter().chain(own).map(InputObject::input).collect();
         ManyInputs {
             moving_profiles,
             moving_apps: self.apps.iter().filter(|app| app.moving.is_some()).collect(),
             local_written_ms: &self.local_written_ms,
-            objects: Reaching::new(profiles, overrides, apps, releases),
+            objects: SelectorIndex::new(profiles, overrides, apps, releases),
         }
     }
 
     /// Returns whether any profile declares a variable.
     pub fn declares(&self, variable: &str) -> bool {
         let declared =
-            self.profiles.iter().flat_map(Object::specs).filter_map(|spec| spec["variables"].as_array());
+            self.profiles.iter().flat_map(InputObject::specs).filter_map(|spec| spec["variables"].as_array());
         declared.flatten().any(|declared| declared["name"] == variable)
     }
 
     /// Returns whether any profile enforces a path or closes a kind.
     pub fn enforces(&self) -> bool {
-        let mut specs = self.profiles.iter().flat_map(Object::specs);
+        let mut specs = self.profiles.iter().flat_map(InputObject::specs);
         let has_any = |list: &Value| list.as_array().is_some_and(|list| !list.is_empty());
         specs.any(|spec| has_any(&spec["enforced"]) || has_any(&spec["closed"]))
     }
@@ -344,7 +353,7 @@ impl NamespaceInputs {
         }
     }
 
-    fn objects_mut(&mut self, document: &Document) -> Option<&mut Vec<Object>> {
+    fn objects_mut(&mut self, document: &Document) -> Option<&mut Vec<InputObject>> {
         match document.kind() {
             Kind::Profile => Some(&mut self.profiles),
             Kind::Override => Some(self.overrides_of(document.owner())),
@@ -354,7 +363,7 @@ impl NamespaceInputs {
         }
     }
 
-    fn overrides_of(&mut self, site: Option<&str>) -> &mut Vec<Object> {
+    fn overrides_of(&mut self, site: Option<&str>) -> &mut Vec<InputObject> {
         match site {
             None => &mut self.selector_overrides,
             Some(site) => Arc::make_mut(&mut self.site_overrides).entry(site.to_owned()).or_default(),
@@ -373,7 +382,7 @@ impl<'a> ManyInputs<'a> {
         inputs.profiles.extend(self.moving_profiles.iter().map(|profile| profile.input_at(site)));
         inputs.apps.extend(self.moving_apps.iter().flat_map(|app| app.targets_at(site)));
         if !site.expired.is_empty() {
-            inputs.overrides.retain(|object| !site.says_is_over(object, self.local_written_ms));
+            inputs.overrides.retain(|object| !site.reports_expired(object, self.local_written_ms));
         }
         inputs
     }
@@ -405,8 +414,8 @@ impl SiteFacts {
     /// Returns whether `self` and `other` produce the same resolution for any set of objects.
     pub fn resolves_like(&self, other: &Self) -> bool {
         self.resource == other.resource
-            && (&self.claims, &self.expired, &self.taken_up)
-                == (&other.claims, &other.expired, &other.taken_up)
+            && (&self.claims, &self.expired, &self.activated)
+                == (&other.claims, &other.expired, &other.activated)
     }
 
     /// Replaces the `Site` resource, to preview a change.
@@ -416,9 +425,9 @@ impl SiteFacts {
 
     fn new(document: Document, resource: Arc<Value>, report: Option<Arc<Value>>, stamp: [u64; 2]) -> Self {
         let labels = text_map(resource.pointer("/metadata/labels"));
-        let said = |field| text_map(report.as_deref().and_then(|report| report.pointer(field)));
-        let claims = said("/status/claims");
-        let expired = said("/status/expired");
+        let reported = |field| text_map(report.as_deref().and_then(|report| report.pointer(field)));
+        let claims = reported("/status/claims");
+        let expired = reported("/status/expired");
         let taken_up =
             report.as_deref().and_then(|report| BTreeMap::deserialize(&report["status"][TAKEN_UP]).ok());
         Self {
@@ -428,24 +437,24 @@ impl SiteFacts {
             labels,
             claims,
             expired,
-            taken_up: taken_up.unwrap_or_default(),
+            activated: taken_up.unwrap_or_default(),
             stamp,
         }
     }
 
     /// Returns the site properties against which selectors are matched.
-    pub fn subject(&self) -> Subject<'_> {
-        Subject::new(self.input(), &self.claims)
+    pub fn subject(&self) -> SiteAttributes<'_> {
+        SiteAttributes::new(self.input(), &self.claims)
     }
 
     /// Returns the rollout steps whose targets the site has activated; see [`TAKEN_UP`].
     pub fn taken_up(&self) -> &BTreeMap<String, u64> {
-        &self.taken_up
+        &self.activated
     }
 
     /// Returns the rollout step whose target the site runs in `slot`, if any.
-    pub fn admitted<'m>(&self, moves: &'m Moves, slot: &str) -> Option<&'m Move> {
-        moves.admitting(slot, &self.subject(), &self.taken_up)
+    pub fn admitted<'m>(&self, moves: &'m RolloutMoves, slot: &str) -> Option<&'m RolloutMove> {
+        moves.admitting(slot, &self.subject(), &self.activated)
     }
 
     fn bare(&self) -> Inputs<'_> {
@@ -471,7 +480,7 @@ impl SiteFacts {
 
     /// Returns whether the site reports an override as expired. The report must match the current expiry time, so an
     /// extension wins.
-    fn says_is_over(&self, object: &ObjectInput<'_>, local_written_ms: &BTreeMap<String, u64>) -> bool {
+    fn reports_expired(&self, object: &ObjectInput<'_>, local_written_ms: &BTreeMap<String, u64>) -> bool {
         let Some(end) = self.passed(object.name) else { return false };
         if object.spec["expiresAt"].as_str() == Some(end) {
             return true;
@@ -489,13 +498,13 @@ pub fn is_archive_name(document: &Document) -> bool {
 }
 
 /// Binary-searches `objects` for a document's name, returning its index or the insertion point.
-fn place_of(objects: &[Object], document: &Document) -> Result<usize, usize> {
+fn index_of(objects: &[InputObject], document: &Document) -> Result<usize, usize> {
     debug_assert!(objects.is_sorted_by_key(|object| &object.name));
     objects.binary_search_by(|object| (*object.name).cmp(document.name()))
 }
 
 /// Lists a namespace's profiles and overrides, sorted by kind and name.
-fn deciding(replica: &ReplicaView<'_>, namespace: &str) -> Result<Vec<Document>, StoreError> {
+fn profiles_and_overrides(replica: &ReplicaView<'_>, namespace: &str) -> Result<Vec<Document>, StoreError> {
     Ok([replica.names(Kind::Profile, namespace)?, replica.names(Kind::Override, namespace)?].concat())
 }
 

@@ -17,7 +17,7 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{LabelSelector, Replica, ReplicaView};
 use driftless_core::store::StoreError;
 use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
-use driftless_identity::principal::Place;
+use driftless_identity::principal::SiteIdentity;
 use serde_json::Value;
 
 /// Time that a site waits for a hub to record the expiry of an override with a selector, in milliseconds. Hubs do so
@@ -28,7 +28,7 @@ const HUBS_FIRST_MS: u64 = 7_000;
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Expiries {
     /// Expiry times that no hub has recorded yet, by override, in Unix milliseconds and as text.
-    open: BTreeMap<Document, (u64, String)>,
+    pending: BTreeMap<Document, (u64, String)>,
 }
 
 impl Expiries {
@@ -58,21 +58,21 @@ impl Expiries {
     /// with a selector.
     pub fn of_site<'d>(
         replica: &Replica,
-        place: &Place,
+        identity: &SiteIdentity,
         relevant: impl Iterator<Item = &'d Document>,
     ) -> Result<Self, StoreError> {
-        Self::of_site_in(&replica.latest(), place, relevant)
+        Self::of_site_in(&replica.latest(), identity, relevant)
     }
 
     /// Like [`Self::of_site`], but in a view of the replica.
     pub fn of_site_in<'d>(
         replica: &ReplicaView<'_>,
-        place: &Place,
+        identity: &SiteIdentity,
         relevant: impl Iterator<Item = &'d Document>,
     ) -> Result<Self, StoreError> {
         let mut expiries = Self::default();
-        for document in replica.names(Kind::Override, &place.namespace)? {
-            if document.owner() == Some(&place.site) {
+        for document in replica.names(Kind::Override, &identity.namespace)? {
+            if document.owner() == Some(&identity.site) {
                 expiries.add(replica, document, 0)?;
             }
         }
@@ -95,17 +95,17 @@ impl Expiries {
         let end = if document.is_local_override() {
             local_end(replica, &document, spec)?
         } else {
-            end_of(spec, None, &Value::Null)
+            expiry_of(spec, None, &Value::Null)
         };
         if let Some((at_ms, text)) = end.filter(|(_, text)| spec["expired"] != **text) {
-            self.open.insert(document, (at_ms.saturating_add(later_ms), text));
+            self.pending.insert(document, (at_ms.saturating_add(later_ms), text));
         }
         Ok(())
     }
 
     /// Returns the overrides that have expired by `now_ms`, each with its expiry time as text.
     pub fn passed(&self, now_ms: u64) -> impl Iterator<Item = (&Document, &str)> {
-        self.open
+        self.pending
             .iter()
             .filter(move |(_, (at_ms, _))| *at_ms <= now_ms)
             .map(|(document, (_, text))| (document, text.as_str()))
@@ -113,12 +113,12 @@ impl Expiries {
 
     /// Ignores an override until the next collection.
     pub fn leave(&mut self, document: &Document) {
-        self.open.remove(document);
+        self.pending.remove(document);
     }
 
     /// Returns the next expiry time after `now_ms`, in Unix milliseconds.
     pub fn next_ms(&self, now_ms: u64) -> Option<u64> {
-        self.open.values().map(|(at_ms, _)| *at_ms).filter(|at_ms| *at_ms > now_ms).min()
+        self.pending.values().map(|(at_ms, _)| *at_ms).filter(|at_ms| *at_ms > now_ms).min()
     }
 }
 
@@ -127,7 +127,7 @@ impl Expiries {
 /// This is its `expiresAt` or, for a local override written at `written_ms`, the end of its site's maximum age if that
 /// is earlier. An invalid `expiresAt` never expires; the API rejects such values, but other writers may have stored
 /// one.
-pub(crate) fn end_of(spec: &Value, written_ms: Option<u64>, site: &Value) -> Option<(u64, String)> {
+pub(crate) fn expiry_of(spec: &Value, written_ms: Option<u64>, site: &Value) -> Option<(u64, String)> {
     let expires_at =
         spec["expiresAt"].as_str().and_then(|text| Some((parse_rfc3339(text)?, text.to_owned())));
     let lifetime = written_ms.and_then(|written_ms| lifetime_end(site, written_ms));
@@ -157,5 +157,5 @@ fn local_end(
     let state = replica.state(document)?;
     let written = state.as_deref().and_then(|state| state.origin(&state.last()?.id));
     let site = site.as_ref().map_or(&Value::Null, |site| &*site.resource);
-    Ok(end_of(spec, written.map(|origin| origin.time_ms), site))
+    Ok(expiry_of(spec, written.map(|origin| origin.time_ms), site))
 }

@@ -7,54 +7,60 @@
 //! revocation (see `daemon::links::revocation_notice`). It is signed by the fleet authority, so a peer cannot forge it.
 
 use driftless_core::authority::{Enrolment, proves_revocation};
-use driftless_core::event::record::Record;
+use driftless_core::event::record::LogRecord;
 use driftless_core::store::StoreError;
 
-use crate::held::Held;
+use crate::node_replica::NodeReplica;
+
+#[doc(hidden)]
+pub use crate::compat::own_revocation::*;
 
 /// Prefix of the local record of this node's revocation. The revoked key is appended, so the record does not apply
 /// after a key rotation.
 const PREFIX: &str = "revoked/";
 
 /// Verifies and stores a revocation that a peer presented. Returns false if it does not revoke this node's key.
-pub fn note(held: &mut Held, records: &[Vec<u8>]) -> Result<bool, StoreError> {
-    let key = held.author();
-    if !proves_revocation(held.fleet(), &key, records) {
+pub fn record_revocation(replica: &mut NodeReplica, records: &[Vec<u8>]) -> Result<bool, StoreError> {
+    let key = replica.author();
+    if !proves_revocation(replica.fleet(), &key, records) {
         return Ok(false);
     }
-    let said = records.iter().find_map(|bytes| said(held, bytes)).unwrap_or_default();
-    held.set_local(&format!("{PREFIX}{key}"), Some(said.into_bytes()))?;
+    let details = records.iter().find_map(|bytes| describe_revocation(replica, bytes)).unwrap_or_default();
+    replica.set_local(&format!("{PREFIX}{key}"), Some(details.into_bytes()))?;
     Ok(true)
 }
 
 /// Returns an explanation if this node is a revoked hub, which rejects writes and sessions. Costs one store read.
-pub fn refuses(held: &Held) -> Result<Option<String>, StoreError> {
-    if is_hub(held) { why(held) } else { Ok(None) }
+pub fn hub_block_reason(replica: &NodeReplica) -> Result<Option<String>, StoreError> {
+    if is_hub(replica) { revocation_message(replica) } else { Ok(None) }
 }
 
-fn is_hub(held: &Held) -> bool {
-    held.authority().enrolments(&held.author()).any(|enrolment| matches!(enrolment, Enrolment::Hub { .. }))
+fn is_hub(replica: &NodeReplica) -> bool {
+    replica
+        .authority()
+        .enrolments(&replica.author())
+        .any(|enrolment| matches!(enrolment, Enrolment::Hub { .. }))
 }
 
 /// Returns a message with next steps if this node's key has been revoked. Costs one store read.
-pub fn why(held: &Held) -> Result<Option<String>, StoreError> {
-    let key = held.author();
-    let shown = held.local(&format!("{PREFIX}{key}"))?;
-    let said = match (&shown, held.authority().is_revoked(&key)) {
-        (Some(said), _) => String::from_utf8_lossy(said).into_owned(),
+pub fn revocation_message(replica: &NodeReplica) -> Result<Option<String>, StoreError> {
+    let key = replica.author();
+    let shown = replica.local(&format!("{PREFIX}{key}"))?;
+    let details = match (&shown, replica.authority().is_revoked(&key)) {
+        (Some(details), _) => String::from_utf8_lossy(details).into_owned(),
         (None, true) => String::new(),
         (None, false) => return Ok(None),
     };
-    let at_hub = if is_hub(held) { " A revoked hub takes no changes: use another hub." } else { "" };
+    let at_hub = if is_hub(replica) { " A revoked hub takes no changes: use another hub." } else { "" };
     Ok(Some(format!(
-        "this node's key was revoked{said}: its writes have no effect elsewhere.{at_hub} To take part again, \
+        "this node's key was revoked{details}: its writes have no effect elsewhere.{at_hub} To take part again, \
          start the node with a token and an empty data directory"
     )))
 }
 
 /// Formats the author, time and reason from an encoded revocation event.
-fn said(held: &Held, bytes: &[u8]) -> Option<String> {
-    let Record::Group(group) = Record::decode(held.fleet(), bytes).ok()? else { return None };
+fn describe_revocation(replica: &NodeReplica, bytes: &[u8]) -> Option<String> {
+    let LogRecord::Group(group) = LogRecord::decode(replica.fleet(), bytes).ok()? else { return None };
     let header = group.events().next()?.header().clone();
     let why = if header.reason.is_empty() { String::new() } else { format!(": {}", header.reason) };
     Some(format!(" by {} ({}{why})", header.by, driftless_format::time::rfc3339(header.time_ms)))

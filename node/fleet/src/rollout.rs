@@ -16,19 +16,22 @@
 mod admission;
 mod client_writes;
 mod coordinator;
-mod programme;
 mod record;
 #[doc(hidden)]
 pub mod simulation;
 mod sites;
+mod spec;
 mod step;
 
-pub use admission::Admission;
+pub use admission::RolloutAdmission;
 pub use client_writes::keep_status;
-pub use coordinator::{Coordinator, Decision, Wait};
-pub use programme::{PROMOTED_ALL, Programme};
-pub use record::{Phase, Rollout, Writer};
-pub use sites::{Progress, Site};
+pub use coordinator::{Coordinator, RolloutDecision, RolloutWait};
+pub use record::{Rollout, RolloutPhase, RolloutWriter};
+pub use sites::{RolloutSite, SiteRolloutProgress};
+pub use spec::{PROMOTED_ALL, RolloutSpec};
+
+#[doc(hidden)]
+pub use crate::compat::rollout::*;
 
 /// Flag in a `HubStatus` by which release 0.2.0 recognises the capability `rollouts`.
 pub const KNOWN: &str = "rollouts";

@@ -11,6 +11,9 @@ pub mod cluster;
 
 use serde_json::Value;
 
+#[doc(hidden)]
+pub use crate::compat::site_reports::*;
+
 /// The status fields that make up one node's report.
 pub const FIELDS: [&str; 6] = ["active", "desired", "hook", "conditions", CONTENT, CLUSTER];
 /// Field with the state and the size of the content that a node needs. It is absent if the node needs none.
@@ -41,21 +44,21 @@ pub const TAKEN_UP: &str = "takenUp";
 
 /// One node's report within a `SiteStatus`.
 #[derive(Debug, Clone, Copy)]
-pub struct Report<'a> {
+pub struct SiteNodeReport<'a> {
     /// Name of the node; empty if the status does not name it.
     pub node: &'a str,
-    said: &'a Value,
+    fields: &'a Value,
 }
 
 /// Returns the reports of all nodes, the first node's first. `status` is that of a `SiteStatus`.
-pub fn reports(status: &Value) -> impl Iterator<Item = Report<'_>> + Clone {
-    let speaker = status["node"].as_str().unwrap_or_default();
+pub fn reports(status: &Value) -> impl Iterator<Item = SiteNodeReport<'_>> + Clone {
+    let first_node = status["node"].as_str().unwrap_or_default();
     let first = FIELDS.iter().any(|field| status.get(field).is_some());
-    let first = first.then_some(Report { node: speaker, said: status });
+    let first = first.then_some(SiteNodeReport { node: first_node, fields: status });
     let others = status["nodes"].as_object().into_iter().flatten();
     // After a downgrade, a node writes directly to `status` and leaves a stale report under its name, so skip that.
-    let others = others.filter(move |(node, _)| *node != speaker);
-    first.into_iter().chain(others.map(|(node, said)| Report { node, said }))
+    let others = others.filter(move |(node, _)| *node != first_node);
+    first.into_iter().chain(others.map(|(node, fields)| SiteNodeReport { node, fields }))
 }
 
 /// Returns the field [`CLUSTER`] of the node that last held the cluster's Lease, or else of any node that has it.
@@ -64,28 +67,28 @@ pub fn cluster_of(status: &Value) -> Option<&Value> {
     clusters.max_by_key(|cluster| (cluster["term"].as_u64(), cluster["state"] != "Standby"))
 }
 
-impl<'a> Report<'a> {
+impl<'a> SiteNodeReport<'a> {
     /// Returns a field of the report, or null if it is missing.
     pub fn field(&self, name: &str) -> &'a Value {
-        &self.said[name]
+        &self.fields[name]
     }
 
     /// Returns the hash of the last active configuration.
     pub fn active_hash(&self) -> Option<&'a str> {
-        self.said.pointer("/active/configHash")?.as_str().filter(|hash| !hash.is_empty())
+        self.fields.pointer("/active/configHash")?.as_str().filter(|hash| !hash.is_empty())
     }
 
     /// Returns whether the last `--on-change` command delivered the active configuration to the application.
     ///
     /// After a failed command, the application may have a different or partial configuration.
     pub fn is_taken_up(&self) -> bool {
-        let hook = &self.said["hook"];
+        let hook = &self.fields["hook"];
         hook.is_null() || (hook["exitCode"] == 0 && hook["configHash"].as_str() == self.active_hash())
     }
 
     /// Returns whether the node's cluster has not fully applied its desired state.
     pub fn waits_for_cluster(&self) -> bool {
-        self.said[CLUSTER]["isApplied"] == false
+        self.fields[CLUSTER]["isApplied"] == false
     }
 
     /// Returns whether the node runs release 0.1.0, which reports no health.
@@ -96,7 +99,7 @@ impl<'a> Report<'a> {
 
     /// Returns the condition of this type.
     pub fn condition(&self, kind: &str) -> Option<&'a Value> {
-        self.said["conditions"].as_array()?.iter().find(|condition| condition["type"] == kind)
+        self.fields["conditions"].as_array()?.iter().find(|condition| condition["type"] == kind)
     }
 }
 
@@ -107,22 +110,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_node_has_its_own_words_and_old_ones_the_last() {
+    fn each_node_has_its_own_report_and_top_level_wins() {
         let active = |hash: &str| json!({"configHash": hash});
         let status = json!({
             "node": "till", "active": active("aa"), "claims": {"gpu": "a100"},
             "nodes": {"screen": {"active": active("bb"), "hook": {"configHash": "bb", "exitCode": 0}},
                 "till": {"active": active("older")}},
         });
-        let said: Vec<_> = reports(&status).map(|report| (report.node, report.active_hash())).collect();
-        assert_eq!(said, [("till", Some("aa")), ("screen", Some("bb"))]);
+        let fields: Vec<_> = reports(&status).map(|report| (report.node, report.active_hash())).collect();
+        assert_eq!(fields, [("till", Some("aa")), ("screen", Some("bb"))]);
         assert!(reports(&status).all(|report| report.is_taken_up()));
         assert_eq!(reports(&json!({"claims": {"gpu": "a100"}})).count(), 0);
         assert_eq!(reports(&Value::Null).count(), 0);
     }
 
     #[test]
-    fn only_a_command_that_ended_with_0_tells_what_the_application_has() {
+    fn only_exit_code_0_confirms_activation() {
         for (hook, taken_up) in [
             (json!(null), true),
             (json!({"configHash": "aa", "exitCode": 0}), true),

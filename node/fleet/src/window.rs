@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_spelling_gives_the_same_hours() {
+    fn all_window_syntaxes_parse_to_same_ranges() {
         let expected = Some(vec![(6 * 1_440 + 120, 120), (120, 120), (5 * 1_440 + 1_320, 480)]);
         for text in [
             "Sun-Mon 02:00-04:00, Sat 22:00-06:00",
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_site_decides_before_its_profiles() {
+    fn site_settings_take_precedence_over_profiles() {
         let site = json!({"metadata": {"labels": {TIME_ZONE: "america.new_york"}}});
         let profile = json!({"metadata": {"annotations": {WINDOW: "02:00-04:00", TIME_ZONE: "UTC"}}});
         assert!(Windows::of(&[&site], WINDOW).is_none());
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn random_text_is_refused_or_opens_within_a_week() {
+    fn random_spec_is_rejected_or_opens_within_a_week() {
         for seed in seeds(2_000) {
             let mut random = Random::new(seed);
             let words = ["mon", "sun ", "-", ":", " ", "00:00", "24:00", "2359-", "0100", "9", "é", "255:"];

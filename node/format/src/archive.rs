@@ -12,7 +12,7 @@ use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
 use self::gzip::Gunzip;
-use self::members::{Member, scan};
+use self::members::{TarMember, scan};
 use crate::limit::{exceeded, shown};
 
 pub use self::gzip::is_gzip;
@@ -47,17 +47,21 @@ pub type MemberIndex = BTreeMap<PathBuf, (u64, u64)>;
 
 /// Determines the type of a regular file, and checks that an archive is intact and within the limits of its type.
 ///
-/// An archive of the type [`ArchiveType::Other`] has no limit on its size, because no node unpacks it.
+/// An archive of the type [`ArchiveType::DiallerRole`] has no limit on its size, because no node unpacks it.
 pub fn identify(path: &Path) -> io::Result<ArchiveType> {
     let file_bytes = path.metadata()?.len();
-    let mut survey = Survey { is_compressed: is_gzip(File::open(path)?)?, file_bytes, ..Survey::default() };
+    let mut survey = ArchiveTypeDetector {
+        is_compressed: is_gzip(File::open(path)?)?,
+        file_bytes,
+        ..ArchiveTypeDetector::default()
+    };
     if !survey.is_compressed {
         scan(&mut File::open(path)?, &mut |member, _| survey.add(member))?;
-        return Ok(survey.found());
+        return Ok(survey.archive_type());
     }
     let mut stream = Gunzip::new(BufReader::new(File::open(path)?));
     scan(&mut stream, &mut |member, _| survey.add(member))?;
-    let found = survey.found();
+    let found = survey.archive_type();
     if found == ArchiveType::Chart {
         check_chart(&mut File::open(path)?)?;
     } else {
@@ -110,7 +114,7 @@ pub fn index_images(path: &Path) -> io::Result<MemberIndex> {
 
 /// Evidence about an archive's type, accumulated while scanning its members.
 #[derive(Default)]
-struct Survey {
+struct ArchiveTypeDetector {
     is_compressed: bool,
     file_bytes: u64,
     members: usize,
@@ -121,8 +125,8 @@ struct Survey {
     has_docker_repositories: bool,
 }
 
-impl Survey {
-    fn add(&mut self, member: &Member) -> io::Result<()> {
+impl ArchiveTypeDetector {
+    fn add(&mut self, member: &TarMember) -> io::Result<()> {
         let path = member.path.as_path();
         self.members += 1;
         self.has_chart |= self.is_compressed && path.ends_with("Chart.yaml") && path.iter().count() == 2;
@@ -131,7 +135,7 @@ impl Survey {
         self.has_docker_manifest |= path == Path::new("manifest.json");
         self.has_docker_repositories |= path == Path::new("repositories");
         // `docker save` writes the blobs before the files that identify a layout.
-        if self.has_blobs || self.found() == ArchiveType::Images {
+        if self.has_blobs || self.archive_type() == ArchiveType::Images {
             if self.is_compressed && member.end() > expansion_bytes_max(self.file_bytes) {
                 return Err(images_too_large(self.file_bytes));
             }
@@ -143,7 +147,7 @@ impl Survey {
         }
     }
 
-    fn found(&self) -> ArchiveType {
+    fn archive_type(&self) -> ArchiveType {
         if self.has_layout || (self.has_docker_manifest && self.has_docker_repositories) {
             ArchiveType::Images
         } else if self.has_chart {
@@ -187,7 +191,7 @@ fn is_subchart(path: &Path) -> bool {
 }
 
 /// Refuses a sparse file, whose content is not one range of the archive and may be of any size.
-fn refuse_sparse(member: &Member) -> io::Result<()> {
+fn refuse_sparse(member: &TarMember) -> io::Result<()> {
     if member.is_sparse {
         let message = "it contains a sparse file; create the archive without --sparse";
         return Err(io::Error::new(io::ErrorKind::Unsupported, message));

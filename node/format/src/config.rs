@@ -7,13 +7,16 @@
 mod env;
 mod env_reading;
 
-use driftless_core::resolve::path::{Path, PathError};
+use driftless_core::resolve::path::{PathError, ValuePath};
 use driftless_core::schema::names::{check_dns_label, check_name};
 use serde_json::{Map, Value, json};
 
-use crate::yaml::{Dialect, Mode, is_printable, parse_as, to_yaml};
+use crate::yaml::{Dialect, YamlStrictness, is_printable, parse_as, to_yaml};
 
 pub use env_reading::read_env_back;
+
+#[doc(hidden)]
+pub use crate::compat::config::*;
 
 /// Maximum size of a ConfigMap's content, in bytes, as Kubernetes sets it.
 pub const CONFIG_MAP_BYTES_MAX: usize = 1 << 20;
@@ -25,7 +28,7 @@ const KEY: &str = "config.yaml";
 /// An output format of a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Format {
+pub enum ConfigFormat {
     /// The values alone, as a chart's values.yaml
     Helm,
     /// A Kubernetes ConfigMap
@@ -41,7 +44,7 @@ pub enum Format {
 
 /// Options for rendering a configuration: the subtree to output, and ConfigMap metadata.
 #[derive(Debug, Clone, Default)]
-pub struct Shape {
+pub struct ConfigOutputOptions {
     /// Path of the subtree of `values` to output in place of all values. If set, `apps` is omitted.
     pub path: Option<String>,
     /// Name of the ConfigMap; `<site>-config` by default.
@@ -78,17 +81,21 @@ pub enum FormatError {
 }
 
 /// Renders a configuration in the given format.
-pub fn write(config: &Value, format: Format, shape: &Shape) -> Result<String, FormatError> {
+pub fn write(
+    config: &Value,
+    format: ConfigFormat,
+    shape: &ConfigOutputOptions,
+) -> Result<String, FormatError> {
     let shown = match &shape.path {
         None => plain(config),
-        Some(path) => below(config, path)?,
+        Some(path) => select_subtree(config, path)?,
     };
     Ok(match format {
-        Format::Helm => helm(&shown, shape.path.as_deref())?,
-        Format::ConfigMap => config_map(&shown, shape)?,
-        Format::Yaml => to_yaml(&shown),
-        Format::Json => to_json(&shown),
-        Format::Env => env::to_env(&shown),
+        ConfigFormat::Helm => helm(&shown, shape.path.as_deref())?,
+        ConfigFormat::ConfigMap => config_map(&shown, shape)?,
+        ConfigFormat::Yaml => to_yaml(&shown),
+        ConfigFormat::Json => to_json(&shown),
+        ConfigFormat::Env => env::to_env(&shown),
     })
 }
 
@@ -117,7 +124,7 @@ pub fn to_env(plain: &Value) -> String {
 /// Parses a rendered, possibly hand-edited JSON or YAML configuration file. Returns `None` unless it is a single
 /// document that is a map.
 pub fn read_back(bytes: &[u8]) -> Option<Value> {
-    let read = [Dialect::Printed, Dialect::Of(Mode::Lenient)].into_iter().find_map(|dialect| {
+    let read = [Dialect::Printed, Dialect::Of(YamlStrictness::Lenient)].into_iter().find_map(|dialect| {
         let mut documents = parse_as("", bytes, dialect).ok()?;
         documents.pop().map(|document| document.value).filter(|_| documents.is_empty())
     });
@@ -125,8 +132,8 @@ pub fn read_back(bytes: &[u8]) -> Option<Value> {
 }
 
 /// Returns the configuration with `values` replaced by the subtree at `path`, and without `apps`.
-fn below(config: &Value, path: &str) -> Result<Value, FormatError> {
-    let keys = Path::parse(path)?;
+fn select_subtree(config: &Value, path: &str) -> Result<Value, FormatError> {
+    let keys = ValuePath::parse(path)?;
     let found = keys.keys().iter().try_fold(&config["values"], |value, key| value.get(key));
     let found = found.ok_or_else(|| FormatError::Unset(path.to_owned()))?;
     let mut shown = plain(config);
@@ -151,9 +158,9 @@ fn helm(shown: &Value, path: Option<&str>) -> Result<String, FormatError> {
         text(&shown["configHash"]),
     ));
     for (name, app) in shown["apps"].as_object().into_iter().flatten() {
-        let said = [("version", ""), ("channel", "channel "), ("digest", "")];
-        let said = said.iter().filter_map(|(key, word)| Some(format!("{word}{}", app[key].as_str()?)));
-        out.push_str(&comment(&format!("app {name}: {}", said.collect::<Vec<_>>().join(", "))));
+        let details = [("version", ""), ("channel", "channel "), ("digest", "")];
+        let details = details.iter().filter_map(|(key, word)| Some(format!("{word}{}", app[key].as_str()?)));
+        out.push_str(&comment(&format!("app {name}: {}", details.collect::<Vec<_>>().join(", "))));
     }
     out.push_str(&to_yaml(&shown["values"]));
     Ok(out)
@@ -166,7 +173,7 @@ fn comment(text: &str) -> String {
     format!("# {}\n", escaped.collect::<String>())
 }
 
-fn config_map(shown: &Value, shape: &Shape) -> Result<String, FormatError> {
+fn config_map(shown: &Value, shape: &ConfigOutputOptions) -> Result<String, FormatError> {
     let site = shown["site"].as_str().unwrap_or_default();
     let name = shape.name.clone().unwrap_or_else(|| format!("{site}-config"));
     check_name(&name).map_err(|why| FormatError::Name { field: "name", why })?;
@@ -231,7 +238,7 @@ mod tests {
         })
     }
 
-    fn written(format: Format, shape: &Shape) -> String {
+    fn written(format: ConfigFormat, shape: &ConfigOutputOptions) -> String {
         let text = write(&config(), format, shape).unwrap();
         assert_eq!(write(&config(), format, shape).unwrap(), text);
         text
@@ -242,19 +249,19 @@ mod tests {
     }
 
     #[test]
-    fn every_form_carries_the_same_values() {
-        let none = Shape::default();
-        let json: Value = serde_json::from_str(&written(Format::Json, &none)).unwrap();
+    fn every_format_carries_the_same_values() {
+        let none = ConfigOutputOptions::default();
+        let json: Value = serde_json::from_str(&written(ConfigFormat::Json, &none)).unwrap();
         assert_eq!(json["values"], config()["values"]);
         assert!(json.get("profiles").is_none());
-        assert_eq!(read(&written(Format::Yaml, &none)), json);
-        let helm = written(Format::Helm, &none);
+        assert_eq!(read(&written(ConfigFormat::Yaml, &none)), json);
+        let helm = written(ConfigFormat::Helm, &none);
         assert_eq!(read(&helm), config()["values"]);
         assert!(helm.starts_with("# site store-17, namespace acme, configuration ab12\n"), "{helm}");
         assert!(helm.contains("# app pos: 2.3.1, channel stable, sha256:aa\n"), "{helm}");
-        let env = written(Format::Env, &none);
+        let env = written(ConfigFormat::Env, &none);
         assert!(env.contains("CONFIG_POS_REPLICAS=3\n") && env.contains("APP_POS_VERSION=2.3.1\n"), "{env}");
-        let map = read(&written(Format::ConfigMap, &none));
+        let map = read(&written(ConfigFormat::ConfigMap, &none));
         assert_eq!(
             (&map["kind"], &map["metadata"]["name"]),
             (&json!("ConfigMap"), &json!("store-17-config"))
@@ -265,57 +272,60 @@ mod tests {
     }
 
     #[test]
-    fn no_line_end_in_a_version_or_a_channel_adds_values() {
+    fn line_breaks_in_app_metadata_cannot_inject_values() {
         for end in ['\n', '\r', '\u{85}', '\u{2028}', '\u{2029}'] {
             let mut config = config();
             config["apps"]["pos"] =
                 json!({"version": format!("1{end}admin: true"), "channel": format!("a{end}b: 1")});
-            let helm = write(&config, Format::Helm, &Shape::default()).unwrap();
+            let helm = write(&config, ConfigFormat::Helm, &ConfigOutputOptions::default()).unwrap();
             assert_eq!(read(&helm), config["values"]);
             assert!(end == '\n' || !helm.contains(end), "{helm:?}");
         }
     }
 
     #[test]
-    fn a_part_can_be_written_alone() {
-        let part = |path: &str| Shape { path: Some(path.to_owned()), ..Shape::default() };
-        assert_eq!(read(&written(Format::Helm, &part("pos"))), config()["values"]["pos"]);
-        assert!(written(Format::Env, &part("pos")).contains("CONFIG_REPLICAS=3\n"));
-        assert!(!written(Format::Env, &part("pos")).contains("APP_POS"));
+    fn subtree_can_be_rendered_alone() {
+        let part = |path: &str| ConfigOutputOptions {
+            path: Some(path.to_owned()),
+            ..ConfigOutputOptions::default()
+        };
+        assert_eq!(read(&written(ConfigFormat::Helm, &part("pos"))), config()["values"]["pos"]);
+        assert!(written(ConfigFormat::Env, &part("pos")).contains("CONFIG_REPLICAS=3\n"));
+        assert!(!written(ConfigFormat::Env, &part("pos")).contains("APP_POS"));
         for (path, says) in [("pos.replicas", "no map"), ("pos.absent", "no value"), ("a..b", "empty key")] {
-            let error = write(&config(), Format::Helm, &part(path)).unwrap_err().to_string();
+            let error = write(&config(), ConfigFormat::Helm, &part(path)).unwrap_err().to_string();
             assert!(error.contains(says), "{error}");
         }
     }
 
     #[test]
     fn a_config_map_has_the_given_name_if_kubernetes_allows_it() {
-        let shape = |name: &str, namespace: &str, key: &str| Shape {
+        let shape = |name: &str, namespace: &str, key: &str| ConfigOutputOptions {
             name: Some(name.to_owned()),
             namespace: Some(namespace.to_owned()),
             key: Some(key.to_owned()),
             path: None,
         };
-        let map = read(&written(Format::ConfigMap, &shape("till", "shop", "till.json")));
+        let map = read(&written(ConfigFormat::ConfigMap, &shape("till", "shop", "till.json")));
         assert_eq!(
             (&map["metadata"]["name"], &map["metadata"]["namespace"]),
             (&json!("till"), &json!("shop"))
         );
         let content: Value = serde_json::from_str(map["data"]["till.json"].as_str().unwrap()).unwrap();
         assert_eq!(content["values"], config()["values"]);
-        let map = read(&written(Format::ConfigMap, &shape("till", "shop", "till.env")));
+        let map = read(&written(ConfigFormat::ConfigMap, &shape("till", "shop", "till.env")));
         assert!(map["data"]["till.env"].as_str().unwrap().contains("CONFIG_POS_REPLICAS=3\n"));
         for (wrong, field) in [
             (shape("Till", "shop", "k"), "name"),
             (shape("till", "a b", "k"), "namespace"),
             (shape("till", "shop", "../k"), "key"),
         ] {
-            let error = write(&config(), Format::ConfigMap, &wrong).unwrap_err().to_string();
+            let error = write(&config(), ConfigFormat::ConfigMap, &wrong).unwrap_err().to_string();
             assert!(error.starts_with(field), "{error}");
         }
         let mut large = config();
         large["values"]["text"] = json!("x".repeat(CONFIG_MAP_BYTES_MAX));
-        let error = write(&large, Format::ConfigMap, &Shape::default()).unwrap_err();
+        let error = write(&large, ConfigFormat::ConfigMap, &ConfigOutputOptions::default()).unwrap_err();
         assert!(matches!(error, FormatError::TooLarge(_)), "{error}");
     }
 }

@@ -28,12 +28,15 @@ use serde_json::{Map, Value, json};
 
 use crate::limit;
 use crate::text::NotText;
-use crate::yaml::{Place, YamlError};
+use crate::yaml::{SourceLocation, YamlError};
 
 pub use detect::detect;
-pub use helm::version::{Version, VersionError, name_suffix, release_suffix};
+pub use helm::version::{SemanticVersion, VersionError, name_suffix, release_suffix};
 pub use mapping::{DEFAULT_MAPPING, Mapping};
 pub use source::open;
+
+#[doc(hidden)]
+pub use crate::compat::import::*;
 
 /// Maximum size of an input after decompression, in bytes.
 pub const IMPORT_BYTES_MAX: u64 = 256 << 20;
@@ -47,7 +50,7 @@ pub const LIKE_LABEL: &str = "import.driftless.dev/like";
 
 /// File format of an import's input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum ImportFormat {
     /// `index.yaml` of a Helm repository: Apps and Releases.
     HelmIndex,
     /// `kubectl get nodes -o json|yaml`, or Node manifests: Machines.
@@ -60,7 +63,7 @@ pub enum Format {
     Hiera,
 }
 
-impl Format {
+impl ImportFormat {
     /// Every format, with its name on the command line and its description.
     pub const ALL: [(Self, &'static str, &'static str); 5] = [
         (Self::HelmIndex, "helm-index", "index.yaml of a Helm repository"),
@@ -91,7 +94,7 @@ impl Format {
 
 /// Options of the converters.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ImportOptions {
     /// Namespace of every resource.
     pub namespace: String,
     /// Site that machines belong to.
@@ -127,7 +130,7 @@ impl Default for HieraOptions {
     }
 }
 
-impl Default for Options {
+impl Default for ImportOptions {
     fn default() -> Self {
         Self {
             namespace: "default".to_owned(),
@@ -146,23 +149,23 @@ impl Default for Options {
 /// Additional import options: the CSV column mapping and the chart downloader.
 #[derive(Clone, Default)]
 #[non_exhaustive]
-pub struct Extras {
+pub struct ImportExtras {
     /// Mapping from the columns of a site CSV to fields of a `Site`.
     pub mapping: Mapping,
     /// Callback that computes the chart digests missing from a Helm index.
-    pub fetch: Option<Arc<Fetch>>,
+    pub fetch: Option<Arc<FetchChartDigest>>,
 }
 
 /// Callback that downloads a chart, given the release name and chart URL. Returns its digest as `sha256:…`, or an error
 /// message.
-pub type Fetch = dyn Fn(&str, &str) -> Result<String, String> + Send + Sync;
+pub type FetchChartDigest = dyn Fn(&str, &str) -> Result<String, String> + Send + Sync;
 
 /// Full result of an import: its report, plus how the input was interpreted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Summary {
+pub struct ImportSummary {
     /// The counts and the problems.
-    pub report: Report,
+    pub report: ImportReport,
     /// Warnings about what the import guessed or skipped. They are not errors, but must be shown to the user.
     pub notes: Vec<String>,
     /// Each CSV column, with the field that it was mapped to.
@@ -174,9 +177,9 @@ pub struct Summary {
 
 /// Counts of an import's resources and rejected entries, with the reasons for rejection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct ImportReport {
     /// Format of the input.
-    pub format: Format,
+    pub format: ImportFormat,
     /// Number of resources emitted, by kind.
     pub imported: BTreeMap<&'static str, usize>,
     /// Number of entries skipped as duplicates.
@@ -184,13 +187,13 @@ pub struct Report {
     /// Number of entries that were rejected or could not be imported exactly.
     pub refused: usize,
     /// The first [`PROBLEMS_MAX`] problems.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<ImportProblem>,
 }
 
 /// An entry that was not imported, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{at}: {why}")]
-pub struct Problem {
+pub struct ImportProblem {
     /// Location of the entry in the input.
     pub at: String,
     /// Why the entry was rejected, and how to fix it.
@@ -250,107 +253,111 @@ pub enum ImportError {
 /// Imports a file, or standard input for `-`, and passes each resource to `take`.
 pub fn run(
     path: &str,
-    format: Option<Format>,
-    options: &Options,
+    format: Option<ImportFormat>,
+    options: &ImportOptions,
     take: &mut dyn FnMut(Value),
-) -> Result<Report, ImportError> {
-    let extras = Extras::default();
-    Ok(Input::read(path, format, options, &extras)?.convert(options, &extras, take)?.report)
+) -> Result<ImportReport, ImportError> {
+    let extras = ImportExtras::default();
+    Ok(ImportInput::read(path, format, options, &extras)?.convert(options, &extras, take)?.report)
 }
 
 /// Imports from a reader of uncompressed bytes. `name` is used in messages and to locate Hiera's data directory.
 pub fn import(
     name: &str,
     reader: impl Read,
-    format: Format,
-    options: &Options,
+    format: ImportFormat,
+    options: &ImportOptions,
     take: &mut dyn FnMut(Value),
-) -> Result<Report, ImportError> {
+) -> Result<ImportReport, ImportError> {
     let bytes = limit::read(reader, IMPORT_BYTES_MAX).map_err(|source| unreadable(name, source))?;
     let (text, guess) = decode(name, bytes)?;
-    Ok(Input { name: name.to_owned(), text, guess, format }
-        .convert(options, &Extras::default(), take)?
+    Ok(ImportInput { name: name.to_owned(), text, encoding_note: guess, format }
+        .convert(options, &ImportExtras::default(), take)?
         .report)
 }
 
 /// An import's input, decoded to text and with its format determined.
 #[derive(Debug)]
-pub struct Input {
+pub struct ImportInput {
     name: String,
     text: String,
     /// A warning for the user if the character encoding had to be guessed.
-    guess: Option<String>,
-    format: Format,
+    encoding_note: Option<String>,
+    format: ImportFormat,
 }
 
-impl Input {
+impl ImportInput {
     /// Reads a file, or standard input for `-`. If `format` is `None`, it is detected from the content.
     pub fn read(
         path: &str,
-        format: Option<Format>,
-        options: &Options,
-        extras: &Extras,
+        format: Option<ImportFormat>,
+        options: &ImportOptions,
+        extras: &ImportExtras,
     ) -> Result<Self, ImportError> {
         let (text, guess) = decode(path, source::read(path)?)?;
-        let format = format.map_or_else(|| detect::of_text(path, &text, options, &extras.mapping), Ok)?;
-        Ok(Self { name: path.to_owned(), text, guess, format })
+        let format =
+            format.map_or_else(|| detect::detect_in_text(path, &text, options, &extras.mapping), Ok)?;
+        Ok(Self { name: path.to_owned(), text, encoding_note: guess, format })
     }
 
     /// Returns the format.
-    pub fn format(&self) -> Format {
+    pub fn format(&self) -> ImportFormat {
         self.format
     }
 
     /// Converts the input and passes each resource to `take`. On error, no resource has been emitted.
     pub fn convert(
         self,
-        options: &Options,
-        extras: &Extras,
+        options: &ImportOptions,
+        extras: &ImportExtras,
         take: &mut dyn FnMut(Value),
-    ) -> Result<Summary, ImportError> {
-        let Self { name, text, guess, format } = self;
+    ) -> Result<ImportSummary, ImportError> {
+        let Self { name, text, encoding_note: guess, format } = self;
         let report =
-            Report { format, imported: BTreeMap::new(), repeated: 0, refused: 0, problems: Vec::new() };
+            ImportReport { format, imported: BTreeMap::new(), repeated: 0, refused: 0, problems: Vec::new() };
         let (notes, columns) = (Vec::from_iter(guess), vec![]);
         let mut import =
-            Import { name: &name, options, extras, report, notes, columns, is_partial: false, take };
+            ImportContext { name: &name, options, extras, report, notes, columns, is_partial: false, take };
         import.check_options()?;
-        if matches!(format, Format::MachineCsv | Format::SiteCsv) {
+        if matches!(format, ImportFormat::MachineCsv | ImportFormat::SiteCsv) {
             table::check_length(&name, &text)?;
         }
         match format {
-            Format::HelmIndex => helm::import(&mut import, text)?,
-            Format::KubernetesNodes => machines::import_nodes(&mut import, text)?,
-            Format::MachineCsv => machines::import_csv(&mut import, &text)?,
-            Format::SiteCsv => sites::import(&mut import, &text)?,
-            Format::Hiera => hiera::import(&mut import, &text)?,
+            ImportFormat::HelmIndex => helm::import(&mut import, text)?,
+            ImportFormat::KubernetesNodes => machines::import_nodes(&mut import, text)?,
+            ImportFormat::MachineCsv => machines::import_csv(&mut import, &text)?,
+            ImportFormat::SiteCsv => sites::import(&mut import, &text)?,
+            ImportFormat::Hiera => hiera::import(&mut import, &text)?,
         }
-        let Import { report, notes, columns, is_partial, .. } = import;
-        Ok(Summary { report, notes, columns, is_partial })
+        let ImportContext { report, notes, columns, is_partial, .. } = import;
+        Ok(ImportSummary { report, notes, columns, is_partial })
     }
 }
 
 /// State of a running import: its options, its report so far, and the callback that receives resources.
-struct Import<'a> {
+struct ImportContext<'a> {
     name: &'a str,
-    options: &'a Options,
-    extras: &'a Extras,
-    report: Report,
+    options: &'a ImportOptions,
+    extras: &'a ImportExtras,
+    report: ImportReport,
     notes: Vec<String>,
     columns: Vec<(String, String)>,
     is_partial: bool,
     take: &'a mut dyn FnMut(Value),
 }
 
-impl Import<'_> {
+impl ImportContext<'_> {
     fn check_options(&self) -> Result<(), ImportError> {
         let wrong = |option, why: String| ImportError::Option { option, why };
         Document::new(Kind::Profile, &self.options.namespace, "x")
             .map_err(|error| wrong("--namespace", error.to_string()))?;
-        if let Some(region) = self.options.region.as_ref().filter(|_| self.report.format == Format::SiteCsv) {
+        if let Some(region) =
+            self.options.region.as_ref().filter(|_| self.report.format == ImportFormat::SiteCsv)
+        {
             check_dns_label(region).map_err(|why| wrong("--region", why))?;
         }
-        let needs_site = matches!(self.report.format, Format::KubernetesNodes | Format::MachineCsv);
+        let needs_site =
+            matches!(self.report.format, ImportFormat::KubernetesNodes | ImportFormat::MachineCsv);
         match &self.options.site {
             None if needs_site => {
                 Err(wrong("--site", "is needed: it names the site whose machines these are".to_owned()))
@@ -386,7 +393,7 @@ impl Import<'_> {
     fn refuse(&mut self, entries: usize, at: impl Into<String>, why: impl Into<String>) {
         self.report.refused += entries;
         if self.report.problems.len() < PROBLEMS_MAX {
-            self.report.problems.push(Problem { at: at.into(), why: why.into() });
+            self.report.problems.push(ImportProblem { at: at.into(), why: why.into() });
         }
     }
 
@@ -403,7 +410,7 @@ impl Import<'_> {
         Ok(text)
     }
 
-    fn not_that(&self, what: &'static str, why: impl Into<String>) -> ImportError {
+    fn format_mismatch(&self, what: &'static str, why: impl Into<String>) -> ImportError {
         ImportError::NotThat { path: self.name.to_owned(), what, why: why.into() }
     }
 }
@@ -411,20 +418,20 @@ impl Import<'_> {
 /// Returns the text of a file, and a note if its encoding is a guess.
 fn decode(name: &str, bytes: Vec<u8>) -> Result<(String, Option<String>), ImportError> {
     let (text, guess) = crate::text::guess(&bytes).map_err(|NotText { line, column, why }| {
-        YamlError::NotText { at: Place { file: name.into(), line, column }, why }
+        YamlError::NotText { at: SourceLocation { file: name.into(), line, column }, why }
     })?;
     // Reuse the buffer, so that a large file is not in memory twice.
     let mut text = match text {
         Cow::Owned(text) => text,
         Cow::Borrowed(_) => String::from_utf8(bytes).expect("only valid UTF-8 is decoded without copying"),
     };
-    tidy(&mut text);
+    strip_wrapping(&mut text);
     Ok((text, guess))
 }
 
 /// Strips a byte order mark, an enclosing Markdown code fence and a DOS end-of-file marker, and converts CR-only line
 /// endings.
-fn tidy(text: &mut String) {
+fn strip_wrapping(text: &mut String) {
     text.truncate(text.trim_end_matches('\u{1a}').len());
     text.drain(..text.len() - text.trim_start_matches('\u{feff}').len());
     if !text.contains('\n') && text.contains('\r') {
@@ -440,7 +447,7 @@ fn tidy(text: &mut String) {
 }
 
 /// Joins up to `shown_max` items with commas, and appends "and N more" for the rest.
-fn some_of<T: AsRef<str>>(items: impl IntoIterator<Item = T>, shown_max: usize) -> String {
+fn join_truncated<T: AsRef<str>>(items: impl IntoIterator<Item = T>, shown_max: usize) -> String {
     let mut items = items.into_iter();
     let shown: Vec<String> = items.by_ref().take(shown_max).map(|item| item.as_ref().to_owned()).collect();
     match items.count() {
@@ -457,7 +464,7 @@ fn unreadable(path: &str, source: io::Error) -> ImportError {
 }
 
 fn formats() -> String {
-    Format::ALL.iter().map(|(_, name, what)| format!("  {name}: {what}")).collect::<Vec<_>>().join("\n")
+    ImportFormat::ALL.iter().map(|(_, name, what)| format!("  {name}: {what}")).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns any scalar as a string, because other systems quote numbers inconsistently.

@@ -11,6 +11,7 @@
 //! The crate opens no sockets and does not access a replica.
 
 pub mod archive;
+mod compat;
 pub mod config;
 pub mod import;
 pub mod limit;

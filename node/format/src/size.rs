@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_have_the_units_of_disks_and_of_kubernetes() {
+    fn sizes_accept_decimal_and_binary_units() {
         for (text, bytes) in
             [("0", 0), ("12 B", 12), ("500MB", 500_000_000), (" 1.5 gib", 3 << 29), ("20Gi", 20 << 30)]
         {

@@ -41,18 +41,21 @@ pub struct NotText {
 /// Decodes UTF-8 or UTF-16, without the byte order mark. UTF-8 costs no copy.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     if let Some((_, why)) = OTHER_FILES.iter().find(|(start, _)| bytes.starts_with(start)) {
-        return Err(NotText::behind("", why));
+        return Err(NotText::after_prefix("", why));
     }
     if let Some(encoding) = utf16(bytes) {
         let (text, is_damaged) = encoding.decode_with_bom_removal(bytes);
         return match text.split_once(char::REPLACEMENT_CHARACTER).filter(|_| is_damaged) {
-            Some((before, _)) => Err(NotText::behind(before, "UTF-16 that is cut off or damaged")),
+            Some((before, _)) => Err(NotText::after_prefix(before, "UTF-16 that is cut off or damaged")),
             None => Ok(text),
         };
     }
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
-        NotText::behind(&String::from_utf8_lossy(&bytes[..error.valid_up_to()]), "a byte that is not UTF-8")
+        NotText::after_prefix(
+            &String::from_utf8_lossy(&bytes[..error.valid_up_to()]),
+            "a byte that is not UTF-8",
+        )
     })
 }
 
@@ -106,7 +109,7 @@ pub fn head(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 impl NotText {
-    fn behind(before: &str, why: &'static str) -> Self {
+    fn after_prefix(before: &str, why: &'static str) -> Self {
         let last = before.rsplit('\n').next().unwrap_or_default();
         Self { line: before.matches('\n').count() + 1, column: last.chars().count() + 1, why }
     }
@@ -150,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unicode_in_each_form_gives_one_text() {
+    fn all_unicode_encodings_decode_equally() {
         let text = "id,city\n1,Köln\n2,東京 😀\n";
         for mark in ["", "\u{feff}"] {
             let marked = format!("{mark}{text}");
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_1252_is_guessed_aloud_and_no_other_code_page_is() {
+    fn only_windows_1252_is_guessed_and_with_a_warning() {
         for city in ["Köln", "Besançon", "Düsseldorf", "Málaga", "Nîmes", "Joe’s", "Gießen"] {
             let text = format!("id,city\n1,{city}\n");
             let bytes = WINDOWS_1252.encode(&text).0;

@@ -6,7 +6,7 @@
 //!
 //! Limits are enforced during parsing, so that a few hundred bytes of aliases cannot expand to gigabytes.
 //!
-//! [`Mode::Lenient`] is for files imported from other systems. It keeps an ambiguous scalar as a string.
+//! [`YamlStrictness::Lenient`] is for files imported from other systems. It keeps an ambiguous scalar as a string.
 
 mod emit;
 mod inputs;
@@ -23,8 +23,11 @@ use serde_json::Value;
 pub(crate) use emit::is_printable;
 pub use emit::to_yaml;
 pub use inputs::{INPUT_FILES_MAX, InputError, read_inputs};
-pub use lines::{Line, lines};
-pub(crate) use ruby::UNKEPT;
+pub use lines::{YamlLine, lines};
+pub(crate) use ruby::UNREPRESENTABLE;
+
+#[doc(hidden)]
+pub use crate::compat::yaml::*;
 
 /// Maximum size of an input after decompression, in bytes.
 pub const INPUT_BYTES_MAX: usize = 32 << 20;
@@ -52,7 +55,7 @@ pub struct ParsedDocument {
 
 /// How strictly ambiguous YAML scalars are treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum YamlStrictness {
     /// For Driftless manifests: scalars on which YAML parsers disagree are rejected.
     Strict,
     /// For files from other systems: every scalar other than a plain null, boolean or integer is a string.
@@ -66,7 +69,7 @@ pub enum YamlError {
     #[error("{at}: not valid YAML: {detail}")]
     Syntax {
         /// File, line and column.
-        at: Place,
+        at: SourceLocation,
         /// Message of the parser.
         detail: String,
     },
@@ -74,7 +77,7 @@ pub enum YamlError {
     #[error("{at}: not valid JSON: {detail}")]
     Json {
         /// File, line and column.
-        at: Place,
+        at: SourceLocation,
         /// Message of the parser.
         detail: String,
     },
@@ -82,7 +85,7 @@ pub enum YamlError {
     #[error("{at}: {text} is read {readings}; write {quoted} for the text{or_else}")]
     Ambiguous {
         /// File, line and column.
-        at: Place,
+        at: SourceLocation,
         /// Scalar as written.
         text: String,
         /// How the parsers' interpretations differ.
@@ -96,7 +99,7 @@ pub enum YamlError {
     #[error("{at}: the key {key:?} stands twice in one mapping; remove one of them")]
     DuplicateKey {
         /// File, line and column.
-        at: Place,
+        at: SourceLocation,
         /// Name of the key.
         key: String,
     },
@@ -104,7 +107,7 @@ pub enum YamlError {
     #[error("{at}: a key must be a string, this one is {found}; {hint}")]
     KeyNotString {
         /// File, line and column.
-        at: Place,
+        at: SourceLocation,
         /// Type of the key.
         found: &'static str,
         /// Suggested fix.
@@ -114,7 +117,7 @@ pub enum YamlError {
     #[error("{at}: the number {text} {why}; quote it to keep it as text")]
     Number {
         /// File, line and column.
-        at: Place,
+        at: SourceLocation,
         /// Number as written.
         text: String,
         /// Reason why it cannot be represented.
@@ -124,7 +127,7 @@ pub enum YamlError {
     #[error("{at}: the tag {tag} {why}; remove it")]
     Tag {
         /// File, line and column.
-        at: Place,
+        at: SourceLocation,
         /// Tag as written.
         tag: String,
         /// Reason for the refusal.
@@ -134,7 +137,7 @@ pub enum YamlError {
     #[error("{at}: {why}")]
     Alias {
         /// File, line and column.
-        at: Place,
+        at: SourceLocation,
         /// Description of the problem, with a suggested fix.
         why: &'static str,
     },
@@ -142,7 +145,7 @@ pub enum YamlError {
     #[error("{at}: more than {max} {what}; split the input")]
     TooMuch {
         /// File, line and column.
-        at: Place,
+        at: SourceLocation,
         /// Unit that the limit counts.
         what: &'static str,
         /// Value of the limit.
@@ -152,7 +155,7 @@ pub enum YamlError {
     #[error("{at}: {why}; save the file as UTF-8 text")]
     NotText {
         /// File, line and column.
-        at: Place,
+        at: SourceLocation,
         /// Description of the problem.
         why: &'static str,
     },
@@ -161,7 +164,7 @@ pub enum YamlError {
 /// A position in an input file, displayed as `file:line:column`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}:{line}:{column}")]
-pub struct Place {
+pub struct SourceLocation {
     /// The file as the user named it.
     pub file: Box<str>,
     /// Line, counted from 1.
@@ -173,7 +176,7 @@ pub struct Place {
 /// Reads every document of a manifest, strictly. Empty documents are left out.
 pub fn parse(file: &str, bytes: &[u8]) -> Result<Vec<ParsedDocument>, YamlError> {
     let mut documents = Vec::new();
-    each_document(file, bytes, Mode::Strict, &mut |document| documents.push(document))?;
+    each_document(file, bytes, YamlStrictness::Strict, &mut |document| documents.push(document))?;
     Ok(documents)
 }
 
@@ -184,10 +187,10 @@ pub fn parse(file: &str, bytes: &[u8]) -> Result<Vec<ParsedDocument>, YamlError>
 pub fn each_document(
     file: &str,
     bytes: &[u8],
-    mode: Mode,
+    mode: YamlStrictness,
     take: &mut dyn FnMut(ParsedDocument),
 ) -> Result<(), YamlError> {
-    read(file, &text_of(file, bytes, mode)?, Dialect::Of(mode), &mut Whole(take))
+    read(file, &text_of(file, bytes, mode)?, Dialect::Of(mode), &mut DocumentCallbackSink(take))
 }
 
 /// Reads Kubernetes manifests as kubectl does, by YAML 1.1: `0644` is octal, and `yes` is true.
@@ -202,9 +205,9 @@ pub(crate) fn parse_as(file: &str, bytes: &[u8], dialect: Dialect) -> Result<Vec
     let mut documents = Vec::new();
     read(
         file,
-        &text_of(file, bytes, Mode::Strict)?,
+        &text_of(file, bytes, YamlStrictness::Strict)?,
         dialect,
-        &mut Whole(&mut |document| documents.push(document)),
+        &mut DocumentCallbackSink(&mut |document| documents.push(document)),
     )?;
     Ok(documents)
 }
@@ -212,8 +215,8 @@ pub(crate) fn parse_as(file: &str, bytes: &[u8], dialect: Dialect) -> Result<Vec
 /// Rules for interpreting unquoted scalars and keys, which differ between YAML implementations.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Dialect {
-    Of(Mode),
-    /// Like [`YamlStrictness::Strict`], but for machine-generated output, in which `1.50` and `1e3` are numbers.
+    Of(YamlStrictness),
+    /// Like [`YamlStrictness::StrictJsonVisitor`], but for machine-generated output, in which `1.50` and `1e3` are numbers.
     Printed,
     Kubectl,
     /// The rules of Ruby's Psych parser, with which Puppet reads its data.
@@ -237,12 +240,12 @@ pub(crate) trait Sink {
 }
 
 /// A sink that passes whole documents to a callback.
-struct Whole<'a>(&'a mut dyn FnMut(ParsedDocument));
+struct DocumentCallbackSink<'a>(&'a mut dyn FnMut(ParsedDocument));
 
 /// A sink that discards everything, consuming subtrees at the given depth to bound memory.
 struct Discard(usize);
 
-impl Sink for Whole<'_> {
+impl Sink for DocumentCallbackSink<'_> {
     fn depth(&self) -> usize {
         0
     }
@@ -272,38 +275,38 @@ impl Sink for Discard {
 pub(crate) fn read(file: &str, text: &str, dialect: Dialect, sink: &mut dyn Sink) -> Result<(), YamlError> {
     if let Some(at) = text.find('\0') {
         return Err(YamlError::NotText {
-            at: place_of(file, &text.as_bytes()[..at]),
+            at: location_of(file, &text.as_bytes()[..at]),
             why: "a NUL character",
         });
     }
     if !is_json_file(file)
-        && (dialect == Dialect::Ruby || !json::behind_comments(text).starts_with(['{', '[']))
+        && (dialect == Dialect::Ruby || !json::skip_leading_comments(text).starts_with(['{', '[']))
     {
         return tree::each_document(file, text, dialect, sink);
     }
     // A flow mapping such as `{a: b}` is YAML but not JSON. Falling back to the YAML parser is only safe if the sink
     // has received nothing yet.
     let read = match sink.depth() {
-        depth if depth > 0 && !json::begins(text) => {
+        depth if depth > 0 && !json::starts_with_value(text) => {
             json::each_document(file, text, dialect, &mut Discard(depth))
         }
         _ => json::each_document(file, text, dialect, sink),
     };
     match read {
         Ok(()) => Ok(()),
-        Err(json::Failure { error, handed: 0, syntax: true }) if !is_json_file(file) => {
+        Err(json::JsonParseFailure { error, emitted: 0, syntax: true }) if !is_json_file(file) => {
             tree::each_document(file, text, dialect, sink).map_err(|yaml| match yaml {
                 YamlError::Syntax { .. } => *error,
                 other => other,
             })
         }
-        Err(json::Failure { error, .. }) => Err(*error),
+        Err(json::JsonParseFailure { error, .. }) => Err(*error),
     }
 }
 
-fn text_of<'a>(file: &str, bytes: &'a [u8], mode: Mode) -> Result<Cow<'a, str>, YamlError> {
-    let at = |line, column| Place { file: file.into(), line, column };
-    if mode == Mode::Strict && bytes.len() > INPUT_BYTES_MAX {
+fn text_of<'a>(file: &str, bytes: &'a [u8], mode: YamlStrictness) -> Result<Cow<'a, str>, YamlError> {
+    let at = |line, column| SourceLocation { file: file.into(), line, column };
+    if mode == YamlStrictness::Strict && bytes.len() > INPUT_BYTES_MAX {
         return Err(YamlError::TooMuch { at: at(1, 1), what: "bytes", max: INPUT_BYTES_MAX });
     }
     crate::text::decode(bytes)
@@ -311,17 +314,19 @@ fn text_of<'a>(file: &str, bytes: &'a [u8], mode: Mode) -> Result<Cow<'a, str>, 
 }
 
 /// Returns the source location that follows `before`, a valid UTF-8 prefix of the file.
-fn place_of(file: &str, before: &[u8]) -> Place {
-    place_behind(Place { file: file.into(), line: 1, column: 1 }, before)
+fn location_of(file: &str, before: &[u8]) -> SourceLocation {
+    location_after(SourceLocation { file: file.into(), line: 1, column: 1 }, before)
 }
 
 /// Returns the source location reached by advancing from `start` over `text`, which must be valid UTF-8.
-fn place_behind(start: Place, text: &[u8]) -> Place {
+fn location_after(start: SourceLocation, text: &[u8]) -> SourceLocation {
     let characters = |text: &[u8]| String::from_utf8_lossy(text).chars().count();
     let lines = text.iter().filter(|byte| **byte == b'\n').count();
     match text.iter().rposition(|byte| *byte == b'\n') {
-        None => Place { column: start.column + characters(text), ..start },
-        Some(at) => Place { line: start.line + lines, column: characters(&text[at + 1..]) + 1, ..start },
+        None => SourceLocation { column: start.column + characters(text), ..start },
+        Some(at) => {
+            SourceLocation { line: start.line + lines, column: characters(&text[at + 1..]) + 1, ..start }
+        }
     }
 }
 

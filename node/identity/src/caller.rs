@@ -16,6 +16,9 @@ use driftless_core::name::{Document, Kind, Scope};
 use driftless_sync::proto::PeerKind;
 use rustls_pki_types::CertificateDer;
 
+#[doc(hidden)]
+pub use crate::compat::caller::*;
+
 /// The authenticated origin of a request. Its `name` becomes the `by` of the events that it writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
@@ -65,7 +68,7 @@ pub fn namespace_of_role(role: &str) -> Option<&str> {
 
 /// The credential that a caller presents.
 #[derive(Debug, Clone, Copy)]
-pub enum Shown<'a> {
+pub enum CallerCredential<'a> {
     /// A certificate and its issuer's, both checked by the TLS handshake.
     Certificates(&'a [CertificateDer<'static>]),
     /// An access token.
@@ -77,7 +80,7 @@ pub enum Shown<'a> {
 /// Any hub can issue credentials with any name and role. Operations that must withstand a faulty or compromised other
 /// hub therefore require more: this node's secret keys, or a signature of the fleet's authority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Voucher {
+pub enum CredentialOrigin {
     /// Another hub signed the credential.
     Elsewhere,
     /// This hub signed the credential.
@@ -91,7 +94,7 @@ impl Caller {
     ///
     /// A caller of a site keeps its roles at that site's own nodes. Elsewhere its roles count only in the
     /// site's namespace. A site's node has no role, and counts as a viewer there.
-    pub fn at(mut self, local: &Local) -> Self {
+    pub fn at(mut self, local: &ServingNode) -> Self {
         if let Some((namespace, _)) = self.site.as_ref().filter(|site| Some(*site) != local.site.as_ref()) {
             if self.roles.is_empty() {
                 self.roles.push("viewer".to_owned());
@@ -157,7 +160,7 @@ impl Caller {
     ///
     /// At nodes outside its site, a site's caller may read `Site` documents, and otherwise only the scopes that its
     /// site may replicate.
-    pub fn may_read_document(&self, local: &Local, document: &Document) -> Result<(), String> {
+    pub fn may_read_document(&self, local: &ServingNode, document: &Document) -> Result<(), String> {
         self.may(Right::Read, Some(document.namespace()).filter(|namespace| !namespace.is_empty()))?;
         match document.kind() {
             Kind::Site => Ok(()),
@@ -167,7 +170,7 @@ impl Caller {
 
     /// Checks that the caller's site may replicate a scope. Callers of this node's own site, or of no site, always
     /// pass. The error gives the reason.
-    pub fn may_see(&self, local: &Local, scope: &Scope) -> Result<(), String> {
+    pub fn may_see(&self, local: &ServingNode, scope: &Scope) -> Result<(), String> {
         let away = self.site.as_ref().filter(|site| Some(*site) != local.site.as_ref());
         let Some((namespace, site)) = away.cloned() else { return Ok(()) };
         let node = PeerKind::Site { namespace, site, node: String::new() };
@@ -176,13 +179,18 @@ impl Caller {
 
     /// Checks that a role gives the right, and that the caller belongs to no other site. The error gives the
     /// reason.
-    pub fn may_at_home(&self, local: &Local, right: Right, namespace: Option<&str>) -> Result<(), String> {
+    pub fn may_at_home(
+        &self,
+        local: &ServingNode,
+        right: Right,
+        namespace: Option<&str>,
+    ) -> Result<(), String> {
         self.may(right, namespace)?;
         self.is_at_home(local)
     }
 
     /// Checks that the caller has the right in at least one namespace here. The error gives the reason.
-    pub fn may_somewhere(&self, local: &Local, right: Right) -> Result<(), String> {
+    pub fn may_somewhere(&self, local: &ServingNode, right: Right) -> Result<(), String> {
         let namespaces = self.roles.iter().filter_map(|role| role.split_once('@')).map(|(_, at)| Some(at));
         let mut outcomes = std::iter::once(None).chain(namespaces).map(|at| self.may(right, at));
         let first = outcomes.next().unwrap_or(Ok(()));
@@ -197,23 +205,23 @@ impl Caller {
 
     /// Checks that the caller may change links, tokens and keys, which belong to no namespace. The error
     /// gives the reason.
-    pub fn may_administer(&self, local: &Local) -> Result<(), String> {
+    pub fn may_administer(&self, local: &ServingNode) -> Result<(), String> {
         self.may_at_home(local, Right::Administer, None)
     }
 
     /// Checks that the caller may write anything at all here. The error gives the reason.
-    pub fn may_write(&self, local: &Local) -> Result<(), String> {
+    pub fn may_write(&self, local: &ServingNode) -> Result<(), String> {
         self.may_somewhere(local, Right::Write)
     }
 
     /// Checks that the caller may write this document at this node. The error gives the reason.
-    pub fn may_write_document(&self, local: &Local, document: &Document) -> Result<(), String> {
+    pub fn may_write_document(&self, local: &ServingNode, document: &Document) -> Result<(), String> {
         self.may_write_kind(local, document.kind(), document.namespace())?;
         local.may_write(document)
     }
 
     /// Checks that the caller's roles let it write a kind in a namespace at this node. The error gives the reason.
-    pub fn may_write_kind(&self, local: &Local, kind: Kind, namespace: &str) -> Result<(), String> {
+    pub fn may_write_kind(&self, local: &ServingNode, kind: Kind, namespace: &str) -> Result<(), String> {
         if kind == Kind::ContentQuota {
             // Tenants must not raise their own quota.
             self.may(Right::Write, None)
@@ -224,7 +232,7 @@ impl Caller {
 
     /// Checks that the caller does not belong to another site. Callers of a site write only at that site's
     /// nodes.
-    fn is_at_home(&self, local: &Local) -> Result<(), String> {
+    fn is_at_home(&self, local: &ServingNode) -> Result<(), String> {
         match (&self.site, &local.site) {
             (Some(theirs), Some(ours)) if theirs == ours => Ok(()),
             (None, _) => Ok(()),
@@ -236,7 +244,7 @@ impl Caller {
     }
 }
 
-impl Local {
+impl ServingNode {
     /// Checks that this node may write this document. The error names the nodes that may.
     pub fn may_write(&self, document: &Document) -> Result<(), String> {
         let Some((namespace, site)) = &self.site else {
@@ -265,7 +273,7 @@ impl Local {
 
 /// The node that serves an API request, as authorisation checks see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Local {
+pub struct ServingNode {
     /// Name of the node.
     pub node: String,
     /// Namespace and site, for an edge.
@@ -288,8 +296,8 @@ mod tests {
 
     use super::*;
 
-    fn hub() -> Local {
-        Local {
+    fn hub() -> ServingNode {
+        ServingNode {
             node: "hub-eu-1".into(),
             site: None,
             region: "eu".into(),
@@ -299,9 +307,9 @@ mod tests {
         }
     }
 
-    fn edge() -> Local {
+    fn edge() -> ServingNode {
         let site = Some(("acme".into(), "store-17".into()));
-        Local { node: "store-17-a".into(), site, ..hub() }
+        ServingNode { node: "store-17-a".into(), site, ..hub() }
     }
 
     fn document(kind: Kind, name: &str) -> Document {
@@ -335,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_of_a_namespace_ends_at_its_border() {
+    fn namespaced_role_gives_no_rights_in_other_namespaces() {
         let mia = mia(&["viewer", "operator@acme"]);
         mia.may_write(&hub()).unwrap();
         mia.may_write_document(&hub(), &document(Kind::Profile, "store-base")).unwrap();
@@ -371,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn viewers_and_strangers_from_other_sites_write_nothing() {
+    fn viewers_and_callers_of_other_sites_cannot_write() {
         assert!(mia(&["viewer"]).may_write(&hub()).is_err());
         assert!(mia(&[]).may_write(&hub()).is_err(), "a node writes events, not requests");
         assert!(mia(&["root"]).may_write(&hub()).is_err(), "an unknown role gives no rights");

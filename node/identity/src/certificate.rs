@@ -84,7 +84,7 @@ pub enum IssueError {
 
 /// The content of a leaf certificate.
 #[derive(Debug, Clone)]
-pub(crate) struct Leaf<'a> {
+pub(crate) struct LeafCertificateSpec<'a> {
     pub(crate) principal: &'a Principal,
     pub(crate) key: Author,
     /// DNS names and addresses beyond those of the local machine. Only hubs have them, because they issue their own
@@ -128,7 +128,7 @@ pub(crate) fn issuer(
 /// Makes a leaf, signed by a hub.
 pub(crate) fn leaf(
     hub: &IssuingHub<'_>,
-    leaf: &Leaf<'_>,
+    leaf: &LeafCertificateSpec<'_>,
     now: u64,
 ) -> Result<CertificateDer<'static>, IssueError> {
     signed_by_hub(hub, &leaf_params(&hub.fleet, leaf, now)?, leaf.key, now)
@@ -186,7 +186,11 @@ fn issuer_params(fleet: &FleetId, hub: &str, key: Author, now: u64) -> Result<Ce
     Ok(params)
 }
 
-fn leaf_params(fleet: &FleetId, leaf: &Leaf<'_>, now: u64) -> Result<CertificateParams, IssueError> {
+fn leaf_params(
+    fleet: &FleetId,
+    leaf: &LeafCertificateSpec<'_>,
+    now: u64,
+) -> Result<CertificateParams, IssueError> {
     let (Principal::Hub { name }
     | Principal::Node { node: name, .. }
     | Principal::User { name }
@@ -286,7 +290,7 @@ mod tests {
     const NOW: u64 = 1_790_000_000;
 
     #[test]
-    fn the_trust_anchor_is_the_root_without_carrying_it() {
+    fn trust_anchor_from_the_fleet_id_matches_the_root_certificate() {
         let authority = SecretKey::from_seed([1; 32]);
         let der = root(&authority, NOW).unwrap();
         let (_, parsed) = X509Certificate::from_der(&der).unwrap();
@@ -310,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_cannot_be_right_issues_nothing() {
+    fn implausible_clock_prevents_issuing() {
         let authority = SecretKey::from_seed([1; 32]);
         for now in [0, 5, u64::MAX, ISSUING_TIME_MAX + 1] {
             assert!(matches!(root(&authority, now), Err(IssueError::Clock(_))), "{now}");

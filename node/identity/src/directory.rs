@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::certificate::peer::{PeerIdentity, PeerIdentityError};
 use super::certificate::{IssueError, pem};
 use super::key::{SecretKey, hex_text};
-use super::{Credential, NodeIdentity, Principal, Role, files};
+use super::{Credential, NodeIdentity, NodeRole, Principal, files};
 
 const VERSION: u32 = 1;
 const IDENTITY: &str = "identity.json";
@@ -71,9 +71,9 @@ pub enum IdentityError {
 
 /// The `identity` subdirectory of a data directory, which stores the node's keys and certificates.
 #[derive(Debug, Clone)]
-pub(crate) struct Directory(PathBuf);
+pub(crate) struct IdentityDirectory(PathBuf);
 
-impl Directory {
+impl IdentityDirectory {
     /// Returns a handle to the identity directory without checking that it exists.
     pub(crate) fn open(data_dir: &Path) -> Self {
         Self(data_dir.join("identity"))
@@ -341,10 +341,10 @@ enum RoleFile {
 }
 
 impl RoleFile {
-    fn into_role(self) -> Role {
+    fn into_role(self) -> NodeRole {
         match self {
-            Self::Hub { name, region } => Role::Hub { name, region },
-            Self::Edge { namespace, site, node, region } => Role::Edge { namespace, site, node, region },
+            Self::Hub { name, region } => NodeRole::Hub { name, region },
+            Self::Edge { namespace, site, node, region } => NodeRole::Edge { namespace, site, node, region },
         }
     }
 }
@@ -352,8 +352,10 @@ impl RoleFile {
 impl From<&NodeIdentity> for IdentityFile {
     fn from(node: &NodeIdentity) -> Self {
         let role = match node.role.clone() {
-            Role::Hub { name, region } => RoleFile::Hub { name, region },
-            Role::Edge { namespace, site, node, region } => RoleFile::Edge { namespace, site, node, region },
+            NodeRole::Hub { name, region } => RoleFile::Hub { name, region },
+            NodeRole::Edge { namespace, site, node, region } => {
+                RoleFile::Edge { namespace, site, node, region }
+            }
         };
         Self {
             version: VERSION,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 /// Execute bits that let the group and others traverse a directory without listing it.
-const PASS_BITS: u32 = 0o011;
+const TRAVERSE_BITS: u32 = 0o011;
 /// Permission bits that grant any access to the group or others.
 const SHARED_BITS: u32 = 0o077;
 
@@ -23,10 +23,10 @@ pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
 ///
 /// With `is_traversable`, other users may traverse `data_dir` but not list it, because an edge may render files for
 /// other programs there.
-pub fn keep_private(data_dir: &Path, inner: &Path, is_passed: bool) -> io::Result<()> {
+pub fn keep_private(data_dir: &Path, inner: &Path, is_traversable: bool) -> io::Result<()> {
     fs::create_dir_all(data_dir)?;
     create_private_directory(inner)?;
-    let mode = if is_passed { DIRECTORY_MODE | PASS_BITS } else { DIRECTORY_MODE };
+    let mode = if is_traversable { DIRECTORY_MODE | TRAVERSE_BITS } else { DIRECTORY_MODE };
     let found = fs::metadata(data_dir)?.permissions().mode() & 0o777;
     match fs::set_permissions(data_dir, fs::Permissions::from_mode(mode)) {
         // A mounted volume may belong to another user. Only warn, because the private files are in `inner`.
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn others_look_into_no_data_directory_and_pass_where_files_are_for_them() {
+    fn data_directory_is_unlistable_and_optionally_traversable() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("edge");
         let store = dir.path().join("edge/store");
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leftover_of_a_crash_does_not_widen_permissions() {
+    fn stale_temporary_file_does_not_widen_permissions() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("node.key");
         let leftover = dir.path().join("node.key.new");

@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_survives_its_pem_form() {
+    fn key_round_trips_through_pem() {
         let key = SecretKey::from_seed([7; 32]);
         let pem = key.to_pem();
         assert!(pem.starts_with("-----BEGIN PRIVATE KEY-----\n"));
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn other_text_is_no_key() {
+    fn invalid_pem_is_rejected() {
         let key = SecretKey::from_seed([7; 32]).to_pem();
         let p256 = rcgen::KeyPair::generate().unwrap().serialize_pem();
         for text in ["", "hello", &key[..60], &key.replace("PRIVATE", "PUBLIC"), &p256] {

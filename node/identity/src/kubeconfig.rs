@@ -12,7 +12,7 @@ use driftless_format::yaml::{self, YamlError};
 use serde_json::{Value, json};
 
 use super::certificate::pem;
-use super::{ApiCertificate, Credential, NodeIdentity, Role, files};
+use super::{ApiCertificate, Credential, NodeIdentity, NodeRole, files};
 
 /// File name of the local operator's kubeconfig in a data directory.
 pub const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
@@ -121,8 +121,8 @@ pub fn write_admin_kubeconfig(
 /// Builds a kubeconfig with a single context called `name`, using a credential that `node` issued.
 pub fn kubeconfig(name: &str, node: &NodeIdentity, holder: &Credential, server_url: &str) -> Value {
     let namespace = match &node.role {
-        Role::Hub { .. } => DEFAULT_NAMESPACE,
-        Role::Edge { namespace, .. } => namespace,
+        NodeRole::Hub { .. } => DEFAULT_NAMESPACE,
+        NodeRole::Edge { namespace, .. } => namespace,
     };
     json!({
         "apiVersion": "v1",
@@ -145,7 +145,7 @@ pub fn kubeconfig(name: &str, node: &NodeIdentity, holder: &Credential, server_u
 pub fn read_kubeconfig(path: &Path, context: Option<&str>) -> Result<ClientConfig, KubeconfigError> {
     let mut documents = Vec::new();
     let name = path.display().to_string();
-    yaml::each_document(&name, &read(path)?, yaml::Mode::Lenient, &mut |document| {
+    yaml::each_document(&name, &read(path)?, yaml::YamlStrictness::Lenient, &mut |document| {
         documents.push(document.value);
     })?;
     match &documents[..] {
@@ -162,9 +162,9 @@ pub fn parse_kubeconfig(
 ) -> Result<ClientConfig, KubeconfigError> {
     let current = config["current-context"].as_str().filter(|name| !name.is_empty());
     let context = context.or(current).ok_or(KubeconfigError::NoContext)?;
-    let context = Entry::find(config, "contexts", "context", context)?;
-    let cluster = Entry::find(config, "clusters", "cluster", context.required("cluster")?)?;
-    let user = Entry::find(config, "users", "user", context.required("user")?)?;
+    let context = KubeconfigEntry::find(config, "contexts", "context", context)?;
+    let cluster = KubeconfigEntry::find(config, "clusters", "cluster", context.required("cluster")?)?;
+    let user = KubeconfigEntry::find(config, "users", "user", context.required("user")?)?;
     let ca_pem = cluster.content("certificate-authority-data", "certificate-authority", base)?;
     Ok(ClientConfig {
         server: cluster.required("server")?.to_owned(),
@@ -187,13 +187,13 @@ impl std::fmt::Debug for ClientConfig {
 }
 
 /// A named entry of the list of contexts, clusters or users.
-struct Entry<'a> {
+struct KubeconfigEntry<'a> {
     section: &'static str,
     name: &'a str,
     value: &'a Value,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> KubeconfigEntry<'a> {
     fn find(
         config: &'a Value,
         list: &str,
@@ -258,7 +258,7 @@ mod tests {
     const NOW: u64 = 1_790_000_000;
 
     #[test]
-    fn the_local_operators_kubeconfig_reads_back() {
+    fn admin_kubeconfig_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let hub = NodeIdentity::create_fleet(dir.path(), "eu-1", "eu", &[], NOW).unwrap();
         let path = write_admin_kubeconfig(dir.path(), &hub, "https://127.0.0.1:7421").unwrap();
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn files_and_tokens_are_read_too() {
+    fn file_references_and_tokens_are_read() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("ca.pem"), "the authority").unwrap();
         let config = json!({
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_named() {
+    fn errors_name_the_invalid_entry() {
         let dir = tempfile::tempdir().unwrap();
         let hub = NodeIdentity::create_fleet(dir.path(), "eu-1", "eu", &[], NOW).unwrap();
         let path = write_admin_kubeconfig(dir.path(), &hub, "https://127.0.0.1:7421").unwrap();

@@ -27,6 +27,7 @@
 mod authority;
 pub mod caller;
 mod certificate;
+mod compat;
 mod directory;
 mod enrolment;
 pub mod files;
@@ -47,25 +48,29 @@ use std::path::Path;
 use driftless_core::ids::{Author, FleetId};
 use rustls_pki_types::CertificateDer;
 
-use self::certificate::Leaf;
-use self::directory::Directory;
+use self::certificate::LeafCertificateSpec;
+use self::directory::IdentityDirectory;
 
 pub use self::authority::key_file::AuthorityError;
-pub use self::authority::offline_signing::{SIGNED_TOGETHER_MAX, SignedAnswer, SigningError, SigningRequest};
+pub use self::authority::offline_signing::{
+    SIGNED_TOGETHER_MAX, SigningError, SigningRequest, SigningResponse,
+};
 pub use self::certificate::api::ApiCertificate;
-pub use self::certificate::issued::{Issued, leave_note, notes};
+pub use self::certificate::issued::{IssuedCredential, spool_issued_record, spooled_records};
 pub use self::certificate::peer::{PeerIdentity, PeerIdentityError, is_edge, operator_node_key};
 pub use self::certificate::pem::{ParsePemError, decode_certificates, encode_certificates};
 pub use self::certificate::{IssueError, IssuingHub, LEAF_LIFETIME};
 pub use self::directory::IdentityError;
 pub use self::enrolment::documents::{hub_resource, hub_status_resource, member_resource, site_resource};
-pub use self::enrolment::frame::{GrantExtras, JOIN_FRAME_BYTES_MAX, JoinAsk, JoinFrameError, JoinReply};
+pub use self::enrolment::frame::{
+    EnrolmentRequest, GrantExtras, JOIN_FRAME_BYTES_MAX, JoinFrameError, JoinReply,
+};
 pub use self::enrolment::hub_side::{
-    Enrolment, JOIN_EXPORTER_LABEL, JoinExporter, JoinFacts, JoinGrant, JoinRefused, JoinRequest, JoinTarget,
-    VerifiedJoin, verify_join,
+    EnrolmentResources, JOIN_EXPORTER_LABEL, JoinExporter, JoinFacts, JoinGrant, JoinRefused, JoinRequest,
+    JoinTarget, VerifiedJoin, verify_join,
 };
 pub use self::enrolment::node_side::{JoinError, JoiningNode};
-pub use self::enrolment::rekey::{RetireRequest, settle};
+pub use self::enrolment::rekey::{RetireRequest, finish_key_rotation};
 pub use self::enrolment::renewal::{RenewalError, RenewalGrant, RenewalRequest, grant_renewal};
 pub use self::key::{BadSignature, ParseKeyError, SIGNATURE_BYTES, SecretKey, is_public_key, verify};
 pub use self::kubeconfig::{
@@ -81,9 +86,12 @@ pub use self::tls::{
 };
 pub use self::token::access::{ACCESS_PREFIX, ACCESS_SECONDS_MAX, AccessError, AccessToken, NodeKind};
 pub use self::token::join::{
-    MintError, ParseTokenError, ParseTokenIdError, SitePattern, Token, TokenError, TokenId, TokenPurpose,
+    JoinToken, MintError, ParseTokenError, ParseTokenIdError, SitePattern, TokenError, TokenId, TokenPurpose,
     TokenRecord, TokenRecordError, TokenSpec, is_address,
 };
+
+#[doc(hidden)]
+pub use compat::root::*;
 
 /// The role of the local operator of every node.
 pub const ADMIN_ROLE: &str = "admin";
@@ -93,11 +101,11 @@ pub const ADMIN_NAME: &str = "admin";
 const RENEW_PARTS: u64 = 3;
 
 /// A certificate, followed by its issuer's.
-type Chain = Vec<CertificateDer<'static>>;
+type CertificateChain = Vec<CertificateDer<'static>>;
 
 /// Role of a node in its fleet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Role {
+pub enum NodeRole {
     /// A hub, which issues certificates and accepts operators' writes.
     Hub {
         /// Name of the hub, unique in the fleet.
@@ -133,7 +141,7 @@ pub struct NodeIdentity {
     /// The fleet.
     pub fleet: FleetId,
     /// The node's role in the fleet.
-    pub role: Role,
+    pub role: NodeRole,
     /// Key that signs events and TLS, and on a hub certificates.
     pub key: SecretKey,
     /// The node's certificate, then its issuer's.
@@ -169,14 +177,14 @@ impl NodeIdentity {
         hosts: &[String],
         now: u64,
     ) -> Result<Self, IdentityError> {
-        let directory = Directory::create_for_new(dir)?;
+        let directory = IdentityDirectory::create_for_new(dir)?;
         let authority = directory.authority_key_or_new()?;
         let key = directory.node_key_or_new()?;
         let operator = directory.operator_key_or_new()?;
         let root = certificate::root(&authority, now)?;
         let issuer = certificate::issuer(&authority, hub, key.public(), now)?;
-        let role = Role::Hub { name: hub.to_owned(), region: region.to_owned() };
-        let mut node = Self::hub_of(role, key, operator, root, issuer, hosts, authority.fleet(), now)?;
+        let role = NodeRole::Hub { name: hub.to_owned(), region: region.to_owned() };
+        let mut node = Self::new_hub(role, key, operator, root, issuer, hosts, authority.fleet(), now)?;
         node.authority = Some(authority);
         directory.save(&node)?;
         Ok(node)
@@ -184,28 +192,28 @@ impl NodeIdentity {
 
     /// Loads the identity in `dir/identity`, and checks that its keys, certificates and names are consistent.
     pub fn load(dir: &Path) -> Result<Self, IdentityError> {
-        Directory::open(dir).load()
+        IdentityDirectory::open(dir).load()
     }
 
     /// Returns whether `dir` contains an identity, damaged or not. An unreadable identity counts as present; loading it
     /// reports the error.
     pub fn exists(dir: &Path) -> bool {
-        Directory::open(dir).is_complete().unwrap_or(true)
+        IdentityDirectory::open(dir).is_complete().unwrap_or(true)
     }
 
     /// Writes everything to `dir/identity`. Each file is replaced atomically, `identity.json` last.
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
-        Directory::create(dir)?.save(self)
+        IdentityDirectory::create(dir)?.save(self)
     }
 
     /// Returns every file of the identity by its name, secret keys included, for [`NodeIdentity::restore`].
     pub fn files(&self) -> Result<Vec<(&'static str, Vec<u8>)>, IdentityError> {
-        Directory::open(Path::new("")).contents(self)
+        IdentityDirectory::open(Path::new("")).contents(self)
     }
 
     /// Writes the files of an identity to `dir/identity` and loads it. Fails if `dir` already contains an identity.
     pub fn restore(dir: &Path, files: &[(String, Vec<u8>)]) -> Result<Self, IdentityError> {
-        Directory::create_for_new(dir)?.restore(files)
+        IdentityDirectory::create_for_new(dir)?.restore(files)
     }
 
     /// Returns the node's key as the author of events.
@@ -220,14 +228,14 @@ impl NodeIdentity {
 
     /// Returns whether this node is a hub.
     pub fn is_hub(&self) -> bool {
-        matches!(self.role, Role::Hub { .. })
+        matches!(self.role, NodeRole::Hub { .. })
     }
 
     /// Returns the node's human-readable name: `eu-1`, or `store-17.a`.
     pub fn display_name(&self) -> String {
         match &self.role {
-            Role::Hub { name, .. } => name.clone(),
-            Role::Edge { site, node, .. } => format!("{site}.{node}"),
+            NodeRole::Hub { name, .. } => name.clone(),
+            NodeRole::Edge { site, node, .. } => format!("{site}.{node}"),
         }
     }
 
@@ -239,8 +247,8 @@ impl NodeIdentity {
     /// Returns this hub as a certificate issuer. Fails on an edge.
     pub fn issuing_hub(&self) -> Result<IssuingHub<'_>, IssueError> {
         match &self.role {
-            Role::Hub { name, .. } => Ok(IssuingHub { fleet: self.fleet, name, key: &self.key }),
-            Role::Edge { .. } => Err(IssueError::NotAnIssuer),
+            NodeRole::Hub { name, .. } => Ok(IssuingHub { fleet: self.fleet, name, key: &self.key }),
+            NodeRole::Edge { .. } => Err(IssueError::NotAnIssuer),
         }
     }
 
@@ -276,7 +284,7 @@ impl NodeIdentity {
         let issuer = self.chain[1].clone();
         let key = self.key.clone();
         let operator = self.operator.key.clone();
-        let renewed = Self::hub_of(
+        let renewed = Self::new_hub(
             self.role.clone(),
             key,
             operator,
@@ -303,8 +311,8 @@ impl NodeIdentity {
         roles: &[String],
         node_key: Option<Author>,
         now: u64,
-    ) -> Result<Chain, IssueError> {
-        let leaf = Leaf { principal, key, hosts: &[], roles, node_key };
+    ) -> Result<CertificateChain, IssueError> {
+        let leaf = LeafCertificateSpec { principal, key, hosts: &[], roles, node_key };
         Ok(vec![certificate::leaf(&self.issuing_hub()?, &leaf, now)?, self.chain[1].clone()])
     }
 
@@ -317,7 +325,7 @@ impl NodeIdentity {
         node_key: Author,
         operator_key: Author,
         now: u64,
-    ) -> Result<(Chain, Chain), IssueError> {
+    ) -> Result<(CertificateChain, CertificateChain), IssueError> {
         let namespace = namespace.to_owned();
         let site = site.to_owned();
         let operator = Principal::SiteOperator {
@@ -334,8 +342,8 @@ impl NodeIdentity {
 
     /// Builds the identity of a hub from its issuer certificate. The hub signs its own leaf and its local operator's.
     #[expect(clippy::too_many_arguments, reason = "the parts of a hub, each of its own type")]
-    fn hub_of(
-        role: Role,
+    fn new_hub(
+        role: NodeRole,
         key: SecretKey,
         operator: SecretKey,
         root: CertificateDer<'static>,
@@ -344,16 +352,27 @@ impl NodeIdentity {
         fleet: FleetId,
         now: u64,
     ) -> Result<Self, IdentityError> {
-        let Role::Hub { name, .. } = &role else {
+        let NodeRole::Hub { name, .. } = &role else {
             return Err(IssueError::NotAnIssuer.into());
         };
         let hub = IssuingHub { fleet, name, key: &key };
         let principal = role.principal();
-        let own = Leaf { principal: &principal, key: key.public(), hosts, roles: &[], node_key: None };
+        let own = LeafCertificateSpec {
+            principal: &principal,
+            key: key.public(),
+            hosts,
+            roles: &[],
+            node_key: None,
+        };
         let admin = Principal::User { name: ADMIN_NAME.to_owned() };
         let roles = [ADMIN_ROLE.to_owned()];
-        let admin =
-            Leaf { principal: &admin, key: operator.public(), hosts: &[], roles: &roles, node_key: None };
+        let admin = LeafCertificateSpec {
+            principal: &admin,
+            key: operator.public(),
+            hosts: &[],
+            roles: &roles,
+            node_key: None,
+        };
         let chain = vec![certificate::leaf(&hub, &own, now)?, issuer.clone()];
         let operator_chain = vec![certificate::leaf(&hub, &admin, now)?, issuer];
         let peer = PeerIdentity::from_connection_certs(&fleet, &chain)?;
@@ -374,7 +393,7 @@ impl NodeIdentity {
     }
 }
 
-impl Role {
+impl NodeRole {
     /// Returns the principal of a node in this role.
     pub fn principal(&self) -> Principal {
         match self.clone() {

@@ -10,6 +10,9 @@ use driftless_core::ids::FleetId;
 use driftless_core::name::is_label;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::principal::*;
+
 /// Maximum length of a SPIFFE id, in bytes, as the specification sets it.
 const SPIFFE_ID_BYTES_MAX: usize = 2_048;
 
@@ -123,7 +126,7 @@ impl FromStr for Principal {
 
 /// The fully qualified name of an edge node: namespace, site and node name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct SiteIdentity {
     /// Namespace of the site.
     pub namespace: String,
     /// Name of the site.
@@ -132,7 +135,7 @@ pub struct Place {
     pub node: String,
 }
 
-impl Place {
+impl SiteIdentity {
     /// Returns the attribution (the `by` field) for events that the node writes on its own behalf.
     pub fn by(&self) -> String {
         let Self { namespace, site, node } = self.clone();
@@ -146,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_survive_their_text_form() {
+    fn spiffe_ids_round_trip() {
         let fleet = FleetId([0xab; 32]);
         for path in ["hub/eu-1", "user/mia", "ns/acme/site/store-17/node/a", "ns/acme/site/s/operator/admin"]
         {
@@ -158,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn malformed_spiffe_ids_are_rejected() {
         let fleet = "ab".repeat(32);
         for id in [
             "".to_owned(),

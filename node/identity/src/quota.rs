@@ -8,63 +8,66 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
+#[doc(hidden)]
+pub use crate::compat::quota::*;
+
 /// A non-blocking counting semaphore per key, which limits each peer's concurrent use of a resource.
 #[derive(Debug)]
-pub struct Shares<K: Ord> {
-    each_max: usize,
-    held: Arc<Mutex<BTreeMap<K, Held>>>,
+pub struct KeyedQuota<K: Ord> {
+    per_key_max: usize,
+    usage: Arc<Mutex<BTreeMap<K, KeyUsage>>>,
 }
 
-impl<K: Ord> Clone for Shares<K> {
+impl<K: Ord> Clone for KeyedQuota<K> {
     fn clone(&self) -> Self {
-        Self { each_max: self.each_max, held: Arc::clone(&self.held) }
+        Self { per_key_max: self.per_key_max, usage: Arc::clone(&self.usage) }
     }
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct KeyUsage {
     count: usize,
     /// Whether a warning that this key has reached its limit has already been logged.
-    is_told: bool,
+    has_warned: bool,
 }
 
 /// A permit for one unit of a per-key quota, released on drop.
 #[derive(Debug)]
-pub struct Share<K: Ord> {
+pub struct QuotaPermit<K: Ord> {
     key: K,
-    held: Arc<Mutex<BTreeMap<K, Held>>>,
+    usage: Arc<Mutex<BTreeMap<K, KeyUsage>>>,
 }
 
-impl<K: Ord + Clone + Debug> Shares<K> {
+impl<K: Ord + Clone + Debug> KeyedQuota<K> {
     /// Creates a quota that allows each key at most `per_key_max` permits at a time.
-    pub fn new(each_max: usize) -> Self {
-        Self { each_max, held: Arc::default() }
+    pub fn new(per_key_max: usize) -> Self {
+        Self { per_key_max, usage: Arc::default() }
     }
 
     /// Acquires a permit for `key`, or returns `None` if `key` is at its limit.
     ///
     /// Only the first rejection is logged, until `key` has released all its permits. `what` names the resource in that
     /// warning.
-    pub fn take(&self, key: K, what: &str) -> Option<Share<K>> {
-        let mut all = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        let held = all.entry(key.clone()).or_default();
-        if held.count >= self.each_max {
-            if !std::mem::replace(&mut held.is_told, true) {
-                tracing::warn!(of = ?key, limit = self.each_max, what, "one peer has reached its limit; the node refuses more from it");
+    pub fn take(&self, key: K, what: &str) -> Option<QuotaPermit<K>> {
+        let mut all = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let usage = all.entry(key.clone()).or_default();
+        if usage.count >= self.per_key_max {
+            if !std::mem::replace(&mut usage.has_warned, true) {
+                tracing::warn!(of = ?key, limit = self.per_key_max, what, "one peer has reached its limit; the node refuses more from it");
             }
             return None;
         }
-        held.count += 1;
-        Some(Share { key, held: Arc::clone(&self.held) })
+        usage.count += 1;
+        Some(QuotaPermit { key, usage: Arc::clone(&self.usage) })
     }
 }
 
-impl<K: Ord> Drop for Share<K> {
+impl<K: Ord> Drop for QuotaPermit<K> {
     fn drop(&mut self) {
-        let mut all = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(held) = all.get_mut(&self.key) else { return };
-        held.count -= 1;
-        if held.count == 0 {
+        let mut all = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(usage) = all.get_mut(&self.key) else { return };
+        usage.count -= 1;
+        if usage.count == 0 {
             all.remove(&self.key);
         }
     }
@@ -88,19 +91,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_holder_takes_its_part_and_leaves_the_others_theirs() {
-        let shares = Shares::new(2);
+    fn limit_of_one_key_does_not_affect_others() {
+        let shares = KeyedQuota::new(2);
         let eve: Vec<_> = (0..5).filter_map(|_| shares.take("eve", "connections")).collect();
         assert_eq!(eve.len(), 2);
         let mia = shares.take("mia", "connections").unwrap();
         drop(eve);
         assert!(shares.take("eve", "connections").is_some());
         drop(mia);
-        assert!(shares.held.lock().unwrap().is_empty(), "a holder without a share is forgotten");
+        assert!(shares.usage.lock().unwrap().is_empty(), "a holder without a share is forgotten");
     }
 
     #[test]
-    fn a_whole_network_has_one_share() {
+    fn ipv6_addresses_are_grouped_by_prefix() {
         let network = |text: &str| network_of(text.parse().unwrap());
         assert_eq!(network("2001:db8::1"), network("2001:db8::ffff:1"));
         assert_ne!(network("2001:db8::1"), network("2001:db8:0:1::1"));

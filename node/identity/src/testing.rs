@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use super::*;
 
 /// A test fleet with one hub, in which further nodes can be enrolled.
-pub(crate) struct Fleet {
+pub(crate) struct IdentityTestFleet {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) hub: NodeIdentity,
     tokens: u8,
 }
 
-impl Fleet {
+impl IdentityTestFleet {
     pub(crate) fn start(now: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let hosts = ["hub.example.com".to_owned(), "192.0.2.7".to_owned()];
@@ -26,7 +26,7 @@ impl Fleet {
     }
 
     /// Mints a token that is valid for one hour.
-    pub(crate) fn token(&mut self, purpose: TokenPurpose, uses: u32, now: u64) -> (Token, TokenRecord) {
+    pub(crate) fn token(&mut self, purpose: TokenPurpose, uses: u32, now: u64) -> (JoinToken, TokenRecord) {
         self.tokens += 1;
         let spec = TokenSpec {
             purpose,
@@ -35,7 +35,7 @@ impl Fleet {
             uses,
             expires: now + 3_600,
         };
-        Token::mint(&self.hub, spec, now, [self.tokens; 16]).unwrap()
+        JoinToken::mint(&self.hub, spec, now, [self.tokens; 16]).unwrap()
     }
 
     /// Enrols an edge by running the full join protocol in memory.
@@ -50,7 +50,7 @@ impl Fleet {
         self.enrol(&token, record, name, now)
     }
 
-    fn enrol(&self, token: &Token, mut record: TokenRecord, node: &str, now: u64) -> NodeIdentity {
+    fn enrol(&self, token: &JoinToken, mut record: TokenRecord, node: &str, now: u64) -> NodeIdentity {
         let dir = self.dir.path().join(format!("{}-{node}", token.id()));
         let joining = JoiningNode::begin(&dir).unwrap();
         let request = joining.request(token, node, None, &EXPORTER);

@@ -5,7 +5,7 @@ mod encodings;
 mod handshakes;
 mod quic;
 
-use super::testing::Fleet;
+use super::testing::IdentityTestFleet;
 use super::*;
 
 /// Returns the wall-clock time. The TLS configurations check certificates against it, so test fleets must use it too.
@@ -18,7 +18,7 @@ const DAY: u64 = 24 * 60 * 60;
 #[test]
 fn certificates_are_renewed_in_their_last_third() {
     let now = now();
-    let mut fleet = Fleet::start(now);
+    let mut fleet = IdentityTestFleet::start(now);
     assert!(!fleet.hub.needs_renewal(now + 59 * DAY));
     assert!(fleet.hub.needs_renewal(now + 61 * DAY));
     assert!(fleet.hub.needs_renewal(u64::MAX));
@@ -36,9 +36,9 @@ fn certificates_are_renewed_in_their_last_third() {
 }
 
 #[test]
-fn names_in_certificates_are_names() {
+fn certificate_names_are_validated() {
     let now = now();
-    let fleet = Fleet::start(now);
+    let fleet = IdentityTestFleet::start(now);
     for name in ["", "Mia", "mia/admin", "a,b"] {
         let admin = [ADMIN_ROLE.to_owned()];
         assert!(matches!(fleet.hub.issue_operator(name, &admin, now), Err(IssueError::Name(_))), "{name}");

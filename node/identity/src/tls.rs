@@ -30,7 +30,7 @@ use rustls::{
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
-use self::clock::{ClientsNowOrThen, TlsClock};
+use self::clock::{OfflineClientVerifier, TlsClock};
 use super::certificate::peer::{self, PeerIdentity};
 use super::certificate::pem::{self, ParsePemError};
 use super::certificate::root_store;
@@ -94,7 +94,7 @@ pub fn quic_client_config_with(
     alpn: &[u8],
     clock: &TlsClock,
 ) -> Result<ClientConfig, TlsError> {
-    let verifier = Arc::new(NodeVerifier::new(node.fleet, Expected::Node(clock.clone())));
+    let verifier = Arc::new(NodeVerifier::new(node.fleet, ExpectedServer::Node(clock.clone())));
     let mut config = ClientConfig::builder_with_details(provider(), clock.not_before(node.not_before))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -110,7 +110,7 @@ pub fn quic_client_config_with(
 ///
 /// The local clock is not used to check validity, because the client may only learn the time from this hub.
 pub fn join_client_config(fleet: &FleetId) -> Result<ClientConfig, TlsError> {
-    let verifier = Arc::new(NodeVerifier::new(*fleet, Expected::Hub));
+    let verifier = Arc::new(NodeVerifier::new(*fleet, ExpectedServer::Hub));
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -189,7 +189,7 @@ fn optional_client(
     clock: &TlsClock,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(root_store(fleet)), provider());
-    Ok(Arc::new(ClientsNowOrThen {
+    Ok(Arc::new(OfflineClientVerifier {
         verifier: verifier.allow_unauthenticated().build()?,
         clock: clock.clone(),
     }))
@@ -207,7 +207,7 @@ pub(crate) fn unix_time(seconds: u64) -> UnixTime {
 
 /// The kind of server that a QUIC client accepts.
 #[derive(Debug)]
-enum Expected {
+enum ExpectedServer {
     /// A hub, regardless of whether its certificate is currently valid.
     Hub,
     Node(TlsClock),
@@ -217,13 +217,13 @@ enum Expected {
 #[derive(Debug)]
 struct NodeVerifier {
     fleet: FleetId,
-    expected: Expected,
+    expected: ExpectedServer,
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl NodeVerifier {
-    fn new(fleet: FleetId, expected: Expected) -> Self {
+    fn new(fleet: FleetId, expected: ExpectedServer) -> Self {
         let algorithms = provider().signature_verification_algorithms;
         Self { fleet, expected, roots: root_store(&fleet), algorithms }
     }
@@ -244,20 +244,22 @@ impl ServerCertVerifier for NodeVerifier {
             verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, time, algorithms)
         };
         match &self.expected {
-            Expected::Hub => check(peer::issued_at(end_entity).map_or(now, unix_time))?,
+            ExpectedServer::Hub => check(peer::issued_at(end_entity).map_or(now, unix_time))?,
             // Only edges may be validated as of the last hub contact. A hub renews its own certificate, so if that
             // appears expired, a clock is wrong.
-            Expected::Node(clock) if peer::is_edge(end_entity) => clock.now_or_then(now, check)?,
-            Expected::Node(_) => check(now)?,
+            ExpectedServer::Node(clock) if peer::is_edge(end_entity) => {
+                clock.check_now_or_at_last_contact(now, check)?
+            }
+            ExpectedServer::Node(_) => check(now)?,
         }
         let chain: Vec<_> = std::iter::once(end_entity).chain(intermediates).cloned().collect();
         let peer = PeerIdentity::from_connection_certs(&self.fleet, &chain)
             .map_err(|error| CertificateError::Other(OtherError(Arc::new(error))))?;
-        let wanted = match self.expected {
-            Expected::Hub => matches!(peer.principal, Principal::Hub { .. }),
-            Expected::Node(_) => peer.principal.is_node(),
+        let is_expected = match self.expected {
+            ExpectedServer::Hub => matches!(peer.principal, Principal::Hub { .. }),
+            ExpectedServer::Node(_) => peer.principal.is_node(),
         };
-        if wanted {
+        if is_expected {
             Ok(ServerCertVerified::assertion())
         } else {
             Err(CertificateError::ApplicationVerificationFailure.into())

@@ -1,7 +1,7 @@
 //! The top-level definition of the command line. Each command defines its arguments in its module under
 //! `cli::commands`.
 
-pub use crate::cli::arguments::{Files, Global, Intent, Limit, Removal};
+pub use crate::cli::arguments::{Global, Intent, Limit, ManifestFiles, Removal};
 
 use clap::{Parser, Subcommand};
 
@@ -18,6 +18,9 @@ use super::commands::resources::{apply, create, delete, describe, diff, edit, ex
 use super::commands::{catalog, entries, registry};
 use super::demo;
 
+#[doc(hidden)]
+pub use crate::compat::cli_args::*;
+
 /// Replicated state for fleets of hubs and edges: every node serves reads and writes, even while disconnected
 #[derive(Debug, Parser)]
 #[command(name = "driftless", version, about, after_help = EXAMPLES, max_term_width = 110)]
@@ -27,7 +30,7 @@ pub struct Cli {
     pub global: Global,
     /// The command.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: CliCommand,
 }
 
 const EXAMPLES: &str = "\
@@ -48,26 +51,26 @@ Exit codes: 0; 1 for an error; of diff, compare, verify and fsck 1 if something 
 /// The subcommands of `driftless`.
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "each is documented where its arguments are")]
-pub enum Command {
+pub enum CliCommand {
     Get(get::Get),
     Describe(describe::Describe),
-    Create(create::Create),
+    Create(create::CreateCommand),
     Apply(apply::Apply),
     Replace(create::Replace),
-    Patch(patch::Patch),
+    Patch(patch::PatchCommand),
     Diff(diff::Diff),
     Delete(delete::Delete),
-    Edit(edit::Edit),
+    Edit(edit::EditCommand),
     Label(label::Label),
     Annotate(label::Annotate),
-    Wait(wait::Wait),
+    Wait(wait::WaitArgs),
     Resolve(resolve::Resolve),
-    Render(render::Render),
-    Values(compare::Values),
+    Render(render::RenderArgs),
+    Values(compare::ValuesArgs),
     Compare(compare::Compare),
     Why(why::Why),
     WhyNot(why::WhyNot),
-    History(changes::History),
+    History(changes::HistoryArgs),
     Blame(blame::Blame),
     Audit(audit::Audit),
     Revert(revert::Revert),
@@ -81,28 +84,28 @@ pub enum Command {
     #[command(subcommand)]
     Drift(drift::Drift),
     #[command(subcommand)]
-    Catalog(catalog::Catalog),
+    Catalog(catalog::CatalogCommand),
     #[command(subcommand)]
-    Registry(registry::Registry),
+    Registry(registry::RegistryCommand),
     #[command(subcommand)]
-    Entries(entries::Entries),
+    Entries(entries::EntriesCommand),
     Ui(ui::Ui),
-    Status(status::Status),
+    Status(status::FleetStatusArgs),
     Peers(peers::Peers),
     Trace(trace::Trace),
     Verify(verify::Verify),
     Fsck(fsck::Fsck),
     Compact(compact::Compact),
     MigrateStore(migrate_store::MigrateStore),
-    Import(import::Import),
+    Import(import::ImportArgs),
     #[command(subcommand)]
     Bundle(bundle::Bundle),
     #[command(subcommand)]
-    Snapshot(snapshot::Snapshot),
-    Demo(demo::Demo),
-    Hub(hub::Hub),
-    Edge(edge::Edge),
-    Cluster(cluster::Cluster),
+    Snapshot(snapshot::SnapshotCommand),
+    Demo(demo::DemoCommand),
+    Hub(hub::HubArgs),
+    Edge(edge::EdgeArgs),
+    Cluster(cluster::ClusterArgs),
     #[command(subcommand)]
     Token(token::Token),
     #[command(subcommand)]
@@ -110,7 +113,7 @@ pub enum Command {
     Revoke(revoke::Revoke),
     Rekey(rekey::Rekey),
     #[command(subcommand)]
-    Site(site::Site),
+    Site(site::SiteCommand),
     #[command(subcommand)]
     Authority(authority::Authority),
     Kubeconfig(kubeconfig::Kubeconfig),
@@ -118,11 +121,11 @@ pub enum Command {
     Explain(explain::Explain),
     #[command(subcommand)]
     Auth(auth::Auth),
-    Version(version::Version),
+    Version(version::VersionCommand),
     Completion(completion::Completion),
 }
 
-impl Command {
+impl CliCommand {
     /// The commands that return exit code 1 for a difference.
     pub(super) const COMPARISONS: [&str; 4] = ["diff", "compare", "verify", "fsck"];
 
@@ -173,7 +176,7 @@ mod tests {
 
     /// The help breaks longer lines, and users could not copy the example.
     #[test]
-    fn every_example_fits_into_a_line() {
+    fn every_example_fits_on_one_line() {
         let mut pending = vec![Cli::command()];
         while let Some(command) = pending.pop() {
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
@@ -185,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn global_flags_stand_anywhere() {
+    fn global_flags_are_accepted_in_any_position() {
         let cli = parse("driftless get sites -n acme --data-dir d").unwrap();
         assert_eq!(cli.global.namespace.as_deref(), Some("acme"));
         assert_eq!(cli.global.data_dir, Some(PathBuf::from("d")));
@@ -201,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_stand_anywhere() {
+    fn flags_are_accepted_in_any_position() {
         for (line, flag) in [
             ("driftless label site/a b=c", "--overwrite"),
             ("driftless label site a b=c d-", "--reason=x"),
@@ -237,7 +240,7 @@ mod tests {
             ("driftless apply --dry-run -f x", true),
             ("driftless apply -f x --dry-run=none", false),
         ] {
-            let Command::Apply(apply) = parse(line).unwrap().command else { panic!("{line}") };
+            let CliCommand::Apply(apply) = parse(line).unwrap().command else { panic!("{line}") };
             assert_eq!(apply.intent.dry_run().is_some(), on, "{line}");
         }
         assert!(parse("driftless apply -f x --dry-run=client").is_err());

@@ -59,7 +59,7 @@ pub struct Global {
 
 /// The manifests that a command reads.
 #[derive(Debug, Clone, Args)]
-pub struct Files {
+pub struct ManifestFiles {
     /// A file, a directory, or - for standard input; may be repeated
     #[arg(long = "filename", short = 'f', value_name = "FILE", required = true)]
     pub filenames: Vec<String>,

@@ -7,7 +7,6 @@
 //! The pool of `hyper_util::client::legacy` is not used because it does not retry reads that were sent, does not accept
 //! IPv6 zone ids, and would need more code for its connector than this pool has.
 
-mod answer;
 pub(super) mod context;
 mod endpoint;
 mod exec;
@@ -15,6 +14,7 @@ mod json_lines;
 pub(super) mod kubeconfig;
 pub(super) mod query;
 pub(super) mod resource_names;
+mod response;
 mod route;
 mod transfer;
 pub(super) mod web;
@@ -41,21 +41,24 @@ use tokio_rustls::TlsConnector;
 use driftless_model::request::{self, ApiRequest, Decoded};
 use endpoint::Endpoint;
 
-pub use answer::{Answer, Refusal};
-pub use json_lines::Lines;
-pub use route::{Proxy, Route};
+pub use json_lines::JsonLineStream;
+pub use response::{ClientErrorStatus, ClientResponse};
+pub use route::{ConnectionRoute, Proxy};
 pub use transfer::Download;
+
+#[doc(hidden)]
+pub use crate::compat::cli_client::*;
 
 /// Timeout for the TCP connection and TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default timeout for a complete response.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of retries after responses with `Retry-After`.
-const COME_BACKS_MAX: usize = 10;
+const RETRIES_MAX: usize = 10;
 /// Longest `Retry-After` that the client waits for; a longer one is returned to the caller as an error.
-const COME_BACK_AFTER_MAX: Duration = Duration::from_secs(5);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
 /// Maximum size of a response body, in bytes.
-const ANSWER_BYTES_MAX: usize = 512 << 20;
+const RESPONSE_BYTES_MAX: usize = 512 << 20;
 /// Timeout for the start of a streamed response. It is long because the node may first verify a large blob.
 const STREAM_START_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of warnings that a client remembers, so as not to repeat them.
@@ -64,10 +67,10 @@ const WARNINGS_MAX: usize = 1_024;
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
 /// The body of a request, sent whole or streamed.
-type Body = UnsyncBoxBody<Bytes, std::io::Error>;
-type Sender = SendRequest<Body>;
+type OutgoingBody = UnsyncBoxBody<Bytes, std::io::Error>;
+type HttpConnection = SendRequest<OutgoingBody>;
 /// Status, headers and complete body of a response.
-type Whole = (StatusCode, HeaderMap, Bytes);
+type BufferedResponse = (StatusCode, HeaderMap, Bytes);
 
 /// The reason why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -126,14 +129,14 @@ pub enum ClientError {
     },
     /// The node responded with an error status. Nothing was changed.
     #[error("{0}")]
-    Refused(Box<Refusal>),
+    Refused(Box<ClientErrorStatus>),
 }
 
-const WRITE_DOUBT: &str = "; the node may have made the change: check, and repeat it if it did not";
+const WRITE_OUTCOME_UNKNOWN: &str = "; the node may have made the change: check, and repeat it if it did not";
 
 /// An HTTP request to a node's API.
 #[derive(Debug, Clone)]
-pub struct Ask<'a> {
+pub struct ClientRequest<'a> {
     method: Method,
     path: &'a str,
     body: Option<(&'static str, Bytes)>,
@@ -141,10 +144,10 @@ pub struct Ask<'a> {
     timeout: Option<Duration>,
 }
 
-impl<'a> Ask<'a> {
+impl<'a> ClientRequest<'a> {
     /// Creates a GET request.
     pub fn get(path: &'a str) -> Self {
-        Self { method: Method::GET, path, body: None, as_table: false, timeout: Some(ANSWER_TIMEOUT) }
+        Self { method: Method::GET, path, body: None, as_table: false, timeout: Some(RESPONSE_TIMEOUT) }
     }
 
     /// Creates a request with a JSON body.
@@ -183,8 +186,8 @@ impl<'a> Ask<'a> {
         Self { timeout: Some(timeout), ..self }
     }
 
-    fn doubt(&self) -> &'static str {
-        if self.method.is_safe() { "" } else { WRITE_DOUBT }
+    fn outcome_hint(&self) -> &'static str {
+        if self.method.is_safe() { "" } else { WRITE_OUTCOME_UNKNOWN }
     }
 }
 
@@ -202,27 +205,27 @@ impl rustls::client::ResolvesClientCert for NoCertificate {
 }
 
 /// A client of one node's API, with one user's credentials.
-pub struct Client {
+pub struct NodeClient {
     endpoint: Endpoint,
-    route: Route,
+    route: ConnectionRoute,
     tls: Arc<rustls::ClientConfig>,
     token: Option<HeaderValue>,
     /// Whether the token is restricted to hubs, and so must not be sent to an edge, which could misuse it if
     /// compromised.
     is_for_hubs: bool,
-    idle: Mutex<Vec<Sender>>,
+    idle: Mutex<Vec<HttpConnection>>,
     /// Warnings from reads that were already printed, since every page of a list and every poll repeats them.
     warned: Mutex<BTreeSet<String>>,
 }
 
-impl Client {
+impl NodeClient {
     /// Makes a client from the address and credentials of a kubeconfig's context. It connects at the first request.
     pub fn new(config: &ClientConfig) -> Result<Self, ClientError> {
-        Self::through(config, Route::default())
+        Self::through(config, ConnectionRoute::default())
     }
 
     /// Creates a client like [`Self::new`] that connects through `route`, for example a proxy.
-    pub fn through(config: &ClientConfig, route: Route) -> Result<Self, ClientError> {
+    pub fn through(config: &ClientConfig, route: ConnectionRoute) -> Result<Self, ClientError> {
         let endpoint = Endpoint::parse(&config.server)?;
         let credentials = |source| ClientError::Credentials { server: config.server.clone(), source };
         let client = match (&config.client_cert_pem, &config.client_key_pem) {
@@ -230,8 +233,8 @@ impl Client {
             _ => None,
         };
         let tls = https_client_config(&config.ca_pem, client).map_err(credentials)?;
-        let said = config.token.as_ref().and_then(|token| AccessToken::parse(token).ok());
-        let is_for_hubs = said.is_some_and(|token| token.at == Some(NodeKind::Hubs));
+        let claims = config.token.as_ref().and_then(|token| AccessToken::parse(token).ok());
+        let is_for_hubs = claims.is_some_and(|token| token.at == Some(NodeKind::Hubs));
         let token = config.token.as_ref().and_then(|token| {
             let mut value = HeaderValue::from_str(&format!("Bearer {token}")).ok()?;
             value.set_sensitive(true);
@@ -273,61 +276,61 @@ impl Client {
         };
         let path = request.path();
         let ask = match request.body() {
-            Some(body) => Ask::send(method, path.as_str(), &body),
-            None => Ask { method, ..Ask::get(path.as_str()) },
+            Some(body) => ClientRequest::send(method, path.as_str(), &body),
+            None => ClientRequest { method, ..ClientRequest::get(path.as_str()) },
         };
         self.json(ask).await.map(Decoded::from)
     }
 
     /// Sends a request and returns the JSON body of the response.
-    pub async fn json(&self, ask: Ask<'_>) -> Result<Value, ClientError> {
+    pub async fn json(&self, ask: ClientRequest<'_>) -> Result<Value, ClientError> {
         Ok(self.answer(ask).await?.value)
     }
 
     /// Sends a request and returns the JSON body of the response with its status and headers.
-    pub async fn answer(&self, ask: Ask<'_>) -> Result<Answer, ClientError> {
-        self.answer_telling(ask, &|_| true).await
+    pub async fn answer(&self, ask: ClientRequest<'_>) -> Result<ClientResponse, ClientError> {
+        self.send_filtering_warnings(ask, &|_| true).await
     }
 
     /// Like [`Self::answer`], but prints only those of the node's warnings that `should_print` accepts.
-    pub(in crate::cli) async fn answer_telling(
+    pub(in crate::cli) async fn send_filtering_warnings(
         &self,
-        ask: Ask<'_>,
-        is_told: &(dyn Fn(&str) -> bool + Sync),
-    ) -> Result<Answer, ClientError> {
+        ask: ClientRequest<'_>,
+        should_print: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<ClientResponse, ClientError> {
         let is_read = ask.method.is_safe() || ask.path == "/v1/resources";
         let (status, headers, bytes) = self.bytes(ask).await?;
-        self.print_warnings(&headers, is_read, is_told);
-        Answer::read(self.server(), status, headers, &bytes)
+        self.print_warnings(&headers, is_read, should_print);
+        ClientResponse::read(self.server(), status, headers, &bytes)
     }
 
-    fn print_warnings(&self, headers: &HeaderMap, is_read: bool, is_told: &dyn Fn(&str) -> bool) {
+    fn print_warnings(&self, headers: &HeaderMap, is_read: bool, should_print: &dyn Fn(&str) -> bool) {
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
         if warned.len() >= WARNINGS_MAX {
             warned.clear();
         }
-        answer::warnings(headers, &mut |warning| {
+        response::warnings(headers, &mut |warning| {
             let is_new = if is_read { warned.insert(warning.to_owned()) } else { !warned.contains(warning) };
-            if is_told(warning) && is_new {
+            if should_print(warning) && is_new {
                 super::output::note::note(&format!("Warning: {warning}"));
             }
         });
     }
 
     /// Sends a request and returns the response body as text.
-    pub async fn text(&self, ask: Ask<'_>) -> Result<String, ClientError> {
+    pub async fn text(&self, ask: ClientRequest<'_>) -> Result<String, ClientError> {
         let (status, _, bytes) = self.bytes(ask).await?;
         if status.is_success() {
             Ok(String::from_utf8_lossy(&bytes).into_owned())
         } else {
-            Err(ClientError::Refused(Box::new(Refusal::read(status, &bytes))))
+            Err(ClientError::Refused(Box::new(ClientErrorStatus::read(status, &bytes))))
         }
     }
 
-    async fn bytes(&self, ask: Ask<'_>) -> Result<Whole, ClientError> {
-        for _ in 0..COME_BACKS_MAX {
+    async fn bytes(&self, ask: ClientRequest<'_>) -> Result<BufferedResponse, ClientError> {
+        for _ in 0..RETRIES_MAX {
             let whole = self.bytes_once(ask.clone()).await?;
-            match come_back_after(&whole) {
+            match retry_after(&whole) {
                 Some(pause) => tokio::time::sleep(pause).await,
                 None => return Ok(whole),
             }
@@ -335,14 +338,14 @@ impl Client {
         self.bytes_once(ask).await
     }
 
-    async fn bytes_once(&self, ask: Ask<'_>) -> Result<Whole, ClientError> {
-        let doubt = ask.doubt();
-        let timeout = ask.timeout.unwrap_or(ANSWER_TIMEOUT);
+    async fn bytes_once(&self, ask: ClientRequest<'_>) -> Result<BufferedResponse, ClientError> {
+        let doubt = ask.outcome_hint();
+        let timeout = ask.timeout.unwrap_or(RESPONSE_TIMEOUT);
         let whole = async {
             let (response, sender) = self.exchange(ask).await?;
             let (parts, body) = response.into_parts();
             let bytes = self.collect(body, doubt).await?;
-            self.keep(sender);
+            self.return_to_pool(sender);
             Ok((parts.status, parts.headers, bytes))
         };
         let late = ClientError::Late { server: self.server().to_owned(), seconds: timeout.as_secs(), doubt };
@@ -350,19 +353,19 @@ impl Client {
     }
 
     /// Requests a stream of JSON lines, such as a watch. The stream owns its connection.
-    pub async fn lines(&self, ask: Ask<'_>) -> Result<Lines, ClientError> {
+    pub async fn lines(&self, ask: ClientRequest<'_>) -> Result<JsonLineStream, ClientError> {
         let (body, sender) = self.stream(ask).await?;
-        Ok(Lines::new(self.server().to_owned(), body, sender))
+        Ok(JsonLineStream::new(self.server().to_owned(), body, sender))
     }
 
     /// Sends a request, and returns the unread body of a successful response with its connection.
-    async fn stream(&self, ask: Ask<'_>) -> Result<(Incoming, Sender), ClientError> {
+    async fn stream(&self, ask: ClientRequest<'_>) -> Result<(Incoming, HttpConnection), ClientError> {
         let started = async {
             let (response, sender) = self.exchange(ask).await?;
             let (parts, body) = response.into_parts();
             if !parts.status.is_success() {
                 let bytes = self.collect(body, "").await?;
-                return Err(ClientError::Refused(Box::new(Refusal::read(parts.status, &bytes))));
+                return Err(ClientError::Refused(Box::new(ClientErrorStatus::read(parts.status, &bytes))));
             }
             self.print_warnings(&parts.headers, true, &|_| true);
             Ok((body, sender))
@@ -376,14 +379,14 @@ impl Client {
     async fn collect(&self, body: Incoming, doubt: &'static str) -> Result<Bytes, ClientError> {
         let too_large = || {
             self.broken(
-                format!("the answer exceeds the limit of {}", limit::shown(ANSWER_BYTES_MAX as u64)),
+                format!("the answer exceeds the limit of {}", limit::shown(RESPONSE_BYTES_MAX as u64)),
                 doubt,
             )
         };
-        if body.size_hint().lower() > ANSWER_BYTES_MAX as u64 {
+        if body.size_hint().lower() > RESPONSE_BYTES_MAX as u64 {
             return Err(too_large());
         }
-        match Limited::new(body, ANSWER_BYTES_MAX).collect().await {
+        match Limited::new(body, RESPONSE_BYTES_MAX).collect().await {
             Ok(collected) => Ok(collected.to_bytes()),
             Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
             Err(error) => Err(self.broken(error, doubt)),
@@ -391,16 +394,19 @@ impl Client {
     }
 
     /// Sends a request on an idle connection, or on a new one.
-    async fn exchange(&self, ask: Ask<'_>) -> Result<(Response<Incoming>, Sender), ClientError> {
+    async fn exchange(
+        &self,
+        ask: ClientRequest<'_>,
+    ) -> Result<(Response<Incoming>, HttpConnection), ClientError> {
         loop {
-            let kept = self.take();
-            let is_kept = kept.is_some();
-            let mut sender = match kept {
+            let pooled = self.take_idle();
+            let is_reused = pooled.is_some();
+            let mut sender = match pooled {
                 Some(sender) => sender,
                 None => self.connect().await?,
             };
             if let Err(error) = sender.ready().await {
-                match is_kept {
+                match is_reused {
                     // The node closed the connection while it was idle.
                     true => continue,
                     false => return Err(self.broken(error, "")),
@@ -411,22 +417,26 @@ impl Client {
                 Err(error) => {
                     let unsent = error.message().is_some();
                     let may_repeat = unsent || ask.method.is_safe();
-                    if is_kept && may_repeat {
+                    if is_reused && may_repeat {
                         continue;
                     }
-                    let doubt = if unsent { "" } else { ask.doubt() };
+                    let doubt = if unsent { "" } else { ask.outcome_hint() };
                     return Err(self.broken(error.into_error(), doubt));
                 }
             }
         }
     }
 
-    fn request(&self, ask: &Ask<'_>) -> hyper::Request<Body> {
+    fn request(&self, ask: &ClientRequest<'_>) -> hyper::Request<OutgoingBody> {
         let body = ask.body.as_ref().map(|(media_type, bytes)| (*media_type, whole(bytes.clone())));
         self.request_with(ask, body)
     }
 
-    fn request_with(&self, ask: &Ask<'_>, body: Option<(&'static str, Body)>) -> hyper::Request<Body> {
+    fn request_with(
+        &self,
+        ask: &ClientRequest<'_>,
+        body: Option<(&'static str, OutgoingBody)>,
+    ) -> hyper::Request<OutgoingBody> {
         let accept = if ask.as_table { TABLE } else { "application/json" };
         let mut request = hyper::Request::builder()
             .method(ask.method.clone())
@@ -501,7 +511,7 @@ impl Client {
         Ok(stream)
     }
 
-    async fn connect(&self) -> Result<Sender, ClientError> {
+    async fn connect(&self) -> Result<HttpConnection, ClientError> {
         let stream = self.open_tls().await?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (sender, connection) = handshake.map_err(|error| self.broken(error, ""))?;
@@ -514,13 +524,13 @@ impl Client {
         Ok(sender)
     }
 
-    fn take(&self) -> Option<Sender> {
+    fn take_idle(&self) -> Option<HttpConnection> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|sender| !sender.is_closed());
         idle.pop()
     }
 
-    fn keep(&self, sender: Sender) {
+    fn return_to_pool(&self, sender: HttpConnection) {
         if !sender.is_closed() {
             self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(sender);
         }
@@ -531,15 +541,15 @@ impl Client {
     }
 }
 
-fn whole(bytes: Bytes) -> Body {
+fn whole(bytes: Bytes) -> OutgoingBody {
     Full::new(bytes).map_err(|never| match never {}).boxed_unsync()
 }
 
 /// Returns the `Retry-After` delay of a 429 or 503 response, or `None` if it is missing or too long.
-fn come_back_after((status, headers, _): &Whole) -> Option<Duration> {
+fn retry_after((status, headers, _): &BufferedResponse) -> Option<Duration> {
     let may_come_back = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(status);
     let seconds = headers.get(RETRY_AFTER).filter(|_| may_come_back)?.to_str().ok()?.parse().ok()?;
-    Some(Duration::from_secs(seconds)).filter(|pause| *pause <= COME_BACK_AFTER_MAX)
+    Some(Duration::from_secs(seconds)).filter(|pause| *pause <= RETRY_AFTER_MAX)
 }
 
 /// Returns a troubleshooting hint for a failed TLS handshake.
@@ -562,10 +572,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_asks_for_it_is_asked_again() {
+    fn only_responses_with_retry_after_are_retried() {
         let answer = |status, after: Option<&'static str>| {
             let after = after.map(|after| (RETRY_AFTER, HeaderValue::from_static(after)));
-            come_back_after(&(status, after.into_iter().collect(), Bytes::new()))
+            retry_after(&(status, after.into_iter().collect(), Bytes::new()))
         };
         let busy = StatusCode::SERVICE_UNAVAILABLE;
         assert_eq!(answer(busy, Some("1")), Some(Duration::from_secs(1)));

@@ -18,18 +18,18 @@ use std::time::Duration;
 use clap::Args;
 
 use super::commands::fleet::verify;
-use super::failure::Failure;
-use fleet::Fleet;
-use plan::Plan;
+use super::failure::CliError;
+use fleet::DemoFleet;
+use plan::DemoPlan;
 
 /// Timeout for all nodes to converge after the data is loaded.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum number of regions.
 const REGIONS_MAX: usize = 16;
 /// Maximum number of sites, each of which runs as a process.
 const SITES_MAX: usize = 200;
 /// Name of the file in the demo directory that lists the nodes.
-const LIST: &str = "demo.json";
+const NODE_LIST_FILE: &str = "demo.json";
 
 /// Run a demo fleet on this machine
 ///
@@ -45,7 +45,7 @@ Examples:
 
 With --dir the data stays, and the same command resumes it. DIR/demo.json lists the nodes, DIR/NODE.log is what each \
 of them logs (RUST_LOG says how much).")]
-pub struct Demo {
+pub struct DemoCommand {
     /// Number of regions, each with one hub [default: 2]
     #[arg(long, value_name = "N")]
     pub regions: Option<usize>,
@@ -60,18 +60,18 @@ pub struct Demo {
     pub load: Option<PathBuf>,
 }
 
-impl Demo {
-    pub(in crate::cli) async fn run(self) -> Result<(), Failure> {
+impl DemoCommand {
+    pub(in crate::cli) async fn run(self) -> Result<(), CliError> {
         let dir = match &self.dir {
-            Some(dir) => Directory::kept(dir)?,
-            None => Directory::temporary()?,
+            Some(dir) => DemoDirectory::persistent(dir)?,
+            None => DemoDirectory::temporary()?,
         };
         let plan = self.plan(dir.path())?;
-        let mut stop = Stop::listen()?;
-        let mut fleet = Fleet::new(dir.path())?;
+        let mut stop = StopSignals::listen()?;
+        let mut fleet = DemoFleet::new(dir.path())?;
         let up = tokio::select! {
             up = self.bring_up(&mut fleet, &plan) => Some(up),
-            () = stop.told() => None,
+            () = stop.received() => None,
         };
         let outcome = match up {
             None => Ok(()),
@@ -81,7 +81,7 @@ impl Demo {
         crate::cli::output::note::note("stopping every node…");
         fleet.stop().await;
         match &outcome {
-            Ok(()) => dir.end(),
+            Ok(()) => dir.remove_if_temporary(),
             // Keep the directory, because the nodes' logs show the cause.
             Err(_) => dir.keep(),
         }
@@ -89,8 +89,13 @@ impl Demo {
     }
 
     /// Prints an overview of the running fleet, and serves its first hub's web UI until the user stops the demo.
-    async fn serve(&self, fleet: &mut Fleet, plan: &Plan, stop: &mut Stop) -> Result<(), Failure> {
-        let door = crate::cli::commands::fleet::ui::Door::open(&fleet.nodes()[0].session()?, 0).await?;
+    async fn serve(
+        &self,
+        fleet: &mut DemoFleet,
+        plan: &DemoPlan,
+        stop: &mut StopSignals,
+    ) -> Result<(), CliError> {
+        let door = crate::cli::commands::fleet::ui::WebUiProxy::open(&fleet.nodes()[0].session()?, 0).await?;
         crate::cli::output::print::out(&format!("Open the page: {}\n", door.url))?;
         screen::show(fleet, plan, fleet.dir(), self.dir.is_some())?;
         tokio::select! {
@@ -99,14 +104,14 @@ impl Demo {
         }
     }
 
-    fn plan(&self, dir: &Path) -> Result<Plan, Failure> {
-        if let Some(plan) = Plan::resume(&dir.join(LIST))? {
+    fn plan(&self, dir: &Path) -> Result<DemoPlan, CliError> {
+        if let Some(plan) = DemoPlan::resume(&dir.join(NODE_LIST_FILE))? {
             let hubs = plan.hubs().count();
             let sites = plan.edges().count();
             if self.regions.is_some_and(|regions| regions != hubs)
                 || self.sites.is_some_and(|count| count != sites)
             {
-                return Err(Failure::Usage(format!(
+                return Err(CliError::Usage(format!(
                     "{} holds a fleet of {hubs} regions and {sites} sites; leave --regions and --sites out to resume it, or name \
                      another directory",
                     dir.display()
@@ -117,22 +122,22 @@ impl Demo {
         let regions = self.regions.unwrap_or(2);
         let sites = self.sites.unwrap_or(6);
         if !(1..=REGIONS_MAX).contains(&regions) || sites > SITES_MAX {
-            return Err(Failure::Usage(format!(
+            return Err(CliError::Usage(format!(
                 "a demo has 1 to {REGIONS_MAX} regions and at most {SITES_MAX} sites, each a process"
             )));
         }
-        Ok(Plan::new(dir, regions, sites))
+        Ok(DemoPlan::new(dir, regions, sites))
     }
 
-    async fn bring_up(&self, fleet: &mut Fleet, plan: &Plan) -> Result<(), Failure> {
-        let said = if plan.is_resumed() { "resuming" } else { "starting" };
+    async fn bring_up(&self, fleet: &mut DemoFleet, plan: &DemoPlan) -> Result<(), CliError> {
+        let verb = if plan.is_resumed() { "resuming" } else { "starting" };
         crate::cli::output::note::note(&format!(
-            "{said} {} hubs and {} edges…",
+            "{verb} {} hubs and {} edges…",
             plan.hubs().count(),
             plan.edges().count()
         ));
         fleet.start(plan).await?;
-        fleet.write_list(LIST)?;
+        fleet.write_list(NODE_LIST_FILE)?;
         match (&self.load, plan.is_resumed()) {
             (Some(files), _) => load::directory(fleet, files).await?,
             (None, false) => load::samples(fleet).await?,
@@ -140,12 +145,12 @@ impl Demo {
             (None, true) => {}
         }
         crate::cli::output::note::note("waiting until every edge holds the policy…");
-        if verify::same_within(&fleet.dir().join(LIST), SETTLE_TIMEOUT).await? {
+        if verify::same_within(&fleet.dir().join(NODE_LIST_FILE), CONVERGENCE_TIMEOUT).await? {
             Ok(())
         } else {
-            Err(Failure::Demo(format!(
+            Err(CliError::Demo(format!(
                 "the nodes have not converged after {} s; their logs are in {}",
-                SETTLE_TIMEOUT.as_secs(),
+                CONVERGENCE_TIMEOUT.as_secs(),
                 fleet.dir().display()
             )))
         }
@@ -153,10 +158,10 @@ impl Demo {
 }
 
 /// Waits until the user stops the demo, and reports each node that dies.
-async fn watch(fleet: &mut Fleet, stop: &mut Stop) {
+async fn watch(fleet: &mut DemoFleet, stop: &mut StopSignals) {
     loop {
         let died = tokio::select! {
-            () = stop.told() => return,
+            () = stop.received() => return,
             died = fleet.next_death() => died,
         };
         crate::cli::output::note::note(&died);
@@ -164,22 +169,22 @@ async fn watch(fleet: &mut Fleet, stop: &mut Stop) {
 }
 
 /// Listeners for the signals that stop the demo: SIGINT (Ctrl-C) and SIGTERM.
-struct Stop {
+struct StopSignals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
 }
 
-impl Stop {
-    fn listen() -> Result<Self, Failure> {
+impl StopSignals {
+    fn listen() -> Result<Self, CliError> {
         use tokio::signal::unix::{SignalKind, signal};
-        let failed = |source| Failure::io("listen for", "signals", source);
+        let failed = |source| CliError::io("listen for", "signals", source);
         Ok(Self {
             interrupt: signal(SignalKind::interrupt()).map_err(failed)?,
             terminate: signal(SignalKind::terminate()).map_err(failed)?,
         })
     }
 
-    async fn told(&mut self) {
+    async fn received(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -188,22 +193,22 @@ impl Stop {
 }
 
 /// The demo's data directory, either given with `--dir` or temporary.
-struct Directory {
+struct DemoDirectory {
     path: PathBuf,
     temporary: bool,
 }
 
-impl Directory {
-    fn kept(dir: &Path) -> Result<Self, Failure> {
+impl DemoDirectory {
+    fn persistent(dir: &Path) -> Result<Self, CliError> {
         let path = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
         create(&path)?;
         Ok(Self { path, temporary: false })
     }
 
-    fn temporary() -> Result<Self, Failure> {
+    fn temporary() -> Result<Self, CliError> {
         let mut random = [0; 4];
         getrandom::fill(&mut random)
-            .map_err(|error| Failure::Demo(format!("cannot get random bytes from the system: {error}")))?;
+            .map_err(|error| CliError::Demo(format!("cannot get random bytes from the system: {error}")))?;
         let name = format!("driftless-demo-{:08x}", u32::from_be_bytes(random));
         let path = std::env::temp_dir().join(name);
         create(&path)?;
@@ -214,7 +219,7 @@ impl Directory {
         &self.path
     }
 
-    fn end(&self) {
+    fn remove_if_temporary(&self) {
         if self.temporary
             && let Err(error) = std::fs::remove_dir_all(&self.path)
         {
@@ -233,9 +238,9 @@ impl Directory {
 }
 
 /// Creates a directory that only its owner can read, because it will contain private keys.
-fn create(path: &Path) -> Result<(), Failure> {
+fn create(path: &Path) -> Result<(), CliError> {
     let mut builder = std::fs::DirBuilder::new();
     builder.recursive(true);
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(path).map_err(|source| Failure::io("create", path.display().to_string(), source))
+    builder.create(path).map_err(|source| CliError::io("create", path.display().to_string(), source))
 }

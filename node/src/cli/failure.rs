@@ -13,7 +13,7 @@ use super::output::{OutputError, jsonpath};
 
 /// Error of a CLI command. Each variant documents the state that it leaves behind, unless that is obvious.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum CliError {
     /// The arguments are invalid or contradictory. Nothing was done.
     #[error("{0}")]
     Usage(String),
@@ -37,7 +37,7 @@ pub(super) enum Failure {
     Output(#[from] OutputError),
     /// The node's response has a shape that this version does not understand. The request may still have taken effect.
     #[error("the node's answer to {what} is not understood: {why}; does it run another version?")]
-    Answer {
+    UnexpectedResponse {
         /// Name of the request, for the message.
         what: &'static str,
         /// What is missing or wrong in the response.
@@ -76,29 +76,29 @@ pub(super) enum Failure {
     Refused(String),
     /// The command has already printed its errors; only this exit code remains.
     #[error("already reported")]
-    Told(u8),
+    AlreadyReported(u8),
     /// Standard output was closed by its reader, as in `driftless get sites | head`.
     #[error("standard output is closed")]
-    ReaderGone,
+    BrokenPipe,
 }
 
-impl Failure {
+impl CliError {
     /// Creates the error for a failed operation on a file or stream.
     pub(super) fn io(action: &'static str, what: impl Into<String>, source: io::Error) -> Self {
         Self::Io { action, what: what.into(), source }
     }
 
     /// Creates the error for a response from the node that lacks an expected part.
-    pub(super) fn answer(what: &'static str, why: impl Into<String>) -> Self {
-        Self::Answer { what, why: why.into() }
+    pub(super) fn unexpected_response(what: &'static str, why: impl Into<String>) -> Self {
+        Self::UnexpectedResponse { what, why: why.into() }
     }
 
     /// Returns the process exit code. As in kubectl, usage errors exit with 1 like other errors.
     pub(super) fn exit_code(&self) -> u8 {
         match self {
-            Self::Told(code) => *code,
+            Self::AlreadyReported(code) => *code,
             // 128 + SIGPIPE, as shells report it.
-            Self::ReaderGone => 141,
+            Self::BrokenPipe => 141,
             _ => 1,
         }
     }
@@ -114,7 +114,7 @@ impl Failure {
     }
 
     /// Returns whether the node responded with `AlreadyExists`.
-    pub(super) fn is_already_there(&self) -> bool {
+    pub(super) fn is_already_exists(&self) -> bool {
         matches!(self, Self::Client(ClientError::Refused(refusal)) if refusal.reason == "AlreadyExists")
     }
 
@@ -126,7 +126,7 @@ impl Failure {
     /// Returns the message to print, including all causes, or `None` if there is nothing left to print.
     pub(super) fn report(&self) -> Option<String> {
         match self {
-            Self::Told(_) | Self::ReaderGone => None,
+            Self::AlreadyReported(_) | Self::BrokenPipe => None,
             // Use kubectl's "Error from server" format without a prefix, because scripts match it.
             Self::Client(ClientError::Refused(refusal)) => Some(refusal.to_string()),
             _ => Some(format!("error: {}", self.causes())),
@@ -138,10 +138,10 @@ impl Failure {
         let mut text = self.to_string();
         let mut source = self.source();
         while let Some(error) = source {
-            let said = error.to_string();
-            if !text.contains(&said) {
+            let cause = error.to_string();
+            if !text.contains(&cause) {
                 text.push_str(": ");
-                text.push_str(&said);
+                text.push_str(&cause);
             }
             source = error.source();
         }
@@ -149,13 +149,13 @@ impl Failure {
     }
 }
 
-impl From<jsonpath::ParseError> for Failure {
+impl From<jsonpath::ParseError> for CliError {
     fn from(error: jsonpath::ParseError) -> Self {
         Self::Output(error.into())
     }
 }
 
-impl From<jsonpath::EvalError> for Failure {
+impl From<jsonpath::EvalError> for CliError {
     fn from(error: jsonpath::EvalError) -> Self {
         Self::Output(error.into())
     }
@@ -167,10 +167,10 @@ mod tests {
 
     #[test]
     fn causes_are_printed_once() {
-        let failure = Failure::io("read", "x.yaml", io::Error::new(io::ErrorKind::NotFound, "no such file"));
+        let failure = CliError::io("read", "x.yaml", io::Error::new(io::ErrorKind::NotFound, "no such file"));
         assert_eq!(failure.report().as_deref(), Some("error: cannot read x.yaml: no such file"));
         assert_eq!(failure.exit_code(), 1);
-        assert_eq!(Failure::Usage("which?".into()).exit_code(), 1);
-        assert!(Failure::Told(3).report().is_none());
+        assert_eq!(CliError::Usage("which?".into()).exit_code(), 1);
+        assert!(CliError::AlreadyReported(3).report().is_none());
     }
 }

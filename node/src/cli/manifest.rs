@@ -17,28 +17,28 @@ use driftless_model::request::RequestPath;
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
-use super::arguments::{Files, Limit};
-use super::client::resource_names::{Resource, of_manifest};
-use super::failure::Failure;
-use super::manifest::live::Target;
+use super::arguments::{Limit, ManifestFiles};
+use super::client::resource_names::{CliResourceType, of_manifest};
+use super::failure::CliError;
+use super::manifest::live::ResourceKey;
 use super::output::print;
 
 /// Maximum number of concurrent write requests. Requests that arrive together share one fsync at the node (group
 /// commit). The node's limit per caller is somewhat higher.
-pub(super) const UNDER_WAY_MAX: usize = 64;
+pub(super) const IN_FLIGHT_MAX: usize = 64;
 
 /// A parsed manifest, with the kind, namespace and name of its resource.
 #[derive(Debug, Clone)]
-pub(super) struct Manifest {
-    pub(super) resource: Resource,
+pub(super) struct ResourceManifest {
+    pub(super) resource: CliResourceType,
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) value: Value,
     /// Source location of the manifest, as `file:line`.
-    pub(super) at: String,
+    pub(super) location: String,
 }
 
-impl Manifest {
+impl ResourceManifest {
     /// Returns the API path of the resource.
     pub(super) fn path(&self) -> RequestPath {
         self.resource.path(Some(&self.namespace), Some(&self.name))
@@ -50,17 +50,17 @@ impl Manifest {
     }
 
     /// Returns the name that commands print, such as `site/store-17`.
-    pub(super) fn reported(&self) -> String {
+    pub(super) fn display_name(&self) -> String {
         self.resource.reported(&self.name)
     }
 
     /// Returns kind, namespace and name of the resource.
-    pub(super) fn target(&self) -> Target {
+    pub(super) fn target(&self) -> ResourceKey {
         (self.resource, self.namespace.clone(), self.name.clone())
     }
 }
 
-impl AsRef<Self> for Manifest {
+impl AsRef<Self> for ResourceManifest {
     fn as_ref(&self) -> &Self {
         self
     }
@@ -70,23 +70,26 @@ impl AsRef<Self> for Manifest {
 ///
 /// The node checks such a change against many sites first, and has to repeat that check whenever another change commits
 /// in the meantime.
-fn is_sent_alone((resource, namespace, name): &Target, limit: &Limit) -> bool {
+fn is_sent_alone((resource, namespace, name): &ResourceKey, limit: &Limit) -> bool {
     let kind = resource.kind.parse::<Kind>();
     let document = kind.and_then(|kind| Document::new(kind, namespace, name));
     document.is_ok_and(|document| {
-        let is_looked_at = !limit.yes || document.kind() == Kind::Override;
-        is_looked_at && concerns_many(&document)
+        let is_checked = !limit.yes || document.kind() == Kind::Override;
+        is_checked && concerns_many(&document)
     })
 }
 
 /// Reads all manifests before any is sent, so that an error in the last file leaves nothing half applied.
-pub(super) fn read(files: &Files, session_namespace: &str) -> Result<Vec<Manifest>, Failure> {
+pub(super) fn read(
+    files: &ManifestFiles,
+    session_namespace: &str,
+) -> Result<Vec<ResourceManifest>, CliError> {
     let mut documents = Vec::new();
     for file in &files.filenames {
         documents.extend(read_inputs(file, files.recursive)?);
     }
     if documents.is_empty() {
-        return Err(Failure::Refused(format!("no resources in {}", files.filenames.join(", "))));
+        return Err(CliError::Refused(format!("no resources in {}", files.filenames.join(", "))));
     }
     from_documents(documents, session_namespace)
 }
@@ -95,7 +98,7 @@ pub(super) fn read(files: &Files, session_namespace: &str) -> Result<Vec<Manifes
 pub(super) fn from_documents(
     documents: Vec<ParsedDocument>,
     session_namespace: &str,
-) -> Result<Vec<Manifest>, Failure> {
+) -> Result<Vec<ResourceManifest>, CliError> {
     let mut manifests = Vec::new();
     let mut problems = Vec::new();
     for document in documents {
@@ -108,17 +111,21 @@ pub(super) fn from_documents(
     let mut seen = BTreeSet::new();
     for manifest in &manifests {
         if !seen.insert((manifest.resource.plural, &manifest.namespace, &manifest.name)) {
-            problems.push(format!("{}: {} is there twice; keep one", manifest.at, manifest.reported()));
+            problems.push(format!(
+                "{}: {} is there twice; keep one",
+                manifest.location,
+                manifest.display_name()
+            ));
         }
     }
     if problems.is_empty() {
         Ok(manifests)
     } else {
-        Err(Failure::Refused(format!("{}\nNothing was sent.", problems.join("\nerror: "))))
+        Err(CliError::Refused(format!("{}\nNothing was sent.", problems.join("\nerror: "))))
     }
 }
 
-fn manifest(mut value: Value, session_namespace: &str, at: String) -> Result<Manifest, String> {
+fn manifest(mut value: Value, session_namespace: &str, at: String) -> Result<ResourceManifest, String> {
     let (resource, namespace, name) = of_manifest(&value)?;
     if let Some(path) = null_below(&value["spec"], "spec") {
         return Err(format!(
@@ -132,7 +139,7 @@ fn manifest(mut value: Value, session_namespace: &str, at: String) -> Result<Man
     if resource.namespaced {
         value["metadata"]["namespace"] = json!(namespace);
     }
-    Ok(Manifest { resource, namespace, name, value, at })
+    Ok(ResourceManifest { resource, namespace, name, value, location: at })
 }
 
 fn null_below(value: &Value, path: &str) -> Option<String> {
@@ -161,23 +168,23 @@ fn drop_nulls(value: &mut Value) {
 
 /// Sends the manifests and prints the results in input order. A rejected manifest is reported, and the rest are still
 /// sent.
-pub(super) async fn each<'a, M: AsRef<Manifest>>(
+pub(super) async fn send_manifests<'a, M: AsRef<ResourceManifest>>(
     manifests: &'a [M],
     limit: &Limit,
-    send: impl AsyncFn(&'a M) -> Result<String, Failure>,
-) -> Result<(), Failure> {
+    send: impl AsyncFn(&'a M) -> Result<String, CliError>,
+) -> Result<(), CliError> {
     let mut refused = 0;
-    let tell = |manifest: &M, taken| match taken {
-        Ok(said) => print::out(&format!("{said}\n")),
-        Err(failure @ Failure::ReaderGone) => Err(failure),
+    let report = |manifest: &M, result| match result {
+        Ok(line) => print::out(&format!("{line}\n")),
+        Err(failure @ CliError::BrokenPipe) => Err(failure),
         Err(failure) => {
             refused += 1;
             let text = failure.report().unwrap_or_default();
-            crate::cli::output::note::note(&format!("{text} ({})", manifest.as_ref().at));
+            crate::cli::output::note::note(&format!("{text} ({})", manifest.as_ref().location));
             Ok(())
         }
     };
-    send_all(manifests, |manifest| manifest.as_ref().target(), limit, send, tell).await?;
+    send_all(manifests, |manifest| manifest.as_ref().target(), limit, send, report).await?;
     match refused {
         0 => Ok(()),
         _ if manifests.len() > 1 => {
@@ -185,9 +192,9 @@ pub(super) async fn each<'a, M: AsRef<Manifest>>(
                 "{refused} of {} were refused; the others stand",
                 manifests.len()
             ));
-            Err(Failure::Told(1))
+            Err(CliError::AlreadyReported(1))
         }
-        _ => Err(Failure::Told(1)),
+        _ => Err(CliError::AlreadyReported(1)),
     }
 }
 
@@ -197,11 +204,11 @@ pub(super) async fn each<'a, M: AsRef<Manifest>>(
 /// an override.
 pub(super) async fn send_all<'a, C, T>(
     changes: &'a [C],
-    target: impl Fn(&C) -> Target,
+    target: impl Fn(&C) -> ResourceKey,
     limit: &Limit,
-    send: impl AsyncFn(&'a C) -> Result<T, Failure>,
-    mut tell: impl FnMut(&C, Result<T, Failure>) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    send: impl AsyncFn(&'a C) -> Result<T, CliError>,
+    mut report: impl FnMut(&C, Result<T, CliError>) -> Result<(), CliError>,
+) -> Result<(), CliError> {
     let go_together = |one: &C, next: &C| {
         let one = target(one);
         let next = target(next);
@@ -209,9 +216,9 @@ pub(super) async fn send_all<'a, C, T>(
     };
     for together in changes.chunk_by(go_together) {
         let sent = stream::iter(together).map(async |change| (change, send(change).await));
-        let mut sent = std::pin::pin!(sent.buffered(UNDER_WAY_MAX));
+        let mut sent = std::pin::pin!(sent.buffered(IN_FLIGHT_MAX));
         while let Some((change, outcome)) = sent.next().await {
-            tell(change, outcome)?;
+            report(change, outcome)?;
         }
     }
     Ok(())
@@ -240,7 +247,7 @@ mod tests {
         let rounds = RefCell::new(vec![]);
         let under_way = Cell::new(0);
         let most = Cell::new(0);
-        let send = async |manifest: &Manifest| {
+        let send = async |manifest: &ResourceManifest| {
             match under_way.replace(under_way.get() + 1) {
                 0 => rounds.borrow_mut().push(manifest.name.clone()),
                 _ => rounds.borrow_mut().last_mut().unwrap().push_str(&format!(" {}", manifest.name)),
@@ -251,20 +258,20 @@ mod tests {
             Ok(manifest.name.clone())
         };
         let mut told = vec![];
-        let tell = |_: &Manifest, taken: Result<String, Failure>| {
+        let report = |_: &ResourceManifest, taken: Result<String, CliError>| {
             told.push(taken?);
             Ok(())
         };
-        send_all(&manifests, Manifest::target, &limit, send, tell).await.unwrap();
+        send_all(&manifests, ResourceManifest::target, &limit, send, report).await.unwrap();
         assert!(told.iter().eq(manifests.iter().map(|manifest| &manifest.name)), "in their order");
         (rounds.into_inner(), most.get())
     }
 
     #[tokio::test]
-    async fn manifests_of_a_kind_go_together_and_others_wait_for_them() {
+    async fn manifests_of_one_kind_are_sent_concurrently_and_kinds_sequentially() {
         let sites: Vec<String> = (0..200).map(|number| format!("Site/store-{number}")).collect();
         let sites: Vec<&str> = sites.iter().map(String::as_str).collect();
-        assert_eq!(rounds(&sites, Limit::default()).await.1, UNDER_WAY_MAX);
+        assert_eq!(rounds(&sites, Limit::default()).await.1, IN_FLIGHT_MAX);
 
         let names = ["Profile/p", "Profile/q", "Override/store-1.a", "Override/store-2.b"];
         let (rounds, _) = rounds(&names, Limit { yes: true, ..Limit::default() }).await;
@@ -273,14 +280,14 @@ mod tests {
 
     /// Sent concurrently, each change would force the node to repeat its impact check of the others.
     #[tokio::test]
-    async fn a_change_that_concerns_many_sites_is_sent_alone() {
+    async fn change_affecting_many_sites_is_sent_alone() {
         let names = ["Profile/p", "Profile/q", "Override/r", "Override/s"];
         assert_eq!(rounds(&names, Limit::default()).await.1, 1);
         assert_eq!(rounds(&names[2..], Limit { yes: true, ..Limit::default() }).await.1, 1);
     }
 
     #[test]
-    fn a_null_in_a_spec_is_refused_with_a_way_out() {
+    fn null_in_spec_is_rejected_with_a_hint() {
         let spec = json!({"values": {"pos": {"a.b": null}}});
         let why = manifest(profile(spec), "default", "x:1".into()).unwrap_err();
         assert!(why.starts_with("spec.values.pos[\"a.b\"] is null"), "{why}");
@@ -289,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_lands_in_its_own_namespace_or_the_sessions() {
+    fn manifest_namespace_defaults_to_the_sessions() {
         let mut value = profile(json!({}));
         value["metadata"]["creationTimestamp"] = Value::Null;
         let manifest = manifest(value, "acme", "x:1".into()).unwrap();

@@ -4,14 +4,17 @@ use driftless_format::yaml::to_yaml;
 use serde::Serialize as _;
 use serde_json::{Value, json};
 
-use super::output::jsonpath::{EvalError, ParseError, Path, Template, text_of};
+use super::output::jsonpath::{EvalError, JsonPathExpression, JsonPathTemplate, ParseError, text_of};
 use super::output::table::{TableError, TableStyle, align, render_table};
 
 pub use sort_by::SortBy;
 
+#[doc(hidden)]
+pub use crate::compat::cli_output::*;
+
 /// Output format selected with `-o`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum Output {
+pub enum OutputFormat {
     /// A table.
     #[default]
     Table,
@@ -24,9 +27,9 @@ pub enum Output {
     /// `kind.group/name`, one per line.
     Name,
     /// A JSONPath template.
-    JsonPath(Template),
+    JsonPath(JsonPathTemplate),
     /// Custom columns, each with a header and a JSONPath.
-    CustomColumns(Vec<(String, Path)>),
+    CustomColumns(Vec<(String, JsonPathExpression)>),
 }
 
 /// Error parsing or rendering an output format. Nothing was printed.
@@ -69,7 +72,7 @@ pub enum OutputError {
     Table(#[from] TableError),
 }
 
-impl Output {
+impl OutputFormat {
     /// Parses the value of `-o`.
     pub fn parse(text: &str) -> Result<Self, OutputError> {
         let (name, argument) = match text.split_once('=') {
@@ -82,7 +85,7 @@ impl Output {
             ("json", None) => Ok(Self::Json),
             ("yaml", None) => Ok(Self::Yaml),
             ("name", None) => Ok(Self::Name),
-            ("jsonpath", Some(template)) => Ok(Self::JsonPath(Template::parse(template)?)),
+            ("jsonpath", Some(template)) => Ok(Self::JsonPath(JsonPathTemplate::parse(template)?)),
             ("custom-columns", Some(columns)) => {
                 columns.split(',').map(column).collect::<Result<_, _>>().map(Self::CustomColumns)
             }
@@ -102,18 +105,18 @@ impl Output {
 pub fn render_objects(
     objects: &[Value],
     single: bool,
-    output: &Output,
+    output: &OutputFormat,
     no_headers: bool,
 ) -> Result<String, OutputError> {
     match output {
-        Output::Name => objects.iter().map(|object| Ok(resource_name(object)? + "\n")).collect(),
-        Output::CustomColumns(columns) => custom_columns(objects, columns, no_headers),
+        OutputFormat::Name => objects.iter().map(|object| Ok(resource_name(object)? + "\n")).collect(),
+        OutputFormat::CustomColumns(columns) => custom_columns(objects, columns, no_headers),
         // Without a server-side table, the name is the only known column.
-        Output::Table | Output::Wide => {
-            let columns = [("NAME".to_owned(), Path::parse(".metadata.name")?)];
+        OutputFormat::Table | OutputFormat::Wide => {
+            let columns = [("NAME".to_owned(), JsonPathExpression::parse(".metadata.name")?)];
             custom_columns(objects, &columns, no_headers)
         }
-        Output::Json | Output::Yaml | Output::JsonPath(_) => {
+        OutputFormat::Json | OutputFormat::Yaml | OutputFormat::JsonPath(_) => {
             let list;
             let value = match objects {
                 [object] if single => object,
@@ -123,8 +126,8 @@ pub fn render_objects(
                 }
             };
             match output {
-                Output::Yaml => Ok(to_yaml(value)),
-                Output::JsonPath(template) => Ok(template.render(value)?),
+                OutputFormat::Yaml => Ok(to_yaml(value)),
+                OutputFormat::JsonPath(template) => Ok(template.render(value)?),
                 _ => Ok(pretty_json(value)),
             }
         }
@@ -132,28 +135,28 @@ pub fn render_objects(
 }
 
 /// Formats a response from the server: a `Table`, a list, or a single object.
-pub fn render_answer(
-    answer: Value,
-    output: &Output,
+pub fn render_response(
+    response: Value,
+    output: &OutputFormat,
     sort_by: Option<&SortBy>,
     style: TableStyle,
 ) -> Result<String, OutputError> {
-    let mut answer = answer;
-    if answer["kind"] == "Table" {
-        if let (Some(sort_by), Some(rows)) = (sort_by, answer["rows"].as_array_mut()) {
+    let mut response = response;
+    if response["kind"] == "Table" {
+        if let (Some(sort_by), Some(rows)) = (sort_by, response["rows"].as_array_mut()) {
             sort_by.sort(rows)?;
         }
-        let style = TableStyle { wide: style.wide || *output == Output::Wide, ..style };
-        return Ok(render_table(&answer, style)?);
+        let style = TableStyle { wide: style.wide || *output == OutputFormat::Wide, ..style };
+        return Ok(render_table(&response, style)?);
     }
     let is_list =
-        answer["kind"].as_str().is_some_and(|kind| kind.ends_with("List")) && answer["items"].is_array();
+        response["kind"].as_str().is_some_and(|kind| kind.ends_with("List")) && response["items"].is_array();
     if !is_list {
-        return render_objects(&[answer], true, output, style.no_headers);
+        return render_objects(&[response], true, output, style.no_headers);
     }
-    let item_kind = answer["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(str::to_owned);
-    let api_version = answer["apiVersion"].clone();
-    let Value::Array(mut items) = answer["items"].take() else { unreachable!("it was an array above") };
+    let item_kind = response["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(str::to_owned);
+    let api_version = response["apiVersion"].clone();
+    let Value::Array(mut items) = response["items"].take() else { unreachable!("it was an array above") };
     for item in &mut items {
         // A typed list states kind and version once, for all its items.
         if let (Value::Object(fields), Some(kind)) =
@@ -190,10 +193,10 @@ pub fn pretty_json(value: &Value) -> String {
     String::from_utf8(bytes).expect("JSON is UTF-8")
 }
 
-fn column(text: &str) -> Result<(String, Path), OutputError> {
+fn column(text: &str) -> Result<(String, JsonPathExpression), OutputError> {
     match text.split_once(':') {
         Some((header, path)) if !header.trim().is_empty() && !path.trim().is_empty() => {
-            Ok((header.trim().to_owned(), Path::parse(path)?))
+            Ok((header.trim().to_owned(), JsonPathExpression::parse(path)?))
         }
         _ => Err(OutputError::Column { column: text.to_owned() }),
     }
@@ -201,7 +204,7 @@ fn column(text: &str) -> Result<(String, Path), OutputError> {
 
 fn custom_columns(
     objects: &[Value],
-    columns: &[(String, Path)],
+    columns: &[(String, JsonPathExpression)],
     no_headers: bool,
 ) -> Result<String, OutputError> {
     let mut lines = Vec::with_capacity(objects.len() + 1);

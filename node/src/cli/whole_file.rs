@@ -7,52 +7,52 @@ use std::path::{Path, PathBuf};
 
 use driftless_identity::files::{remove_if_present, sync_directory_of};
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// A file written under a temporary name and renamed by `finish`. Dropping it unfinished removes it.
-pub(in crate::cli) struct WholeFile {
+pub(in crate::cli) struct AtomicOutputFile {
     file: File,
     temporary: PathBuf,
     path: PathBuf,
     finished: bool,
 }
 
-impl WholeFile {
-    pub(in crate::cli) fn create(path: &Path, mode: u32) -> Result<Self, Failure> {
+impl AtomicOutputFile {
+    pub(in crate::cli) fn create(path: &Path, mode: u32) -> Result<Self, CliError> {
         let mut temporary = path.as_os_str().to_owned();
         temporary.push(".part");
         let temporary = PathBuf::from(temporary);
         if std::fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-            return Err(Failure::Refused(format!(
+            return Err(CliError::Refused(format!(
                 "{} is not a regular file; choose another path",
                 path.display()
             )));
         }
         // An interrupted command may have left a temporary file with different permissions.
         remove_if_present(&temporary)
-            .map_err(|source| Failure::io("write", temporary.display().to_string(), source))?;
+            .map_err(|source| CliError::io("write", temporary.display().to_string(), source))?;
         let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary);
-        let file = file.map_err(|source| Failure::io("write", temporary.display().to_string(), source))?;
+        let file = file.map_err(|source| CliError::io("write", temporary.display().to_string(), source))?;
         Ok(Self { file, temporary, path: path.to_owned(), finished: false })
     }
 
-    pub(in crate::cli) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub(in crate::cli) fn write(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         self.file.write_all(bytes).map_err(|source| self.failed(source))
     }
 
-    pub(in crate::cli) fn finish(mut self) -> Result<(), Failure> {
+    pub(in crate::cli) fn finish(mut self) -> Result<(), CliError> {
         let renamed = self.file.sync_all().and_then(|()| std::fs::rename(&self.temporary, &self.path));
         renamed.map_err(|source| self.failed(source))?;
         self.finished = true;
         sync_directory_of(&self.path).map_err(|source| self.failed(source))
     }
 
-    fn failed(&self, source: std::io::Error) -> Failure {
-        Failure::io("write", self.path.display().to_string(), source)
+    fn failed(&self, source: std::io::Error) -> CliError {
+        CliError::io("write", self.path.display().to_string(), source)
     }
 }
 
-impl Drop for WholeFile {
+impl Drop for AtomicOutputFile {
     fn drop(&mut self) {
         if !self.finished {
             // Ignore errors: the next attempt replaces the temporary file anyway.

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use driftless_core::name::NameError;
-use driftless_core::owner::Stopped;
+use driftless_core::owner::WriterStopped;
 use driftless_core::replica::{OpenError, PastError, WriteError};
 use driftless_core::store::StoreError;
 use driftless_sync::bundle::{BundleError, ImportError};
@@ -189,8 +189,8 @@ pub enum Error {
     Closed,
 }
 
-impl From<Stopped> for Error {
-    fn from(_: Stopped) -> Self {
+impl From<WriterStopped> for Error {
+    fn from(_: WriterStopped) -> Self {
         Self::Closed
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use driftless_core::document::{DELETED_PATH, DocumentState};
-use driftless_core::event::{Header, Operation};
+use driftless_core::event::{Header, RegisterOperation};
 use driftless_core::export::{AutomergeExport, replay};
 use driftless_core::replica::{HistoryEntry, as_of, state_from, whole_writes};
 use pollster::block_on;
@@ -16,25 +16,25 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use self::fields::{FieldChange, counter_key, field_changes};
-use crate::origin::since_1970;
-use crate::store::Mode;
-use crate::value::Node;
+use crate::origin::unix_ms;
+use crate::store::CallMode;
+use crate::value::ValueNode;
 use crate::value::context::Location;
-use crate::value::read::Shown;
+use crate::value::read::MergedValue;
 use crate::{Error, Store};
 
 impl Store {
     /// Returns every write of an entry in the order in which this store received them: who made it, when, why, and
     /// what it changed. A [trim](crate::Space::trim) appears as a revision with the whole value at that time.
     pub fn history(&self, key: &str) -> Result<Vec<Revision>, Error> {
-        Ok(Revision::all(block_on(self.events_of(Mode::Blocking, key))?))
+        Ok(Revision::all(block_on(self.events_of(CallMode::Blocking, key))?))
     }
 
     /// Returns the value that an entry had at a time, or `None` if it did not exist. Putting it restores that value.
     pub fn get_at<T: DeserializeOwned>(&self, key: &str, time: SystemTime) -> Result<Option<T>, Error> {
         let document = self.names().document(key)?;
-        let past = as_of(&block_on(self.events_of(Mode::Blocking, key))?, since_1970(time))?;
-        let shown = past.filter(|past| past.state.is_live()).map(|past| Shown::of(&past.state));
+        let past = as_of(&block_on(self.events_of(CallMode::Blocking, key))?, unix_ms(time))?;
+        let shown = past.filter(|past| past.state.is_live()).map(|past| MergedValue::of(&past.state));
         shown.map(|shown| self.codec().decode(&document, shown.root.as_ref(), Location::NOWHERE)).transpose()
     }
 
@@ -43,19 +43,19 @@ impl Store {
     /// Each write is one change, with its writer, reason and time. Counters appear as numbers, sets and lists as
     /// lists, and texts as strings.
     pub fn export_automerge(&self, key: &str) -> Result<Vec<u8>, Error> {
-        let history = block_on(self.events_of(Mode::Blocking, key))?;
+        let history = block_on(self.events_of(CallMode::Blocking, key))?;
         if history.iter().all(|row| row.event.is_append()) {
             return Err(Error::NotFound(key.to_owned()));
         }
         let mut export = AutomergeExport::new();
         replay(&history, &mut |header, state| {
-            let value = || json!({"value": Shown::of(state).root.as_ref().map(Node::plain)});
+            let value = || json!({"value": MergedValue::of(state).root.as_ref().map(ValueNode::plain)});
             export.add(header, state.is_live().then(value).as_ref())
         })?;
         Ok(export.finish())
     }
 
-    pub(crate) async fn events_of(&self, mode: Mode, key: &str) -> Result<Vec<HistoryEntry>, Error> {
+    pub(crate) async fn events_of(&self, mode: CallMode, key: &str) -> Result<Vec<HistoryEntry>, Error> {
         let document = self.names().document(key)?;
         self.read_in(mode, move |home| Ok(home.replica().history(&document)?)).await
     }
@@ -103,8 +103,11 @@ impl Revision {
             let (header, operations) = (write.event.header(), Vec::from_iter(write.event.operations()));
             for operation in operations.iter().filter(|_| write.effect.is_effective()) {
                 let Some((field, key)) = counter_key(operation.path()) else { continue };
-                let number =
-                    if let Operation::Put { value, .. } = operation { value.parse().unwrap_or(0) } else { 0 };
+                let number = if let RegisterOperation::Put { value, .. } = operation {
+                    value.parse().unwrap_or(0)
+                } else {
+                    0
+                };
                 counters.entry(field).or_default().insert(key.to_owned(), number);
             }
             let is_deletion = operations.iter().any(|operation| operation.path() == DELETED_PATH);
@@ -137,7 +140,7 @@ impl Revision {
     }
 
     fn of_snapshot(header: &Header, state: &DocumentState) -> Self {
-        let value = Shown::of(state).root.filter(|_| state.is_live());
+        let value = MergedValue::of(state).root.filter(|_| state.is_live());
         Self {
             by: header.by.clone(),
             reason: "history trimmed".to_owned(),

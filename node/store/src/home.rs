@@ -7,7 +7,7 @@ use std::pin::Pin;
 use async_channel::{Receiver, Sender, TrySendError, bounded};
 use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind, NameError, Scope};
-use driftless_core::owner::{Commit, Stopped, WeakHandle};
+use driftless_core::owner::{Commit, WeakHandle, WriterStopped};
 use driftless_core::replica::{CommitId, Replica};
 
 use crate::{Access, Error};
@@ -60,35 +60,35 @@ impl Watchers {
     }
 }
 
-pub(crate) type Reading = Box<dyn FnOnce(&dyn Home) + Send>;
-pub(crate) type Writing = Box<dyn FnOnce(&mut dyn Home) + Send>;
-pub(crate) type Pending = Pin<Box<dyn Future<Output = Result<(), Stopped>> + Send>>;
+pub(crate) type HomeRead = Box<dyn FnOnce(&dyn Home) + Send>;
+pub(crate) type HomeWrite = Box<dyn FnOnce(&mut dyn Home) + Send>;
+pub(crate) type HomeCallFuture = Pin<Box<dyn Future<Output = Result<(), WriterStopped>> + Send>>;
 
 /// Type-erased handle to the writer thread of a [`Home`], on which it runs reads and writes.
-pub(crate) trait Thread: Send + Sync {
-    fn read(&self, read: Reading) -> Result<(), Stopped>;
-    fn write(&self, write: Writing) -> Result<(), Stopped>;
-    fn read_async(&self, read: Reading) -> Pending;
-    fn write_async(&self, write: Writing) -> Pending;
+pub(crate) trait HomeThread: Send + Sync {
+    fn read(&self, read: HomeRead) -> Result<(), WriterStopped>;
+    fn write(&self, write: HomeWrite) -> Result<(), WriterStopped>;
+    fn read_async(&self, read: HomeRead) -> HomeCallFuture;
+    fn write_async(&self, write: HomeWrite) -> HomeCallFuture;
 }
 
-impl<T: Home> Thread for WeakHandle<T> {
-    fn read(&self, read: Reading) -> Result<(), Stopped> {
+impl<T: Home> HomeThread for WeakHandle<T> {
+    fn read(&self, read: HomeRead) -> Result<(), WriterStopped> {
         self.upgrade()?.read(move |home| read(home))
     }
 
-    fn write(&self, write: Writing) -> Result<(), Stopped> {
+    fn write(&self, write: HomeWrite) -> Result<(), WriterStopped> {
         self.upgrade()?.write(move |home| write(home))
     }
 
-    fn read_async(&self, read: Reading) -> Pending {
+    fn read_async(&self, read: HomeRead) -> HomeCallFuture {
         match self.upgrade() {
             Ok(handle) => Box::pin(handle.read_async(move |home| read(home))),
             Err(stopped) => Box::pin(ready(Err(stopped))),
         }
     }
 
-    fn write_async(&self, write: Writing) -> Pending {
+    fn write_async(&self, write: HomeWrite) -> HomeCallFuture {
         match self.upgrade() {
             Ok(handle) => Box::pin(handle.write_async(move |home| write(home))),
             Err(stopped) => Box::pin(ready(Err(stopped))),
@@ -98,7 +98,7 @@ impl<T: Home> Thread for WeakHandle<T> {
 
 /// The mapping between a store's keys and the documents of its replica.
 #[derive(Debug, Clone)]
-pub(crate) struct Names {
+pub(crate) struct KeyMapping {
     pub(crate) namespace: String,
     /// Prefix that turns a key into its document's name.
     pub(crate) prefix: String,
@@ -106,7 +106,7 @@ pub(crate) struct Names {
     pub(crate) readable: Option<BTreeSet<String>>,
 }
 
-impl Names {
+impl KeyMapping {
     pub(crate) fn document(&self, key: &str) -> Result<Document, Error> {
         let document = Document::new(Kind::Entry, &self.namespace, key)?;
         self.check_readable(key)?;

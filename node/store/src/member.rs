@@ -10,21 +10,21 @@ use std::sync::Arc;
 
 use driftless_core::capability::Capability;
 use driftless_core::event::ChainId;
-use driftless_core::event::record::Record;
-use driftless_core::ids::{Author, Boot, hex};
+use driftless_core::event::record::LogRecord;
+use driftless_core::ids::{Author, WriterEpoch, hex};
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::owner::Commit;
-use driftless_core::replica::{ChangeRequest, CommitId, Config, MergeError, Replica, Write};
+use driftless_core::replica::{ChangeRequest, CommitId, DocumentWrite, MergeError, Replica, ReplicaConfig};
 use driftless_core::store::{Store, StoreError};
 use serde_json::json;
 
 use self::cache::ValueCache;
 use self::identity::{Identity, Spaces, member_name, random, unhex};
-use self::roster::{Roster, Status};
+use self::roster::{Roster, StoreMemberStatus};
 use crate::Error;
 use crate::home::{Home, Watchers};
-use crate::origin::{Origin, now_ms};
-use crate::sync::exchange::{Arrived, Exchange, Peer, Turn};
+use crate::origin::{WriteOrigin, now_ms};
+use crate::sync::exchange::{PeerStore, StoreSyncSession, SyncRoundInput, SyncRoundOutput};
 
 /// Bytes of the log that are read at a time.
 const READ_BYTES: usize = 1 << 20;
@@ -32,12 +32,12 @@ const READ_BYTES: usize = 1 << 20;
 const EVENTS_PER_COMPACTION_STEP: u64 = 8;
 
 /// The state of a standalone store, owned by its writer thread.
-pub(crate) struct Member {
+pub(crate) struct StoreMember {
     pub(crate) replica: Replica<Box<dyn Store>>,
     pub(crate) roster: Roster,
     /// The spaces that this store replicates, if its invitation limits them.
     pub(crate) spaces: Option<Spaces>,
-    exchanges: BTreeMap<u64, Exchange>,
+    exchanges: BTreeMap<u64, StoreSyncSession>,
     /// The heads that each peer acknowledged in sync sessions that have ended since the store was opened.
     acknowledged: BTreeMap<Author, BTreeMap<(Scope, ChainId), u64>>,
     watchers: Watchers,
@@ -48,14 +48,14 @@ pub(crate) struct Member {
     compact_at: u64,
 }
 
-impl Member {
+impl StoreMember {
     /// Opens the replica, and enrols the store if it is the first of its fleet.
     pub(crate) fn open(store: Box<dyn Store>, identity: &mut Identity) -> Result<Self, Error> {
-        let boot = Boot::of_hub(random()?);
+        let boot = WriterEpoch::of_hub(random()?);
         let mut replica =
-            Replica::open(store, Config { fleet: identity.fleet(), key: identity.key(), boot })?;
+            Replica::open(store, ReplicaConfig { fleet: identity.fleet(), key: identity.key(), boot })?;
         if let Some(authority) = identity.authority() {
-            replica.add_author(authority, Boot::of_hub(random()?));
+            replica.add_author(authority, WriterEpoch::of_hub(random()?));
         }
         let mut member = Self {
             roster: Roster::read(&replica)?,
@@ -71,7 +71,7 @@ impl Member {
         if identity.enrolment.is_empty() {
             identity.enrolment = member.enrol(identity, 0)?;
         } else {
-            member.take_enrolment(&identity.enrolment)?;
+            member.merge_enrolment(&identity.enrolment)?;
         }
         member.publish_status(None)?;
         Ok(member)
@@ -89,9 +89,9 @@ impl Member {
             documents.iter().filter(|_| self.roster.member(&identity.author()).is_none())
         {
             let change = ChangeRequest::Put(json!({"spec": enrolment}));
-            let write = Write {
+            let write = DocumentWrite {
                 author: Some(authority),
-                ..Write::new(document.clone(), change, &identity.name, time_ms)
+                ..DocumentWrite::new(document.clone(), change, &identity.name, time_ms)
             };
             self.replica.write(write)?;
         }
@@ -105,7 +105,7 @@ impl Member {
         loop {
             let read = self.replica.log(&document.scope(), after, READ_BYTES)?;
             for entry in &read.entries {
-                if let Ok(Record::Group(group)) = Record::decode(fleet, &entry.bytes)
+                if let Ok(LogRecord::Group(group)) = LogRecord::decode(fleet, &entry.bytes)
                     && group.events().any(|event| event.header().document == *document)
                 {
                     return Ok(hex(&entry.bytes));
@@ -121,7 +121,7 @@ impl Member {
     /// Publishes this store's capabilities to the fleet. `older` is a member that was seen to have none.
     pub(crate) fn publish_status(&mut self, older: Option<&Author>) -> Result<(), Error> {
         let key = self.replica.author();
-        let mut status = Status {
+        let mut status = StoreMemberStatus {
             capabilities: roster::capabilities(),
             ..self.roster.status(&key).cloned().unwrap_or_default()
         };
@@ -130,7 +130,7 @@ impl Member {
             && self.roster.status(&key) != Some(&status)
         {
             let document = Document::new(Kind::HubStatus, "", &member_name(&key))?;
-            self.replica.write(Write::new(
+            self.replica.write(DocumentWrite::new(
                 document,
                 ChangeRequest::Put(json!({"status": status})),
                 "store",
@@ -142,7 +142,7 @@ impl Member {
     }
 
     /// Revokes the keys of all stores with this name. Their writes that this store already has stay valid.
-    pub(crate) fn remove(&mut self, name: &str, origin: &Origin) -> Result<(), Error> {
+    pub(crate) fn remove(&mut self, name: &str, origin: &WriteOrigin) -> Result<(), Error> {
         let (authority, removed) = (self.authority()?, self.roster.keys_of(name));
         if removed.is_empty() || removed.contains(&self.replica.author()) {
             return Err(Error::NotFound(format!("a further store with the name {name}")));
@@ -157,8 +157,10 @@ impl Member {
                     resource["spec"]["heads"] = json!(heads);
                 }
                 let document = Document::new(Kind::Revocation, "", &format!("{}.{number}", key.short()))?;
-                let write = Write::new(document, ChangeRequest::Put(resource), &origin.by, origin.time_ms);
-                self.replica.write(Write { author: Some(authority), ..write.because(&origin.reason) })?;
+                let write =
+                    DocumentWrite::new(document, ChangeRequest::Put(resource), &origin.by, origin.time_ms);
+                self.replica
+                    .write(DocumentWrite { author: Some(authority), ..write.because(&origin.reason) })?;
             }
         }
         Ok(())
@@ -168,7 +170,7 @@ impl Member {
     /// errors.
     pub(crate) fn admit(&mut self, who: &str, key: &Author, enrolment: &str) -> Result<(), Error> {
         if self.roster.member(key).is_none() {
-            self.take_enrolment(enrolment)?;
+            self.merge_enrolment(enrolment)?;
         }
         match self.roster.member(key) {
             Some(_) => Ok(()),
@@ -181,46 +183,53 @@ impl Member {
 
     /// Merges the records that enrol a store, skipping scopes that this one does not replicate. Fails if they belong to
     /// another fleet.
-    fn take_enrolment(&mut self, enrolment: &str) -> Result<(), Error> {
-        let stranger = || Error::Stranger("the other store belongs to another fleet".to_owned());
-        let mut records = enrolment.split(',').map(unhex).collect::<Option<Vec<_>>>().ok_or_else(stranger)?;
+    fn merge_enrolment(&mut self, enrolment: &str) -> Result<(), Error> {
+        let foreign = || Error::Stranger("the other store belongs to another fleet".to_owned());
+        let mut records = enrolment.split(',').map(unhex).collect::<Option<Vec<_>>>().ok_or_else(foreign)?;
         let (fleet, interest) = (self.replica.fleet(), roster::interest([self.spaces.as_ref()]));
         records.retain(|record| {
-            Record::decode(fleet, record).map_or(true, |record| interest.contains(record.scope()))
+            LogRecord::decode(fleet, record).map_or(true, |record| interest.contains(record.scope()))
         });
         let merged = self.replica.merge(&records).map_err(|error| match error {
-            MergeError::Violation(_) => stranger(),
+            MergeError::Violation(_) => foreign(),
             MergeError::Store(error) => Error::Disk(error),
         })?;
         Commit::commit(self)?;
-        if merged.refused.is_empty() { Ok(()) } else { Err(stranger()) }
+        if merged.refused.is_empty() { Ok(()) } else { Err(foreign()) }
     }
 
     /// Starts a sync session with a member. Returns its unique number and the first frames to send.
-    pub(crate) fn begin(&mut self, peer: Peer) -> Result<(u64, Turn), Error> {
+    pub(crate) fn begin(&mut self, peer: PeerStore) -> Result<(u64, SyncRoundOutput), Error> {
         // The exchange starts from what is durable.
         Commit::commit(self)?;
         let member = self.roster.member(&peer.key);
         let member = member
             .ok_or_else(|| Error::Stranger("the other store was removed from this fleet".to_owned()))?;
         let interest = roster::interest([self.spaces.as_ref(), member.spaces.as_ref()]);
-        let mut exchange = Exchange::begin(peer, interest, &mut self.replica)?;
+        let mut exchange = StoreSyncSession::begin(peer, interest, &mut self.replica)?;
         let number = self.exchanges.last_key_value().map_or(1, |(last, _)| last + 1);
-        let turn = exchange.turn();
+        let turn = exchange.take_output();
         self.exchanges.insert(number, exchange);
         Ok((number, turn))
     }
 
     /// Advances sync session `number`: merges the received frames, makes their events durable, and returns what to
     /// send.
-    pub(crate) fn turn(&mut self, number: u64, arrived: Arrived) -> Result<Turn, StoreError> {
+    pub(crate) fn turn(
+        &mut self,
+        number: u64,
+        arrived: SyncRoundInput,
+    ) -> Result<SyncRoundOutput, StoreError> {
         let Some(exchange) = self.exchanges.get_mut(&number) else {
-            return Ok(Turn { ended: Some("it is over".to_owned()), ..Turn::default() });
+            return Ok(SyncRoundOutput {
+                ended: Some("it is over".to_owned()),
+                ..SyncRoundOutput::default()
+            });
         };
-        if exchange.take(arrived, &mut self.replica)? {
+        if exchange.receive(arrived, &mut self.replica)? {
             self.commit_and_notify(true)?;
         }
-        Ok(self.exchanges.get_mut(&number).map(Exchange::turn).unwrap_or_default())
+        Ok(self.exchanges.get_mut(&number).map(StoreSyncSession::take_output).unwrap_or_default())
     }
 
     /// Ends a sync session, and records what its peer has acknowledged.
@@ -289,7 +298,7 @@ impl Member {
     }
 }
 
-impl Home for Member {
+impl Home for StoreMember {
     fn replica(&self) -> &Replica {
         &self.replica
     }
@@ -315,13 +324,13 @@ impl Home for Member {
     }
 }
 
-impl Commit for Member {
+impl Commit for StoreMember {
     fn commit(&mut self) -> Result<(), StoreError> {
         self.commit_and_notify(false)
     }
 
     fn close(&mut self) -> Result<(), StoreError> {
-        self.replica.settle()?;
+        self.replica.flush_to_segments()?;
         self.replica.flush_store()
     }
 }

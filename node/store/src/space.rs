@@ -14,7 +14,7 @@ use std::sync::Arc;
 use driftless_core::name::Scope;
 use pollster::block_on;
 
-use crate::store::Mode;
+use crate::store::CallMode;
 use crate::{Changes, Committed, Cursor, Error, Log, Store, Table, Transaction};
 
 /// A named part of a store, whose tables and logs share transactions, a change feed and access rights.
@@ -76,7 +76,7 @@ impl Space {
         reason: &str,
         body: impl FnMut(&mut Transaction<'_>) -> Result<R, Error>,
     ) -> Result<Committed<R>, Error> {
-        block_on(self.store.transact_in(Mode::Blocking, Some(self), reason, body))
+        block_on(self.store.transact_in(CallMode::Blocking, Some(self), reason, body))
     }
 
     /// Does what [`Space::transact`] does without blocking. `body` also runs again after waiting for an entry.
@@ -85,7 +85,7 @@ impl Space {
         reason: &str,
         body: impl FnMut(&mut Transaction<'_>) -> Result<R, Error>,
     ) -> Result<Committed<R>, Error> {
-        self.store.transact_in(Mode::Async, Some(self), reason, body).await
+        self.store.transact_in(CallMode::Async, Some(self), reason, body).await
     }
 
     /// Returns the commits after a cursor, from all stores, in the causal order in which this store received them.

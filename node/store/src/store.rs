@@ -18,20 +18,20 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use async_channel::bounded;
 use driftless_core::ids::hex;
-use driftless_core::owner::{Handle, Owner, Reader};
+use driftless_core::owner::{DirectReader, Handle, WriterThread};
 use driftless_core::store::{MemoryStore, PowerLossRisk, Store as Disk};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::entries::Group;
-use self::entry::Codec;
+use self::entry::EntryCodec;
 pub use self::options::OpenOptions;
 use crate::Error;
-use crate::home::{Home, Names, Thread};
-use crate::member::Member;
+use crate::home::{Home, HomeThread, KeyMapping};
+use crate::member::StoreMember;
 use crate::member::cache::ValueCache;
 use crate::member::identity::{Identity, Invitation, random};
-use crate::origin::{Origin, now_ms};
+use crate::origin::{WriteOrigin, now_ms};
 use crate::value::counter::STORE_CHARS;
 
 /// The namespace of all entries of a store that has a replica of its own.
@@ -46,31 +46,31 @@ pub(crate) const NAMESPACE: &str = "default";
 /// which concurrent writes share. Dropping the last handle closes the store, and waits for that.
 #[derive(Clone)]
 pub struct Store {
-    shared: Arc<Shared>,
+    shared: Arc<SharedStoreState>,
     by: Arc<str>,
 }
 
 /// State shared by all handles to one store.
-struct Shared {
+struct SharedStoreState {
     /// The writer thread, which owns the replica.
-    thread: Box<dyn Thread>,
+    thread: Box<dyn HomeThread>,
     /// State of a standalone store. `None` for a store that is hosted by a running node.
-    own: Option<Own>,
-    codec: Arc<Codec>,
+    standalone: Option<StandaloneStore>,
+    codec: Arc<EntryCodec>,
     name: String,
-    rules: RwLock<BTreeMap<String, Rule>>,
+    rules: RwLock<BTreeMap<String, ValidationRule>>,
 }
 
 /// The parts of a standalone store: its replica's writer thread, which ends with the store, its cache and its identity.
-struct Own {
+struct StandaloneStore {
     /// `None` only while the last handle is being dropped.
-    handle: Option<Handle<Member>>,
+    handle: Option<Handle<StoreMember>>,
     /// Direct access to the replica from the caller's thread, bypassing the writer thread's queue.
-    direct: Reader<Member>,
+    direct: DirectReader<StoreMember>,
     cache: Arc<ValueCache>,
     /// Number of blocking writes in progress.
     writers: AtomicUsize,
-    owner: Mutex<Option<Owner>>,
+    owner: Mutex<Option<WriterThread>>,
     identity: Identity,
     /// Options for the replicas that this store creates.
     options: OpenOptions,
@@ -78,13 +78,13 @@ struct Own {
 
 /// Whether a call blocks or is async. Each call is implemented once as a future, which never yields in blocking mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum CallMode {
     Blocking,
     Async,
 }
 
 /// A program's validation rule, which returns an error message if it rejects a value.
-type Rule = Arc<dyn Fn(&Value) -> Result<(), String> + Send + Sync>;
+type ValidationRule = Arc<dyn Fn(&Value) -> Result<(), String> + Send + Sync>;
 
 impl Store {
     /// Opens the store in a directory, or creates one in an absent or empty directory.
@@ -119,12 +119,12 @@ impl Store {
     }
 
     fn start(disk: Box<dyn Disk>, mut identity: Identity, options: OpenOptions) -> Result<Self, Error> {
-        let member = Member::open(disk, &mut identity)?;
+        let member = StoreMember::open(disk, &mut identity)?;
         let cache = member.cache.clone();
         let (handle, owner) = Handle::spawn("store", move || Ok::<_, Error>(member))?;
         let (thread, direct) = (Box::new(handle.downgrade()), pollster::block_on(handle.reader())?);
         let (name, owner) = (identity.name.clone(), Mutex::new(Some(owner)));
-        let own = Own {
+        let own = StandaloneStore {
             handle: Some(handle),
             direct,
             cache,
@@ -134,7 +134,7 @@ impl Store {
             options,
         };
         let readable = own.identity.spaces.as_ref().map(|spaces| spaces.keys().cloned().collect());
-        let names = Names { namespace: NAMESPACE.to_owned(), prefix: String::new(), readable };
+        let names = KeyMapping { namespace: NAMESPACE.to_owned(), prefix: String::new(), readable };
         Self::new(thread, Some(own), names, name)
     }
 
@@ -149,20 +149,34 @@ impl Store {
         name: &str,
     ) -> Result<Self, Error> {
         let names =
-            Names { namespace: namespace.to_owned(), prefix: format!("{collection}/"), readable: None };
+            KeyMapping { namespace: namespace.to_owned(), prefix: format!("{collection}/"), readable: None };
         Self::new(Box::new(node.downgrade()), None, names, name.to_owned())
     }
 
-    fn new(thread: Box<dyn Thread>, own: Option<Own>, names: Names, name: String) -> Result<Self, Error> {
+    fn new(
+        thread: Box<dyn HomeThread>,
+        own: Option<StandaloneStore>,
+        names: KeyMapping,
+        name: String,
+    ) -> Result<Self, Error> {
         let (fleet, store) = match &own {
             Some(own) => (own.identity.fleet.0, own.identity.author().0),
             None => ([0; 32], *blake3::hash(name.as_bytes()).as_bytes()),
         };
         let writer =
             format!("{}{:08x}{}", hex(&store[..STORE_CHARS / 2]), now_ms() / 1_000, hex(&random::<4>()?));
-        let codec = Arc::new(Codec::new(names, writer, &fleet));
+        let codec = Arc::new(EntryCodec::new(names, writer, &fleet));
         let by = name.as_str().into();
-        Ok(Self { shared: Arc::new(Shared { thread, own, codec, name, rules: RwLock::default() }), by })
+        Ok(Self {
+            shared: Arc::new(SharedStoreState {
+                thread,
+                standalone: own,
+                codec,
+                name,
+                rules: RwLock::default(),
+            }),
+            by,
+        })
     }
 
     /// Returns a handle that writes on behalf of a user or program, whose name appears in histories.
@@ -190,7 +204,7 @@ impl Store {
         space: &str,
         rule: impl Fn(&T) -> Result<(), String> + Send + Sync + 'static,
     ) {
-        let rule: Rule = Arc::new(move |value| {
+        let rule: ValidationRule = Arc::new(move |value| {
             let value = serde_json::from_value(value.clone()).map_err(|error| error.to_string())?;
             rule(&value)
         });
@@ -205,18 +219,18 @@ impl Store {
             .map_err(|reason| Error::Refused { key: key.to_owned(), reason })
     }
 
-    pub(crate) fn origin(&self, reason: &str) -> Origin {
-        Origin { by: self.by.to_string(), reason: reason.to_owned(), time_ms: now_ms() }
+    pub(crate) fn origin(&self, reason: &str) -> WriteOrigin {
+        WriteOrigin { by: self.by.to_string(), reason: reason.to_owned(), time_ms: now_ms() }
     }
 
     pub(crate) fn identity(&self) -> Result<&Identity, Error> {
-        self.shared.own.as_ref().map(|own| &own.identity).ok_or(Error::OfNode)
+        self.shared.standalone.as_ref().map(|own| &own.identity).ok_or(Error::OfNode)
     }
 
     /// Returns the writer thread of a standalone store, for membership and sync. Fails for a store hosted by a node,
     /// which manages those itself.
-    pub(crate) fn member(&self) -> Result<&Handle<Member>, Error> {
-        let own = self.shared.own.as_ref().ok_or(Error::OfNode)?;
+    pub(crate) fn member(&self) -> Result<&Handle<StoreMember>, Error> {
+        let own = self.shared.standalone.as_ref().ok_or(Error::OfNode)?;
         own.handle.as_ref().ok_or(Error::Closed)
     }
 
@@ -225,11 +239,11 @@ impl Store {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 
-    pub(crate) fn codec(&self) -> &Arc<Codec> {
+    pub(crate) fn codec(&self) -> &Arc<EntryCodec> {
         &self.shared.codec
     }
 
-    pub(crate) fn names(&self) -> &Names {
+    pub(crate) fn names(&self) -> &KeyMapping {
         &self.shared.codec.names
     }
 
@@ -238,7 +252,7 @@ impl Store {
         &self,
         read: impl FnOnce(&dyn Home) -> R + Send + 'static,
     ) -> Result<R, Error> {
-        if let Some(own) = &self.shared.own {
+        if let Some(own) = &self.shared.standalone {
             return Ok(own.direct.read(|member| read(member))?);
         }
         let (sender, result) = bounded(1);
@@ -248,7 +262,7 @@ impl Store {
 
     /// Reads the last committed state if that needs no waiting.
     pub(crate) fn try_read<R>(&self, read: impl FnOnce(&dyn Home) -> R) -> Option<R> {
-        self.shared.own.as_ref()?.direct.try_read(|member| read(member))
+        self.shared.standalone.as_ref()?.direct.try_read(|member| read(member))
     }
 
     /// Writes and commits. A lone writer does so on its own thread, and concurrent ones queue for a group commit.
@@ -256,12 +270,12 @@ impl Store {
         &self,
         write: impl FnOnce(&mut dyn Home) -> R + Send + 'static,
     ) -> Result<R, Error> {
-        let Some(own) = &self.shared.own else {
+        let Some(own) = &self.shared.standalone else {
             let (sender, result) = bounded(1);
             self.shared.thread.write(Box::new(move |home| drop(sender.try_send(write(home)))))?;
             return result.try_recv().map_err(|_| Error::Closed);
         };
-        let (handle, write) = (self.member()?, move |member: &mut Member| write(member));
+        let (handle, write) = (self.member()?, move |member: &mut StoreMember| write(member));
         let is_alone = own.writers.fetch_add(1, Ordering::Relaxed) == 0;
         let attempt = if is_alone { own.direct.try_write(write) } else { Err(write) };
         let outcome = attempt.unwrap_or_else(|write| handle.write(write));
@@ -271,10 +285,10 @@ impl Store {
 
     pub(crate) async fn read_in<R: Send + 'static>(
         &self,
-        mode: Mode,
+        mode: CallMode,
         read: impl FnOnce(&dyn Home) -> Result<R, Error> + Send + 'static,
     ) -> Result<R, Error> {
-        if mode == Mode::Blocking {
+        if mode == CallMode::Blocking {
             return self.read(read)?;
         }
         let (sender, result) = bounded(1);
@@ -284,10 +298,10 @@ impl Store {
 
     pub(crate) async fn write_in<R: Send + 'static>(
         &self,
-        mode: Mode,
+        mode: CallMode,
         write: impl FnOnce(&mut dyn Home) -> Result<R, Error> + Send + 'static,
     ) -> Result<R, Error> {
-        if mode == Mode::Blocking {
+        if mode == CallMode::Blocking {
             return self.write(write)?;
         }
         let (sender, result) = bounded(1);
@@ -302,12 +316,12 @@ impl fmt::Debug for Store {
     }
 }
 
-impl Drop for Own {
+impl Drop for StandaloneStore {
     fn drop(&mut self) {
         // The thread ends once no handle is left. It reports a failed disk to the callers that waited for it.
         drop(self.handle.take());
         let owner = self.owner.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        let _ = owner.map(Owner::join);
+        let _ = owner.map(WriterThread::join);
     }
 }
 

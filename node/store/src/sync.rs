@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 
 use pollster::block_on;
 
-use self::exchange::{Arrived, Peer, Turn};
-use crate::member::Member;
+use self::exchange::{PeerStore, SyncRoundInput, SyncRoundOutput};
+use crate::member::StoreMember;
 use crate::{Error, Store};
 
 /// Simulated time that passes when neither of two stores has anything to send, so that timers expire without waiting.
@@ -22,7 +22,7 @@ const IDLE_TURNS_MAX: u32 = 8;
 /// Approximate maximum bytes of frames per round: an eighth of the send window.
 const TURN_BYTES: usize = 128 << 10;
 /// Error message of a sync that ends without convergence.
-const UNSETTLED: &str = "one store does not accept all that the other one holds";
+const NOT_CONVERGED: &str = "one store does not accept all that the other one holds";
 
 impl Store {
     /// Exchanges everything that one of two stores in this process has and the other lacks.
@@ -45,41 +45,44 @@ impl Store {
             store.member()?.write(move |member| member.admit(&who, &key, &enrolment))??;
         }
         let peer = |store: &Self, is_dialled| {
-            Ok::<_, Error>(Peer { key: store.identity()?.author(), is_dialled, is_local: true })
+            Ok::<_, Error>(PeerStore { key: store.identity()?.author(), is_dialled, is_local: true })
         };
-        let (own, first) = Session::begin(self, peer(other, true)?)?;
-        let (theirs, answer) = Session::begin(other, peer(self, false)?)?;
-        carry([&own, &theirs], [first, answer])?;
+        let (own, first) = SyncSessionGuard::begin(self, peer(other, true)?)?;
+        let (theirs, answer) = SyncSessionGuard::begin(other, peer(self, false)?)?;
+        pump_frames([&own, &theirs], [first, answer])?;
         own.confirm_directory().and(theirs.confirm_directory())
     }
 }
 
 /// Guard for one side of a sync session, which ends the session when dropped.
-struct Session<'a> {
+struct SyncSessionGuard<'a> {
     store: &'a Store,
     number: u64,
 }
 
-impl<'a> Session<'a> {
-    fn begin(store: &'a Store, peer: Peer) -> Result<(Self, Turn), Error> {
+impl<'a> SyncSessionGuard<'a> {
+    fn begin(store: &'a Store, peer: PeerStore) -> Result<(Self, SyncRoundOutput), Error> {
         let (number, turn) = store.member()?.write(move |member| member.begin(peer))??;
         Ok((Self { store, number }, turn))
     }
 
     /// Records that the store has received all of its peer's events.
     fn confirm_directory(&self) -> Result<(), Error> {
-        Ok(self.store.member()?.write(Member::confirm_directory)??)
+        Ok(self.store.member()?.write(StoreMember::confirm_directory)??)
     }
 
     /// Queues one round of the session on the store's writer thread, and returns a future of its result.
-    fn turn(&self, arrived: Arrived) -> Result<impl Future<Output = Result<Turn, Error>>, Error> {
+    fn turn(
+        &self,
+        arrived: SyncRoundInput,
+    ) -> Result<impl Future<Output = Result<SyncRoundOutput, Error>>, Error> {
         let number = self.number;
         let turn = self.store.member()?.write_async(move |member| member.turn(number, arrived));
         Ok(async move { Ok(turn.await??) })
     }
 }
 
-impl Drop for Session<'_> {
+impl Drop for SyncSessionGuard<'_> {
     fn drop(&mut self) {
         let number = self.number;
         // A closed store has no sessions left to end.
@@ -88,7 +91,7 @@ impl Drop for Session<'_> {
 }
 
 /// Passes frames between two stores of this process, which process each round in parallel, until both are in sync.
-fn carry(sessions: [&Session<'_>; 2], mut turns: [Turn; 2]) -> Result<(), Error> {
+fn pump_frames(sessions: [&SyncSessionGuard<'_>; 2], mut turns: [SyncRoundOutput; 2]) -> Result<(), Error> {
     let (mut now_ms, mut idle) = (0, 0);
     let mut sent = [VecDeque::new(), VecDeque::new()];
     loop {
@@ -96,9 +99,9 @@ fn carry(sessions: [&Session<'_>; 2], mut turns: [Turn; 2]) -> Result<(), Error>
             return Err(Error::Exchange(reason));
         }
         if turns.iter().any(|turn| turn.has_refused) || idle == IDLE_TURNS_MAX {
-            return Err(Error::Exchange(UNSETTLED.to_owned()));
+            return Err(Error::Exchange(NOT_CONVERGED.to_owned()));
         }
-        if turns.iter().all(|turn| turn.is_settled) {
+        if turns.iter().all(|turn| turn.is_synced) {
             return Ok(());
         }
         sent.iter_mut().zip(&mut turns).for_each(|(sent, turn)| sent.extend(turn.frames.drain(..)));
@@ -107,7 +110,7 @@ fn carry(sessions: [&Session<'_>; 2], mut turns: [Turn; 2]) -> Result<(), Error>
         (now_ms, idle) = if is_idle { (now_ms + IDLE_MS, idle + 1) } else { (now_ms, 0) };
         let [to_second, to_first] = [0, 1].map(|side| {
             let frames = next_frames(&mut sent[side]);
-            Arrived { frames, is_peer_settled: turns[side].is_settled && sent[side].is_empty(), now_ms }
+            SyncRoundInput { frames, is_peer_synced: turns[side].is_synced && sent[side].is_empty(), now_ms }
         });
         let (first, second) = (sessions[0].turn(to_first)?, sessions[1].turn(to_second)?);
         turns = [block_on(first)?, block_on(second)?];

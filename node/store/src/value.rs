@@ -44,20 +44,20 @@ const ONE: &str = "$one";
 
 /// A stored value. Its serde form is that of the [cache](crate::member::cache), and never reaches a disk or a peer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Node {
+pub(crate) enum ValueNode {
     /// Null, a boolean, a number or a string.
     Scalar(#[serde(with = "scalar")] Value),
     /// `Some` of a value that is itself null, which JSON cannot tell from `None`.
-    Some(Arc<Node>),
-    Sequence(Arc<[Node]>),
-    Object(Kind, Arc<Children>),
+    Some(Arc<ValueNode>),
+    Sequence(Arc<[ValueNode]>),
+    Object(ObjectKind, Arc<Children>),
 }
 
-pub(crate) type Children = BTreeMap<String, Node>;
+pub(crate) type Children = BTreeMap<String, ValueNode>;
 
 /// The layout or merge rule of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Kind {
+pub(crate) enum ObjectKind {
     /// A struct or map in one register.
     Whole,
     /// An object in one register that has replaced a value of another shape, as the variants of an untagged enum do.
@@ -72,7 +72,7 @@ pub(crate) enum Kind {
     Text,
 }
 
-impl Kind {
+impl ObjectKind {
     pub(crate) fn is_plain(self) -> bool {
         matches!(self, Self::Whole | Self::Variant | Self::Split)
     }
@@ -104,10 +104,10 @@ impl Kind {
     }
 }
 
-impl Node {
+impl ValueNode {
     pub(crate) const NULL: Self = Self::Scalar(Value::Null);
 
-    pub(crate) fn object(kind: Kind, children: Children) -> Self {
+    pub(crate) fn object(kind: ObjectKind, children: Children) -> Self {
         Self::Object(kind, Arc::new(children))
     }
 
@@ -150,15 +150,15 @@ impl Node {
             Self::Scalar(value) => value.clone(),
             Self::Some(inner) => inner.plain(),
             Self::Sequence(items) => items.iter().map(Self::plain).collect(),
-            Self::Object(Kind::Counter, children) => counter::sum(children).into(),
-            Self::Object(Kind::Text, children) => text::render(children).into(),
-            Self::Object(Kind::List, children) => children.values().map(Self::plain).collect(),
-            Self::Object(Kind::Set, children) => {
+            Self::Object(ObjectKind::Counter, children) => counter::sum(children).into(),
+            Self::Object(ObjectKind::Text, children) => text::render(children).into(),
+            Self::Object(ObjectKind::List, children) => children.values().map(Self::plain).collect(),
+            Self::Object(ObjectKind::Set, children) => {
                 let element =
                     |key: &String| serde_json::from_str(key).unwrap_or_else(|_| Value::from(&**key));
                 children.keys().map(element).collect()
             }
-            Self::Object(Kind::Whole | Kind::Variant | Kind::Split, children) => {
+            Self::Object(ObjectKind::Whole | ObjectKind::Variant | ObjectKind::Split, children) => {
                 children.iter().map(|(key, child)| (key.clone(), child.plain())).collect()
             }
         }
@@ -168,7 +168,7 @@ impl Node {
     pub(crate) fn from_register(json: Value) -> Self {
         let object = |tag: Option<&str>, map: serde_json::Map<String, Value>| {
             let children = map.into_iter().map(|(key, value)| (key, Self::from_register(value))).collect();
-            Self::object(Kind::of(tag, &children, Kind::Whole), children)
+            Self::object(ObjectKind::of(tag, &children, ObjectKind::Whole), children)
         };
         match json {
             Value::Object(map) => object(None, map),
@@ -227,12 +227,13 @@ impl Node {
 }
 
 /// Converts JSON of a program, in which no list is a wrapper.
-impl From<Value> for Node {
+impl From<Value> for ValueNode {
     fn from(json: Value) -> Self {
         match json {
-            Value::Object(map) => {
-                Self::object(Kind::Whole, map.into_iter().map(|(key, value)| (key, value.into())).collect())
-            }
+            Value::Object(map) => Self::object(
+                ObjectKind::Whole,
+                map.into_iter().map(|(key, value)| (key, value.into())).collect(),
+            ),
             Value::Array(items) => Self::Sequence(items.into_iter().map(Self::from).collect()),
             scalar => Self::Scalar(scalar),
         }

@@ -19,12 +19,12 @@ const SEEDS: u64 = 6;
 
 /// The model's state of one entry at one replica.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Known {
+struct ModelRegister {
     seen: BTreeSet<u64>,
     values: BTreeSet<u64>,
 }
 
-impl Known {
+impl ModelRegister {
     fn write(&mut self, value: u64) {
         self.seen.insert(value);
         self.values = BTreeSet::from([value]);
@@ -39,9 +39,9 @@ impl Known {
     }
 }
 
-type Model = BTreeMap<String, Known>;
+type ReplicaModel = BTreeMap<String, ModelRegister>;
 
-fn merge(a: &mut Model, b: &mut Model) {
+fn merge(a: &mut ReplicaModel, b: &mut ReplicaModel) {
     let keys: BTreeSet<String> = a.keys().chain(b.keys()).cloned().collect();
     for key in keys {
         let ours = a.entry(key.clone()).or_default();
@@ -52,13 +52,13 @@ fn merge(a: &mut Model, b: &mut Model) {
     }
 }
 
-struct Member {
+struct ModelledStore {
     store: Option<Store>,
     dir: PathBuf,
-    model: Model,
+    model: ReplicaModel,
 }
 
-impl Member {
+impl ModelledStore {
     fn store(&self) -> &Store {
         self.store.as_ref().unwrap()
     }
@@ -85,7 +85,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn sync(members: &mut [Member], a: usize, b: usize) {
+fn sync(members: &mut [ModelledStore], a: usize, b: usize) {
     members[a].store().sync(members[b].store()).unwrap();
     let [a, b] = members.get_disjoint_mut([a, b]).unwrap();
     merge(&mut a.model, &mut b.model);
@@ -105,12 +105,19 @@ fn stores_converge_and_lose_no_acknowledged_write() {
         let mut random = Random::new(seed);
         let root = tempfile::tempdir().unwrap();
         let first = Store::open(root.path().join("0")).unwrap();
-        let mut members: Vec<Member> = vec![];
+        let mut members: Vec<ModelledStore> = vec![];
         for number in 1..STORES {
             let dir = root.path().join(number.to_string());
-            members.push(Member { store: Some(first.replica(&dir).unwrap()), dir, model: Model::new() });
+            members.push(ModelledStore {
+                store: Some(first.replica(&dir).unwrap()),
+                dir,
+                model: ReplicaModel::new(),
+            });
         }
-        members.insert(0, Member { store: Some(first), dir: root.path().join("0"), model: Model::new() });
+        members.insert(
+            0,
+            ModelledStore { store: Some(first), dir: root.path().join("0"), model: ReplicaModel::new() },
+        );
         let mut written: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
         for step in 0..STEPS as u64 {
             let member = random.below(STORES as u64) as usize;

@@ -22,7 +22,7 @@ fn keep_the_sales(store: &Store) -> Option<i64> {
 }
 
 #[test]
-fn a_deleted_entry_comes_back_with_the_sales_of_all_tills() {
+fn restored_entry_includes_the_sales_of_all_tills() {
     let (dir, office, till) = fleet::pair();
     office.put(MILK, &Counter::new(40), "").unwrap();
     office.sync(&till).unwrap();
@@ -36,7 +36,7 @@ fn a_deleted_entry_comes_back_with_the_sales_of_all_tills() {
 }
 
 #[test]
-fn sales_that_missed_a_deletion_and_its_undo_are_listed() {
+fn sales_concurrent_with_a_deletion_and_its_undo_are_listed_as_a_conflict() {
     let (_dir, office, till) = fleet::pair();
     office.put(MILK, &Counter::new(40), "").unwrap();
     office.sync(&till).unwrap();

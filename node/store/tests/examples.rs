@@ -25,7 +25,7 @@ fn three_devices_share_a_price_list() {
 }
 
 #[test]
-fn a_copied_directory_goes_on_beside_the_original() {
+fn copied_directory_works_beside_the_original() {
     let dir = tempfile::tempdir().unwrap();
     copied_directory::run(dir.path()).unwrap();
     for store in ["shop", "backup"] {

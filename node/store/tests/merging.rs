@@ -182,7 +182,7 @@ fn containers_that_two_stores_empty_are_empty() {
 }
 
 #[test]
-fn a_removal_wins_over_a_sale_until_the_conflict_is_settled() {
+fn removal_wins_over_a_sale_until_the_conflict_is_resolved() {
     let shelf = BTreeMap::from([("milk".to_owned(), article(99, 100))]);
     let (office, merged) = merge(shelf, |it| it.clear(), |it| it.get_mut("milk").unwrap().stock.add(-1));
     assert_eq!((merged.len(), fields_in_conflict(&office)), (0, vec!["milk".to_owned()]));
@@ -209,7 +209,7 @@ fn a_counter_that_is_created_again_does_not_inherit_old_sales() {
 }
 
 #[test]
-fn settling_brings_a_deleted_entry_back_whole() {
+fn resolving_a_conflict_restores_the_whole_deleted_entry() {
     let (_dir, office, till) = pair();
     office.put(KEY, &article(99, 100), "").unwrap();
     office.sync(&till).unwrap();

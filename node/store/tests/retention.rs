@@ -85,7 +85,7 @@ fn an_edit_that_loses_to_a_new_entry_is_listed_across_a_trim() {
 }
 
 #[test]
-fn a_cursor_behind_the_trim_expires_and_one_at_it_goes_on() {
+fn cursor_before_the_trim_expires_and_one_at_it_resumes() {
     let (dir, office, till) = fleet::pair();
     sell(&office, 1);
     office.sync(&till).unwrap();
@@ -148,7 +148,7 @@ fn a_consumer_that_accepts_a_trim_counts_nothing_twice() {
 }
 
 #[test]
-fn a_side_that_a_trim_has_cut_cannot_be_chosen() {
+fn partially_trimmed_conflict_side_cannot_be_chosen() {
     let (_dir, office, till) = fleet::pair();
     office.put("shop/stock/milk", &Counter::new(40), "").unwrap();
     office.sync(&till).unwrap();

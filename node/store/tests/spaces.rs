@@ -14,7 +14,7 @@ use driftless_store::{
 use pollster::block_on;
 use serde_json::json;
 
-use self::fleet::{PATIENCE, pair, sync_by_files, sync_over_quic, sync_over_thin_link};
+use self::fleet::{TIMEOUT, pair, sync_by_files, sync_over_quic, sync_over_thin_link};
 
 fn sales(store: &Store) -> Log<i64> {
     store.space("shop").log("sales")
@@ -211,7 +211,7 @@ fn the_removal_of_a_store_withdraws_its_events_from_feeds_and_projections() {
 }
 
 #[test]
-fn a_scan_goes_both_ways_and_past_an_unreadable_entry() {
+fn scan_works_in_both_directions_and_continues_past_an_undecodable_entry() {
     let store = Store::in_memory("till").unwrap();
     let table = store.space("shop").table::<u32>("prices");
     store
@@ -240,7 +240,7 @@ fn every_transport_brings_a_third_store_up_to_date_and_acknowledges_it() {
         let receipt = sales(&till).append(&99, "").unwrap();
         assert!(matches!(till.wait_for(&receipt, Duration::ZERO), Err(Error::Unacknowledged(_))));
         transport(&office, &till);
-        block_on(till.wait_for_async(&receipt, PATIENCE)).unwrap();
+        block_on(till.wait_for_async(&receipt, TIMEOUT)).unwrap();
         let invitation = office.invite("third").unwrap();
         let third = Store::open_or_join(dir.path().join("third"), &invitation).unwrap();
         transport(&office, &third);
@@ -255,7 +255,7 @@ fn every_transport_brings_a_third_store_up_to_date_and_acknowledges_it() {
 }
 
 #[test]
-fn an_exchange_over_a_silent_stream_ends() {
+fn sync_over_a_stalled_stream_times_out() {
     let (store, (near, _far)) = (Store::in_memory("till").unwrap(), UnixStream::pair().unwrap());
     let error = store.sync_over_with_timeout(near.try_clone().unwrap(), near, Duration::from_millis(50));
     assert!(error.unwrap_err().to_string().contains("silent"));
@@ -263,7 +263,7 @@ fn an_exchange_over_a_silent_stream_ends() {
 
 #[cfg(feature = "quic")]
 #[test]
-fn a_link_tells_its_true_state() {
+fn link_reports_its_actual_state() {
     use driftless_store::LinkState;
 
     let (_dir, office, till) = pair();
@@ -275,14 +275,14 @@ fn a_link_tells_its_true_state() {
     let server = office.serve("127.0.0.1:0").unwrap();
     let link = till.connect(server.address()).unwrap();
     for cents in 2..20 {
-        link.wait_for(&sales(&till).append(&cents, "").unwrap(), PATIENCE).unwrap();
+        link.wait_for(&sales(&till).append(&cents, "").unwrap(), TIMEOUT).unwrap();
         assert_eq!(values(&sales(&office), Cursor::START).last(), Some(&cents));
     }
     assert_eq!((link.state(), link.problem()), (LinkState::Connected, None));
 }
 
 #[test]
-fn a_device_holds_and_writes_only_its_spaces() {
+fn limited_device_replicates_and_writes_only_its_spaces() {
     let in_process = |a: &Store, b: &Store| a.sync(b).unwrap();
     for transport in [in_process, sync_over_thin_link, sync_by_files] {
         let (dir, office, till) = pair();

@@ -38,7 +38,7 @@ fn pair() -> (tempfile::TempDir, Store, Store) {
 }
 
 #[test]
-fn a_write_is_there_after_the_store_was_opened_again() {
+fn write_survives_reopening_the_store() {
     let dir = tempfile::tempdir().unwrap();
     let till = Till { replicas: 2, greeting: Some("Grüezi".into()), ..Till::default() };
     let store = Store::open(dir.path()).unwrap();
@@ -54,7 +54,7 @@ fn a_write_is_there_after_the_store_was_opened_again() {
 }
 
 #[test]
-fn changes_of_different_fields_stay_and_of_one_field_are_a_conflict() {
+fn concurrent_changes_merge_across_fields_and_conflict_within_one() {
     let (_dir, shop, copy) = pair();
     let saturday = copy.on_behalf_of("ann");
     saturday.update("tills/17", "Saturdays", |till: &mut Till| till.replicas = 3).unwrap();
@@ -81,7 +81,7 @@ fn changes_of_different_fields_stay_and_of_one_field_are_a_conflict() {
 }
 
 #[test]
-fn counters_sets_and_lists_keep_what_each_side_did() {
+fn counters_sets_and_lists_keep_concurrent_changes() {
     let (_dir, shop, copy) = pair();
     shop.update("tills/17", "", |till: &mut Till| {
         till.tags = ["a", "b"].map(str::to_owned).into_iter().collect();
@@ -160,7 +160,7 @@ fn a_group_is_written_as_a_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_group_takes_large_entries_and_each_is_one_change() {
+fn group_accepts_large_entries_and_each_is_one_change() {
     let (_dir, shop, copy) = pair();
     let pages = |text: &str| -> Vec<(String, String)> {
         (0..20).map(|page| (format!("page-{page}"), text.repeat(10_000 / text.len()))).collect()
@@ -215,7 +215,7 @@ fn the_past_can_be_read() {
 }
 
 #[test]
-fn stores_on_two_machines_meet_over_a_stream() {
+fn stores_sync_over_a_byte_stream() {
     let dir = tempfile::tempdir().unwrap();
     let shop = Store::open(dir.path().join("shop")).unwrap();
     (0..300).for_each(|till| shop.put(&format!("tills/{till}"), &till, "").unwrap());
@@ -240,7 +240,7 @@ fn stores_on_two_machines_meet_over_a_stream() {
 }
 
 #[test]
-fn a_file_carries_what_a_store_holds() {
+fn export_and_import_transfer_all_events() {
     let (dir, shop, copy) = pair();
     shop.put("tills/18", &Till::default(), "").unwrap();
     let file = dir.path().join("shop.bundle");
@@ -251,7 +251,7 @@ fn a_file_carries_what_a_store_holds() {
 }
 
 #[test]
-fn strangers_are_turned_away() {
+fn stores_of_another_fleet_are_rejected() {
     let [shop, other] = ["shop", "other"].map(|name| Store::in_memory(name).unwrap());
     assert!(matches!(shop.sync(&other), Err(Error::Stranger(_))));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -267,7 +267,7 @@ fn strangers_are_turned_away() {
 }
 
 #[test]
-fn a_removed_store_changes_nothing_any_more() {
+fn writes_of_a_removed_store_have_no_effect() {
     let (dir, shop, copy) = pair();
     let tablet = shop.replica(dir.path().join("tablet")).unwrap();
     tablet.put("tills/18", &Till::default(), "before it was stolen").unwrap();
@@ -287,7 +287,7 @@ fn a_removed_store_changes_nothing_any_more() {
 
 #[cfg(feature = "quic")]
 #[test]
-fn a_link_names_its_problem_and_both_ends_can_be_dropped_in_async_code() {
+fn link_reports_its_error_and_both_ends_can_be_dropped_in_async_code() {
     let [shop, stranger] = ["shop", "stranger"].map(|name| Store::in_memory(name).unwrap());
     let server = shop.serve("127.0.0.1:0").unwrap();
     let link = stranger.connect(server.address()).unwrap();
@@ -348,7 +348,7 @@ fn keys_are_any_text_and_prefixes_find_them() {
 }
 
 #[test]
-fn a_compaction_delays_few_of_the_writes_beside_it() {
+fn compaction_delays_few_concurrent_writes() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     (0..10).for_each(|key| store.put(&format!("shop/{key}"), &"x".repeat(200_000), "").map(drop).unwrap());

@@ -19,7 +19,7 @@ use driftless_core::testing::random::{Random, seeds};
 use driftless_store::{Error, Store};
 
 use self::dynamic::{Child, IS_OLDER, Value, set_root};
-use self::model::{Change, Edit, Rule, Unit, generate};
+use self::model::{MergeRule, ModelChange, ModelEdit, Unit, generate};
 
 const KEY: &str = "shop/things/1";
 const STEPS: u64 = 60;
@@ -27,7 +27,7 @@ const STEPS: u64 = 60;
 #[test]
 fn stores_read_what_the_model_says_for_any_type() {
     for seed in seeds(32) {
-        let mut world = World::new(seed);
+        let mut world = TypedTestFleet::new(seed);
         for step in 0..STEPS {
             let (at, count) = (world.random.below(world.members.len() as u64) as usize, world.members.len());
             let other = (at + 1 + world.random.below(count as u64 - 1) as usize) % count;
@@ -56,23 +56,23 @@ fn stores_read_what_the_model_says_for_any_type() {
     }
 }
 
-struct Member {
+struct TypedTestStore {
     store: Store,
     dir: PathBuf,
     known: BTreeSet<usize>,
 }
 
-struct World {
+struct TypedTestFleet {
     seed: u64,
     random: Random,
     units: Vec<Unit>,
     initial: Value,
-    edits: Vec<Edit>,
-    members: Vec<Member>,
+    edits: Vec<ModelEdit>,
+    members: Vec<TypedTestStore>,
     root: tempfile::TempDir,
 }
 
-impl World {
+impl TypedTestFleet {
     fn new(seed: u64) -> Self {
         let (mut random, mut units, root) = (Random::new(seed), vec![], tempfile::tempdir().unwrap());
         let of = generate(&mut random, &[], &mut units);
@@ -80,10 +80,10 @@ impl World {
         let (initial, dir) = (of.value(&mut random, true), root.path().join("0"));
         let first = Store::open(&dir).unwrap();
         first.put(KEY, &initial, "").unwrap();
-        let mut members = vec![Member { store: first.clone(), dir, known: BTreeSet::new() }];
+        let mut members = vec![TypedTestStore { store: first.clone(), dir, known: BTreeSet::new() }];
         for number in 1..random.within(3..6) {
             let dir = root.path().join(number.to_string());
-            members.push(Member { store: first.replica(&dir).unwrap(), dir, known: BTreeSet::new() });
+            members.push(TypedTestStore { store: first.replica(&dir).unwrap(), dir, known: BTreeSet::new() });
         }
         Self { seed, random, units, initial, edits: vec![], members, root }
     }
@@ -105,13 +105,20 @@ impl World {
         let (index, how) = (self.random.below(self.units.len() as u64) as usize, self.random.below(3));
         let (unit, member, mut made) = (&self.units[index], &mut self.members[at], None);
         // The older program cannot say what it did to a whole unit, and serde hides unknown fields from a `put`.
-        IS_OLDER.set(self.random.chance(250) && how > 0 && !matches!(unit.rule, Rule::Register | Rule::Any));
+        IS_OLDER.set(
+            self.random.chance(250) && how > 0 && !matches!(unit.rule, MergeRule::Register | MergeRule::Any),
+        );
         let mut edit = |value: &mut Child<0>| {
             let Some(value) = value.0.at(&unit.path) else { return };
             let before = value.clone();
             let change = unit.edit(value, self.edits.len() as u64, &mut self.random);
-            if *value != before || !matches!(change, Change::Assigned) {
-                made = Some(Edit { unit: index, change, result: value.clone(), past: member.known.clone() });
+            if *value != before || !matches!(change, ModelChange::Assigned) {
+                made = Some(ModelEdit {
+                    unit: index,
+                    change,
+                    result: value.clone(),
+                    past: member.known.clone(),
+                });
             }
         };
         match how {

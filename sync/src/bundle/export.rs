@@ -5,19 +5,19 @@
 
 use std::collections::VecDeque;
 
-use driftless_core::event::codec::Writer;
+use driftless_core::event::codec::BinaryWriter;
 use driftless_core::event::pack::Pack;
 use driftless_core::event::watermark::Watermark;
-use driftless_core::log::Entry;
+use driftless_core::log::LogEntry;
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 
 use super::{
-    CHECK_BYTES, END, EVENTS, HEAD, Head, MAGIC, Outline, PROVISIONAL_RECORD, RECORD, RECORD_BYTES_MAX,
-    Record, SCOPE, VERSION, check, hasher, signed,
+    AuxiliaryRecord, BundleHeader, CHECK_BYTES, END, EVENTS, HEAD, MAGIC, PROVISIONAL_RECORD, RECORD,
+    RECORD_BYTES_MAX, SCOPE, ScopeOutline, VERSION, check, hasher, signed,
 };
-use crate::proto::frame::codec::{Backlog, Codec, Prefix};
+use crate::proto::frame::codec::{EventsEncoder, Prefix, SenderBacklog};
 
 /// Approximate bytes of log in one part.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -30,22 +30,22 @@ const WORK_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub struct Exporter {
     hasher: blake3::Hasher,
-    head: Option<Head>,
-    outlines: VecDeque<Outline>,
-    records: VecDeque<Record>,
+    head: Option<BundleHeader>,
+    outlines: VecDeque<ScopeOutline>,
+    records: VecDeque<AuxiliaryRecord>,
     /// Scopes with events left to write. `after` is the log position reached in the first one.
-    pending: VecDeque<Outline>,
+    pending: VecDeque<ScopeOutline>,
     after: Option<u64>,
-    codec: Codec,
+    codec: EventsEncoder,
     prefix: Prefix,
     written: u64,
-    over: bool,
+    is_finished: bool,
 }
 
 impl Exporter {
     /// Creates a bundle of these scopes. The caller must have created all `outlines` from the replica without
     /// writes between.
-    pub fn new(head: Head, mut outlines: Vec<Outline>, records: Vec<Record>) -> Self {
+    pub fn new(head: BundleHeader, mut outlines: Vec<ScopeOutline>, records: Vec<AuxiliaryRecord>) -> Self {
         outlines.sort_by(|a, b| a.scope.cmp(&b.scope));
         let lacking = outlines.iter().filter(|outline| outline.held.missing_in(&outline.since) > 0);
         Self {
@@ -55,10 +55,10 @@ impl Exporter {
             outlines: outlines.into(),
             records: records.into(),
             after: None,
-            codec: Codec::default(),
+            codec: EventsEncoder::default(),
             prefix: Prefix::default(),
             written: 0,
-            over: false,
+            is_finished: false,
         }
     }
 
@@ -72,10 +72,10 @@ impl Exporter {
         let boundary: Watermark =
             replica.provisional_boundary().iter().filter(|(scope, ..)| is_listed(scope)).collect();
         if !boundary.is_empty() {
-            let mut writer = Writer::default();
+            let mut writer = BinaryWriter::default();
             boundary.encode(&mut writer);
             let value = if writer.bytes.len() <= RECORD_BYTES_MAX { writer.bytes } else { vec![] };
-            self.records.push_back(Record { name: PROVISIONAL_RECORD.to_owned(), value });
+            self.records.push_back(AuxiliaryRecord { name: PROVISIONAL_RECORD.to_owned(), value });
         }
         self
     }
@@ -85,7 +85,7 @@ impl Exporter {
     /// Each step reads a bounded part of the log. The caller must pass one replica throughout, whose key is
     /// the one in the head.
     pub fn step(&mut self, replica: &Replica) -> Result<Option<Vec<u8>>, StoreError> {
-        if self.over {
+        if self.is_finished {
             return Ok(None);
         }
         let mut out = vec![];
@@ -96,7 +96,7 @@ impl Exporter {
             self.part(HEAD, &mut out, |writer| head.encode(writer));
         }
         let mut work = 0;
-        while out.len() < STEP_BYTES && work < WORK_BYTES && !self.over {
+        while out.len() < STEP_BYTES && work < WORK_BYTES && !self.is_finished {
             if let Some(outline) = self.outlines.pop_front() {
                 self.part(SCOPE, &mut out, |writer| outline.encode(writer));
             } else if let Some(record) = self.records.pop_front() {
@@ -113,7 +113,7 @@ impl Exporter {
                     writer.varint(records);
                     writer.fixed(&signature);
                 });
-                self.over = true;
+                self.is_finished = true;
             }
         }
         Ok(Some(out))
@@ -122,7 +122,7 @@ impl Exporter {
     /// Writes one part of a scope's events. Returns the bytes of log that it read.
     fn events(
         &mut self,
-        outline: Outline,
+        outline: ScopeOutline,
         replica: &Replica,
         out: &mut Vec<u8>,
     ) -> Result<usize, StoreError> {
@@ -132,18 +132,18 @@ impl Exporter {
         };
         let read = replica.log(&outline.scope, after, CHUNK_BYTES)?;
         let bytes: usize = read.entries.iter().map(|entry| entry.bytes.len()).sum();
-        let is_wanted = |entry: &&Entry| {
+        let is_wanted = |entry: &&LogEntry| {
             let chain = &entry.chain;
             let seq = entry.last_seq;
             outline.held.covers(chain, seq) && !outline.since.covers(chain, seq)
         };
-        let entries: Vec<&Entry> = read.entries.iter().filter(is_wanted).collect();
+        let entries: Vec<&LogEntry> = read.entries.iter().filter(is_wanted).collect();
         if !entries.is_empty() {
             self.written += entries.len() as u64;
             let pack = Pack::of(entries.into_iter().map(|entry| (&outline.scope, entry)));
             let body = self.codec.encode(&pack, &self.prefix);
             self.part(EVENTS, out, |writer| {
-                writer.byte(body.flags(Backlog::More));
+                writer.byte(body.flags(SenderBacklog::More));
                 writer.fixed(&body.bytes[1..]);
             });
             self.prefix = body.next;
@@ -156,8 +156,8 @@ impl Exporter {
         Ok(bytes.max(CHUNK_BYTES / 16))
     }
 
-    fn part(&mut self, kind: u8, out: &mut Vec<u8>, body: impl FnOnce(&mut Writer)) {
-        let mut writer = Writer { bytes: vec![kind] };
+    fn part(&mut self, kind: u8, out: &mut Vec<u8>, body: impl FnOnce(&mut BinaryWriter)) {
+        let mut writer = BinaryWriter { bytes: vec![kind] };
         body(&mut writer);
         let length = u32::try_from(writer.bytes.len() + CHECK_BYTES).expect("no part is nearly as large");
         let start = out.len();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::event::ChainId;
-use driftless_core::event::codec::Reader;
+use driftless_core::event::codec::BinaryReader;
 use driftless_core::event::pack::Unpacked;
 use driftless_core::event::watermark::Watermark;
 use driftless_core::ids::FleetId;
@@ -11,7 +11,7 @@ use driftless_core::name::{Scope, ScopeKind};
 use driftless_core::replica::{MergeError, Replica};
 use driftless_core::store::StoreError;
 
-use super::{Head, Outline, PROVISIONAL_RECORD, Part, Purpose, Receipt};
+use super::{BundleHeader, BundlePart, BundleReceipt, PROVISIONAL_RECORD, Purpose, ScopeOutline};
 use crate::proto::Interest;
 use crate::proto::interest::INTEREST_SCOPES_MAX;
 
@@ -61,7 +61,7 @@ pub enum ImportError {
 
 /// A range of a chain's events that the exporting node stores and this replica still lacks after the import.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Missing {
+pub struct MissingEventRange {
     /// The scope of the chain.
     pub scope: Scope,
     /// The incomplete chain.
@@ -76,7 +76,7 @@ pub struct Missing {
 
 /// The outcome of an import.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Imported {
+pub struct BundleImportOutcome {
     /// Number of events that were new to this replica.
     pub accepted: u64,
     /// Number of events that this replica already stored.
@@ -90,7 +90,7 @@ pub struct Imported {
     /// Whether some chains fork between the two nodes, and the bundle lacks events to resolve that.
     pub parted: bool,
     /// Ranges of events that the exporting node stores and this replica lacks, up to a limit.
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingEventRange>,
     /// Total number of missing ranges, including unlisted ones.
     pub missing_count: u64,
 }
@@ -105,9 +105,9 @@ pub struct Imported {
 #[derive(Debug)]
 pub struct Importer {
     interest: Interest,
-    head: Option<Head>,
-    scopes: BTreeMap<Scope, Outline>,
-    counts: Imported,
+    head: Option<BundleHeader>,
+    scopes: BTreeMap<Scope, ScopeOutline>,
+    counts: BundleImportOutcome,
     parted: BTreeSet<Scope>,
     is_authentic: bool,
     /// The boundary of the exporting node's complete state, or `None` if it was too large to encode.
@@ -121,7 +121,7 @@ impl Importer {
             interest,
             head: None,
             scopes: BTreeMap::new(),
-            counts: Imported::default(),
+            counts: BundleImportOutcome::default(),
             parted: BTreeSet::new(),
             is_authentic: false,
             boundary: Some(Watermark::default()),
@@ -129,7 +129,7 @@ impl Importer {
     }
 
     /// Returns the head of the bundle, once it was read.
-    pub fn head(&self) -> Option<&Head> {
+    pub fn head(&self) -> Option<&BundleHeader> {
         self.head.as_ref()
     }
 
@@ -139,18 +139,18 @@ impl Importer {
     }
 
     /// Imports one part. Stages its events in the replica.
-    pub fn take(&mut self, part: Part, replica: &mut Replica) -> Result<(), ImportError> {
+    pub fn take(&mut self, part: BundlePart, replica: &mut Replica) -> Result<(), ImportError> {
         match part {
-            Part::Head(head) => self.begin(*head, replica),
-            Part::Scope(outline) => self.outline(outline, replica),
-            Part::Record(record) => {
+            BundlePart::Head(head) => self.begin(*head, replica),
+            BundlePart::Scope(outline) => self.outline(outline, replica),
+            BundlePart::Record(record) => {
                 if record.name == PROVISIONAL_RECORD {
-                    self.boundary = Watermark::decode(&mut Reader::new(&record.value)).ok();
+                    self.boundary = Watermark::decode(&mut BinaryReader::new(&record.value)).ok();
                 }
                 Ok(())
             }
-            Part::Events(records) => self.events(records, replica),
-            Part::End { .. } => {
+            BundlePart::Events(records) => self.events(records, replica),
+            BundlePart::End { .. } => {
                 self.is_authentic = true;
                 let watermark = self.watermark().unwrap_or_default();
                 if watermark.iter().all(|(scope, chain, seq)| replica.has_reached(scope, &chain, seq)) {
@@ -193,7 +193,7 @@ impl Importer {
         is_whole.then(|| heads.filter(|(.., seq)| *seq > 0).collect())
     }
 
-    fn begin(&mut self, head: Head, replica: &Replica) -> Result<(), ImportError> {
+    fn begin(&mut self, head: BundleHeader, replica: &Replica) -> Result<(), ImportError> {
         if head.fleet != replica.fleet() {
             return Err(ImportError::Fleet { found: head.fleet, expected: replica.fleet() });
         }
@@ -204,7 +204,7 @@ impl Importer {
         Ok(())
     }
 
-    fn outline(&mut self, outline: Outline, replica: &mut Replica) -> Result<(), ImportError> {
+    fn outline(&mut self, outline: ScopeOutline, replica: &mut Replica) -> Result<(), ImportError> {
         let maker = self.head.as_ref().map(|head| &head.maker);
         if let Some(maker) = maker.filter(|maker| !maker.may_hold(&outline.scope)) {
             return Err(ImportError::Outside { maker: maker.to_string(), scope: outline.scope });
@@ -237,7 +237,7 @@ impl Importer {
     }
 
     /// Returns the outcome as of the replica's last commit.
-    pub fn outcome(&self, replica: &Replica) -> Imported {
+    pub fn outcome(&self, replica: &Replica) -> BundleImportOutcome {
         let mut imported = self.counts.clone();
         for (scope, outline) in &self.scopes {
             if !self.interest.contains(scope) {
@@ -257,7 +257,7 @@ impl Importer {
                     let is_before = outline.since.seq(&chain) >= from_seq;
                     let scope = scope.clone();
                     let to_seq = head.last_place();
-                    imported.missing.push(Missing { scope, chain, from_seq, to_seq, is_before });
+                    imported.missing.push(MissingEventRange { scope, chain, from_seq, to_seq, is_before });
                 }
                 imported.parted |= self.parted.contains(scope);
             }
@@ -269,13 +269,13 @@ impl Importer {
     /// start there.
     ///
     /// A snapshot gives no receipt, because it describes a node that no longer exists.
-    pub fn receipt(&self) -> Option<Receipt> {
+    pub fn receipt(&self) -> Option<BundleReceipt> {
         let head = self.head.as_ref().filter(|_| self.is_authentic)?;
         if head.purpose == Purpose::Snapshot {
             return None;
         }
         let scopes = self.scopes.iter().take(INTEREST_SCOPES_MAX);
         let scopes = scopes.map(|(scope, outline)| (scope.clone(), outline.held.clone())).collect();
-        Some(Receipt { boot: head.boot, scopes })
+        Some(BundleReceipt { boot: head.boot, scopes })
     }
 }

@@ -1,26 +1,26 @@
 //! Streaming parser of a bundle, which verifies each part's checksum and the final signature.
 
-use driftless_core::event::codec::{DecodeError, Reader};
+use driftless_core::event::codec::{BinaryReader, DecodeError};
 use driftless_core::event::pack::Unpacked;
 use driftless_core::ids::{Author, FleetId};
 use driftless_core::name::Scope;
 
 use super::{
-    CHECK_BYTES, END, EVENTS, HEAD, Head, LENGTH_BYTES, MAGIC, Outline, PART_BYTES_MAX, RECORD,
-    RECORD_BYTES_MAX, RECORD_NAME_BYTES_MAX, RECORDS_MAX, Record, SCOPE, VECTORS_BYTES_MAX, VERSION, check,
-    hasher, signed,
+    AuxiliaryRecord, BundleHeader, CHECK_BYTES, END, EVENTS, HEAD, LENGTH_BYTES, MAGIC, PART_BYTES_MAX,
+    RECORD, RECORD_BYTES_MAX, RECORD_NAME_BYTES_MAX, RECORDS_MAX, SCOPE, ScopeOutline, VECTORS_BYTES_MAX,
+    VERSION, check, hasher, signed,
 };
 use crate::proto::frame::codec::{self, Prefix};
 
 /// A decoded part of a bundle whose checksum is valid.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Part {
+pub enum BundlePart {
     /// The header, which is the first part.
-    Head(Box<Head>),
+    Head(Box<BundleHeader>),
     /// The version vectors of one scope.
-    Scope(Outline),
+    Scope(ScopeOutline),
     /// An auxiliary record.
-    Record(Record),
+    Record(AuxiliaryRecord),
     /// Records of the log, in causal order.
     Events(Vec<Unpacked>),
     /// The last part. The exporting node's signature over the whole file is valid.
@@ -69,7 +69,7 @@ pub enum BundleError {
 
 /// A streaming parser that turns the bytes of a bundle file into verified parts.
 #[derive(Debug)]
-pub struct Parts {
+pub struct BundleReader {
     hasher: blake3::Hasher,
     /// Bytes that were pushed but not read yet, and the offset of the first one.
     pending: Vec<u8>,
@@ -79,12 +79,12 @@ pub struct Parts {
     maker: Option<(FleetId, Author)>,
     last_scope: Option<Scope>,
     vectors_bytes: usize,
-    files: usize,
+    auxiliary_records: usize,
     prefix: Prefix,
     records: u64,
 }
 
-impl Default for Parts {
+impl Default for BundleReader {
     fn default() -> Self {
         Self {
             hasher: hasher(),
@@ -94,14 +94,14 @@ impl Default for Parts {
             maker: None,
             last_scope: None,
             vectors_bytes: 0,
-            files: 0,
+            auxiliary_records: 0,
             prefix: Prefix::default(),
             records: 0,
         }
     }
 }
 
-impl Parts {
+impl BundleReader {
     /// Adds the next bytes of the file.
     ///
     /// Callers should push small amounts and take the parts in between. Memory use then stays near
@@ -111,7 +111,7 @@ impl Parts {
     }
 
     /// Returns the next part, or `None` until all its bytes were pushed.
-    pub fn take(&mut self) -> Result<Option<Part>, BundleError> {
+    pub fn take(&mut self) -> Result<Option<BundlePart>, BundleError> {
         if self.at == 0 && !self.begin()? {
             return Ok(None);
         }
@@ -172,10 +172,10 @@ impl Parts {
         Ok(true)
     }
 
-    fn part(&mut self, content: &[u8], before: &blake3::Hasher) -> Result<Part, BundleError> {
+    fn part(&mut self, content: &[u8], before: &blake3::Hasher) -> Result<BundlePart, BundleError> {
         let at = self.at;
         let malformed = |source| BundleError::Malformed { at, source };
-        let mut reader = Reader::new(content);
+        let mut reader = BinaryReader::new(content);
         let kind = reader.byte("type").map_err(malformed)?;
         let in_order = match kind {
             HEAD => self.stage == 0,
@@ -194,30 +194,33 @@ impl Parts {
     fn body(
         &mut self,
         kind: u8,
-        reader: &mut Reader<'_>,
+        reader: &mut BinaryReader<'_>,
         before: &blake3::Hasher,
-    ) -> Result<Option<Part>, DecodeError> {
+    ) -> Result<Option<BundlePart>, DecodeError> {
         let part = match kind {
             HEAD => {
-                let head = Head::decode(reader)?;
+                let head = BundleHeader::decode(reader)?;
                 self.maker = Some((head.fleet, head.key));
-                Part::Head(Box::new(head))
+                BundlePart::Head(Box::new(head))
             }
-            SCOPE => Part::Scope(self.scope(reader)?),
+            SCOPE => BundlePart::Scope(self.scope(reader)?),
             RECORD => {
-                self.files += 1;
-                if self.files > RECORDS_MAX {
+                self.auxiliary_records += 1;
+                if self.auxiliary_records > RECORDS_MAX {
                     return Err(reader.fault("number of records"));
                 }
                 let name = reader.text(RECORD_NAME_BYTES_MAX, "record name")?.to_owned();
-                Part::Record(Record { name, value: reader.blob(RECORD_BYTES_MAX, "record")?.to_vec() })
+                BundlePart::Record(AuxiliaryRecord {
+                    name,
+                    value: reader.blob(RECORD_BYTES_MAX, "record")?.to_vec(),
+                })
             }
             EVENTS => {
                 let (fleet, _) = self.maker.ok_or_else(|| reader.fault("head"))?;
                 let body = reader.take(reader.remaining(), "events")?;
                 let records = codec::decode(fleet, body, &mut self.prefix)?;
                 self.records += records.len() as u64;
-                Part::Events(records)
+                BundlePart::Events(records)
             }
             _ => {
                 let records = reader.varint("number of records")?;
@@ -229,19 +232,19 @@ impl Parts {
                 if !key.signed(&signed(before), &signature) {
                     return Ok(None);
                 }
-                Part::End { records }
+                BundlePart::End { records }
             }
         };
         reader.end("part: trailing bytes")?;
         Ok(Some(part))
     }
 
-    fn scope(&mut self, reader: &mut Reader<'_>) -> Result<Outline, DecodeError> {
+    fn scope(&mut self, reader: &mut BinaryReader<'_>) -> Result<ScopeOutline, DecodeError> {
         self.vectors_bytes += reader.remaining();
         if self.vectors_bytes > VECTORS_BYTES_MAX {
             return Err(reader.fault("size of all vectors"));
         }
-        let outline = Outline::decode(reader)?;
+        let outline = ScopeOutline::decode(reader)?;
         if self.last_scope.as_ref().is_some_and(|last| *last >= outline.scope) {
             return Err(reader.fault("order of scopes"));
         }

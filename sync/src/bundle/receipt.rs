@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use driftless_core::event::codec::{DecodeError, Reader, Writer};
-use driftless_core::event::version_vector::Vector;
-use driftless_core::ids::Boot;
+use driftless_core::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use driftless_core::event::version_vector::VersionVector;
+use driftless_core::ids::WriterEpoch;
 use driftless_core::name::Scope;
 
 use crate::proto::frame::SCOPE_BYTES_MAX;
@@ -13,11 +13,11 @@ use crate::proto::interest::INTEREST_SCOPES_MAX;
 const VERSION: u8 = 1;
 
 /// The version vectors of a node, by scope.
-pub type Holdings = BTreeMap<Scope, Vector>;
+pub type ScopeVectors = BTreeMap<Scope, VersionVector>;
 
 /// Returns the events that all of these nodes store: the pointwise minimum of their version vectors.
-pub fn held_by_all(nodes: impl IntoIterator<Item = Holdings>) -> Holdings {
-    let meet = |one: Holdings, other: Holdings| {
+pub fn held_by_all(nodes: impl IntoIterator<Item = ScopeVectors>) -> ScopeVectors {
+    let meet = |one: ScopeVectors, other: ScopeVectors| {
         let both = one.into_iter().filter_map(|(scope, vector)| {
             let met = vector.meet(other.get(&scope)?);
             Some((scope, met))
@@ -28,8 +28,8 @@ pub fn held_by_all(nodes: impl IntoIterator<Item = Holdings>) -> Holdings {
 }
 
 /// Returns the events that at least one of these nodes stores: the pointwise maximum of their version vectors.
-pub fn held_by_any(nodes: impl IntoIterator<Item = Holdings>) -> Holdings {
-    let join = |mut one: Holdings, other: Holdings| {
+pub fn held_by_any(nodes: impl IntoIterator<Item = ScopeVectors>) -> ScopeVectors {
+    let join = |mut one: ScopeVectors, other: ScopeVectors| {
         for (scope, vector) in other {
             one.entry(scope).or_default().join(&vector);
         }
@@ -43,14 +43,14 @@ pub fn held_by_any(nodes: impl IntoIterator<Item = Holdings>) -> Holdings {
 /// A receipt is only an optimisation. After a wrong, stale or lost one, the next bundle for that node is larger or
 /// starts too late, which the import reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Receipt {
+pub struct BundleReceipt {
     /// The node's writer epoch when it exported the bundle.
-    pub boot: Boot,
+    pub boot: WriterEpoch,
     /// The node's version vectors, by scope.
-    pub scopes: Holdings,
+    pub scopes: ScopeVectors,
 }
 
-impl Receipt {
+impl BundleReceipt {
     /// Combines this receipt with a newly arrived one from the same node, and returns the one to keep.
     ///
     /// Receipts of one writer epoch are joined, because its events only grow, so they can arrive in any order. After a
@@ -66,7 +66,7 @@ impl Receipt {
 
     /// Encodes the receipt for a store.
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer { bytes: vec![VERSION] };
+        let mut writer = BinaryWriter { bytes: vec![VERSION] };
         writer.fixed(&self.boot.0);
         writer.varint(self.scopes.len() as u64);
         for (scope, vector) in &self.scopes {
@@ -78,16 +78,16 @@ impl Receipt {
 
     /// Decodes the output of [`BundleReceipt::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = BinaryReader::new(bytes);
         if reader.byte("receipt version")? != VERSION {
             return Err(reader.fault("receipt version"));
         }
-        let boot = Boot(reader.fixed("boot")?);
+        let boot = WriterEpoch(reader.fixed("boot")?);
         let mut scopes = BTreeMap::new();
         for _ in 0..reader.count(INTEREST_SCOPES_MAX, "receipt scopes")? {
             let name = reader.text(SCOPE_BYTES_MAX, "scope")?;
             let scope = name.parse().map_err(|_| reader.fault("scope"))?;
-            scopes.insert(scope, Vector::decode(&mut reader)?);
+            scopes.insert(scope, VersionVector::decode(&mut reader)?);
         }
         reader.end("receipt: trailing bytes")?;
         Ok(Self { boot, scopes })

@@ -20,10 +20,10 @@ const HUB: u16 = 1;
 const NOON_MS: u64 = 1_795_356_000_000;
 
 /// The parts of a node that bundles need.
-struct Node {
+struct BundleNode {
     replica: Replica<MemoryStore>,
     kind: PeerKind,
-    receipts: BTreeMap<Author, Receipt>,
+    receipts: BTreeMap<Author, BundleReceipt>,
 }
 
 fn hub_kind() -> PeerKind {
@@ -35,18 +35,18 @@ fn site_kind(site: &str) -> PeerKind {
 }
 
 /// Returns a hub and the nodes of two sites, which are enrolled and still empty.
-fn fleet() -> (Node, [Node; 2]) {
+fn fleet() -> (BundleNode, [BundleNode; 2]) {
     let enrolled = testing::enrolled(&[("hub-eu", HUB)], &[("acme", "store-1", 11), ("acme", "store-2", 12)]);
-    let mut hub = Node::new(testing::open(MemoryStore::new(), HUB, 1), hub_kind());
+    let mut hub = BundleNode::new(testing::open(MemoryStore::new(), HUB, 1), hub_kind());
     testing::carry(&enrolled, &mut hub.replica);
     let site = |number: u16| {
         let replica = testing::open(MemoryStore::new(), 10 + number, 1);
-        Node::new(replica, site_kind(&format!("store-{number}")))
+        BundleNode::new(replica, site_kind(&format!("store-{number}")))
     };
     (hub, [site(1), site(2)])
 }
 
-impl Node {
+impl BundleNode {
     fn new(replica: Replica<MemoryStore>, kind: PeerKind) -> Self {
         Self { replica, kind, receipts: BTreeMap::new() }
     }
@@ -64,8 +64,8 @@ impl Node {
         Self { replica, ..self }
     }
 
-    fn head(&self, purpose: Purpose) -> Head {
-        Head {
+    fn head(&self, purpose: Purpose) -> BundleHeader {
+        BundleHeader {
             fleet: self.replica.fleet(),
             purpose,
             key: self.replica.author(),
@@ -77,9 +77,10 @@ impl Node {
         }
     }
 
-    fn exporter(&self, purpose: Purpose, scopes: &[Scope], known: &Holdings) -> Exporter {
+    fn exporter(&self, purpose: Purpose, scopes: &[Scope], known: &ScopeVectors) -> Exporter {
         let known = |scope: &Scope| known.get(scope).cloned().unwrap_or_default();
-        let outlines = scopes.iter().map(|scope| Outline::of(&self.replica, scope, &known(scope))).collect();
+        let outlines =
+            scopes.iter().map(|scope| ScopeOutline::of(&self.replica, scope, &known(scope))).collect();
         Exporter::new(self.head(purpose), outlines, vec![])
     }
 
@@ -108,8 +109,8 @@ impl Node {
 
     /// Imports the readable part of a file, commits, and keeps the receipt. Also returns the reason if
     /// reading stopped early.
-    fn import(&mut self, file: &[u8]) -> (Imported, Result<(), String>) {
-        let mut parts = Parts::default();
+    fn import(&mut self, file: &[u8]) -> (BundleImportOutcome, Result<(), String>) {
+        let mut parts = BundleReader::default();
         let mut importer = Importer::new(self.interest());
         let mut read = || -> Result<(), String> {
             for bytes in file.chunks(1_000) {
@@ -131,7 +132,7 @@ impl Node {
     }
 
     /// Imports a complete file.
-    fn take(&mut self, file: &[u8]) -> Imported {
+    fn take(&mut self, file: &[u8]) -> BundleImportOutcome {
         let (imported, read) = self.import(file);
         assert_eq!(read, Ok(()));
         imported
@@ -164,7 +165,7 @@ fn key_of(site: &str) -> u16 {
 }
 
 /// Returns whether a hub and a site store the same events in the site's scopes.
-fn agree(hub: &Node, site: &Node) -> bool {
+fn agree(hub: &BundleNode, site: &BundleNode) -> bool {
     let PeerKind::Site { namespace, site: name, .. } = &site.kind else { panic!("a site") };
     scopes_of(namespace, name).iter().all(|scope| hub.replica.digest(scope) == site.replica.digest(scope))
 }

@@ -21,9 +21,8 @@
 //!
 //! An engine opens no connection, reads no clock and stores nothing on disk.
 
-mod away;
-pub(super) mod delivery;
-mod ending;
+pub(crate) mod delivery;
+mod disconnected;
 mod exchange;
 mod gate;
 pub(super) mod inquiry;
@@ -32,7 +31,8 @@ mod interest;
 mod repair;
 mod sessions;
 mod site_lag;
-pub(super) mod status;
+pub(crate) mod status;
+mod teardown;
 #[cfg(test)]
 mod tests;
 mod uplink;
@@ -41,46 +41,49 @@ mod watermarks;
 use std::collections::BTreeSet;
 
 use driftless_core::capability::Capability;
-use driftless_core::event::version_vector::Vector;
+use driftless_core::event::version_vector::VersionVector;
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 
-use self::away::Away;
-use self::exchange::Exchange;
-use self::exchange::finding::send_cells;
-use self::exchange::gossip::News;
-use self::gate::Gate;
+use self::disconnected::DisconnectedPeers;
+use self::exchange::ScopeExchange;
+use self::exchange::gossip::ScopeDelta;
+use self::exchange::reconcile::send_cells;
+use self::gate::SessionGate;
 use self::intake::Intake;
 use self::repair::Repair;
-use self::sessions::Sessions;
-use self::site_lag::Reporter;
+use self::sessions::SessionTable;
+use self::site_lag::SiteLagReporter;
 use self::status::conditions::Conditions;
-use self::uplink::Uplink;
+use self::uplink::UplinkAdvertiser;
 use self::watermarks::Watermarks;
 use self::watermarks::source::Responder;
-use super::frame::codec::Backlog;
-use super::frame::inquiry::Answer;
+use super::frame::codec::SenderBacklog;
+use super::frame::query::PropagationResponse;
 use super::frame::watermark::WatermarkFrame;
-use super::frame::{Ask, Frame, Hello};
+use super::frame::{Frame, Hello, VectorRequest};
 use super::interest::{Class, PeerInfo, SessionId};
-use super::presence::Teller;
-use super::reason::{Fault, Reason, Violation};
-use super::session::Session;
+use super::presence::PresenceTracker;
+use super::reason::{EngineInputError, Reason, Violation};
+use super::session::PeerSession;
 use super::this_node::ThisNode;
 
 pub use self::watermarks::RequiredScopes;
 pub use super::output::Output;
 pub use super::this_node::{EngineConfig, PROTOCOL_VERSIONS, SCHEMA_VERSIONS};
 
+#[doc(hidden)]
+pub use crate::compat::proto_engine::*;
+
 /// Interval of the periodic check of all sessions, in milliseconds.
 const SWEEP_MS: u64 = 60_000;
 /// Minimum number of peers subscribed to a scope for its bursts of commits to be batched.
-const GATHERING_PEERS_MIN: usize = 8;
+const BATCHING_PEERS_MIN: usize = 8;
 
 /// An input to the engine, from the transport, the timer or the replica's owner.
 #[derive(Debug)]
-pub enum Input {
+pub enum EngineInput {
     /// A connection to an authenticated peer is open.
     Connected {
         /// The new session's id, which must never have been used before.
@@ -115,42 +118,42 @@ pub enum Input {
 
 /// The sans-IO state machine that syncs one node's replica with those of its peers. The [module](super) describes the
 /// order of calls.
-pub struct Engine {
+pub struct SyncEngine {
     pub(crate) node: ThisNode,
-    pub(crate) sessions: Sessions,
-    exchange: Exchange,
+    pub(crate) sessions: SessionTable,
+    exchange: ScopeExchange,
     intake: Intake,
     watermarks: Watermarks,
     responder: Responder,
-    gate: Gate,
-    away: Away,
-    presence: Teller,
-    reporter: Reporter,
+    gate: SessionGate,
+    disconnected: DisconnectedPeers,
+    presence: PresenceTracker,
+    reporter: SiteLagReporter,
     repair: Repair,
     conditions: Conditions,
-    uplink: Uplink,
+    uplink: UplinkAdvertiser,
     sweep_at_ms: u64,
     has_revocation_claim: bool,
 }
 
 /// Input handling and timers.
-impl Engine {
+impl SyncEngine {
     /// Creates an engine without sessions.
     pub fn new(config: EngineConfig) -> Self {
         Self {
             node: ThisNode { config, now_ms: 0, offers_blobs: false },
-            sessions: Sessions::default(),
-            exchange: Exchange::new(),
+            sessions: SessionTable::default(),
+            exchange: ScopeExchange::new(),
             intake: Intake::default(),
             watermarks: Watermarks::default(),
             responder: Responder::default(),
-            gate: Gate::default(),
-            away: Away::default(),
-            presence: Teller::default(),
-            reporter: Reporter::default(),
+            gate: SessionGate::default(),
+            disconnected: DisconnectedPeers::default(),
+            presence: PresenceTracker::default(),
+            reporter: SiteLagReporter::default(),
             repair: Repair::default(),
             conditions: Conditions::default(),
-            uplink: Uplink::default(),
+            uplink: UplinkAdvertiser::default(),
             sweep_at_ms: 0,
             has_revocation_claim: false,
         }
@@ -181,33 +184,33 @@ impl Engine {
     pub fn handle(
         &mut self,
         now_ms: u64,
-        input: Input,
+        input: EngineInput,
         replica: &mut Replica,
         out: &mut Vec<Output>,
     ) -> Result<(), StoreError> {
         self.node.advance(now_ms);
-        if self.sessions.is_empty() && !matches!(input, Input::Committed { .. }) {
+        if self.sessions.is_empty() && !matches!(input, EngineInput::Committed { .. }) {
             // Without sessions there is nobody to push to; later sessions find these events by comparison.
             self.exchange.sender.advance(replica.position());
         }
         let owed_answers = self.wants_commit();
         match input {
-            Input::Connected { session, peer } => self.connected(session, peer, replica, out),
-            Input::Frame { session, bytes } => {
+            EngineInput::Connected { session, peer } => self.connected(session, peer, replica, out),
+            EngineInput::Frame { session, bytes } => {
                 let handled = self.frame(session, &bytes, replica, out);
                 if let Some(session) = self.sessions.get_mut(session) {
-                    session.say_covered(out);
+                    session.send_covered(out);
                     self.reporter.touch(session, &self.node);
                 }
-                self.conclude(session, handled, out)?;
+                self.handle_fault(session, handled, out)?;
             }
-            Input::Closed { session, reason, silent_ms } => {
+            EngineInput::Closed { session, reason, silent_ms } => {
                 self.forget(session, &Reason::Peer(reason), silent_ms, out);
             }
-            Input::Tick => self.tick(out),
-            Input::Committed { changed } => self.committed(&changed, replica, out)?,
+            EngineInput::Tick => self.tick(out),
+            EngineInput::Committed { changed } => self.committed(&changed, replica, out)?,
         }
-        self.uplink.tell(&mut self.sessions, &self.node, out);
+        self.uplink.advertise_change(&mut self.sessions, &self.node, out);
         self.advance_watermarks(replica, out);
         self.end_without_retention(replica, out);
         // Acknowledgements are sent only when this call returns, so defer bulk work to the next tick if any are due.
@@ -220,7 +223,7 @@ impl Engine {
         sender.drop_passed(&self.sessions, self.intake.uncommitted());
         self.plan_reports();
         // Must run last: before `committed`, it would cache the post-commit version vectors as the pre-commit ones.
-        self.away.settle_unknown(&mut self.exchange.holdings, &self.node, replica);
+        self.disconnected.mark_unknown_as_empty(&mut self.exchange.holdings, &self.node, replica);
         Ok(())
     }
 
@@ -253,25 +256,25 @@ impl Engine {
             self.sweep_at_ms = self.node.now_ms + SWEEP_MS;
         }
         let surplus = self.sessions.surplus(peer.key).filter(|_| refusal.is_none());
-        self.sessions.insert(Session::new(id, peer, self.node.now_ms, self.node.limits()));
+        self.sessions.insert(PeerSession::new(id, peer, self.node.now_ms, self.node.limits()));
         surplus.into_iter().for_each(|oldest| self.end(oldest, Reason::Replaced, out));
         if let Some(reason) = refusal {
             self.end(id, reason, out);
         } else if let Some(session) = self.sessions.get_mut(id).filter(|session| session.peer.dialled) {
-            self.exchange.greet(session, None, &self.node, replica, out);
+            self.exchange.send_hello(session, None, &self.node, replica, out);
         }
     }
 
     fn tick(&mut self, out: &mut Vec<Output>) {
         let now_ms = self.node.now_ms;
         let ms = self.node.limits().greeting_ms;
-        let late = self.sessions.late(now_ms);
+        let late = self.sessions.handshake_timeouts(now_ms);
         late.into_iter().for_each(|id| self.end(id, Reason::Greeting { ms }, out));
         self.gate.end_cuts(now_ms);
         if now_ms >= self.sweep_at_ms {
             self.sweep(out);
         }
-        self.conditions.report_twins(now_ms, out);
+        self.conditions.raise_duplicate_keys(now_ms, out);
         self.exchange.sender.resume_paced(&mut self.sessions, now_ms);
         self.sessions.each_hub(|session| self.exchange.announce_due(session, &self.node, out));
         for id in self.sessions.hub_ids().clone() {
@@ -280,22 +283,22 @@ impl Engine {
                 self.end(id, violation.into(), out);
             }
         }
-        self.tell_hubs(out);
+        self.report_to_hubs(out);
     }
 
     /// Sends the due presence updates to other hubs, followed by the report of sites that are behind.
-    fn tell_hubs(&mut self, out: &mut Vec<Output>) {
-        let mut told = vec![];
+    fn report_to_hubs(&mut self, out: &mut Vec<Output>) {
+        let mut updated = vec![];
         self.sessions.each_hub(|session| {
-            let is_due = session.telling.due_ms().is_some();
-            let page = self.presence.due(&mut session.telling, &self.node);
+            let is_due = session.presence_cursor.due_ms().is_some();
+            let page = self.presence.due(&mut session.presence_cursor, &self.node);
             if !page.is_empty() {
                 session.send(&Frame::Presence(page), Class::Control, out);
             }
-            told.extend((is_due && session.telling.due_ms().is_none()).then_some(session.id));
+            updated.extend((is_due && session.presence_cursor.due_ms().is_none()).then_some(session.id));
         });
-        if !told.is_empty() && self.reports() {
-            self.reporter.report(&told, &mut self.sessions, &self.exchange.holdings, out);
+        if !updated.is_empty() && self.reports() {
+            self.reporter.report(&updated, &mut self.sessions, &self.exchange.holdings, out);
         }
     }
 
@@ -314,7 +317,7 @@ impl Engine {
     fn sweep(&mut self, out: &mut Vec<Output>) {
         self.sweep_at_ms = self.node.now_ms + SWEEP_MS;
         self.gate.sweep(&self.node);
-        self.sessions.values_mut().for_each(|session| session.renew(&self.node));
+        self.sessions.values_mut().for_each(|session| session.reset_budgets(&self.node));
         let ms = self.node.limits().stalled_ms;
         let stalled = self.sessions.ids_of(|session| session.is_stalled(&self.node));
         stalled.into_iter().for_each(|id| self.end(id, Reason::Stalled { ms }, out));
@@ -329,8 +332,8 @@ impl Engine {
         out: &mut Vec<Output>,
     ) -> Result<(), StoreError> {
         let position = self.exchange.sender.advance(replica.position());
-        self.exchange.holdings.follow_all(changed, replica);
-        let gone: Vec<&Scope> = changed.iter().filter(|scope| has_gone(scope, replica)).collect();
+        self.exchange.holdings.update_summary(changed, replica);
+        let gone: Vec<&Scope> = changed.iter().filter(|scope| was_decommissioned(scope, replica)).collect();
         for scope in &gone {
             self.exchange.holdings.clear(scope);
             self.sessions.values_mut().for_each(|session| session.forget_past(scope, replica));
@@ -340,20 +343,21 @@ impl Engine {
         }
         for scope in changed.iter().filter(|scope| self.node.wants(scope)) {
             let interested = self.sessions.interested(scope);
-            if interested.is_empty() && !self.away.is_missed() {
+            if interested.is_empty() && !self.disconnected.has_peers() {
                 self.exchange.holdings.drop_vector(scope);
                 continue;
             }
-            let (before, now) = self.exchange.holdings.follow(scope, replica);
-            self.away.note_missed(scope, &before, &self.sessions);
+            let (before, now) = self.exchange.holdings.update(scope, replica);
+            self.disconnected.note_missed(scope, &before, &self.sessions);
             // Batching pays off only for scopes with many subscribers.
             let events = now.events().saturating_sub(before.events());
-            let is_wide = interested.len() >= GATHERING_PEERS_MIN;
-            let later_ms = is_wide.then(|| self.exchange.sender.gather(events, self.node.now_ms)).flatten();
-            let news = News { scope: scope.clone(), before, now, position };
+            let is_wide = interested.len() >= BATCHING_PEERS_MIN;
+            let later_ms =
+                is_wide.then(|| self.exchange.sender.schedule_push(events, self.node.now_ms)).flatten();
+            let change = ScopeDelta { scope: scope.clone(), before, now, position };
             for id in interested {
                 let Some(session) = self.sessions.get_mut(id) else { continue };
-                self.exchange.push(session, &news, &self.node);
+                self.exchange.push(session, &change, &self.node);
                 self.reporter.touch(session, &self.node);
                 site_lag::committed(session, scope, &self.exchange.holdings);
                 later_ms.into_iter().for_each(|until_ms| self.exchange.sender.pause(session, until_ms));
@@ -361,26 +365,26 @@ impl Engine {
         }
         self.watermarks.committed(changed, replica);
         self.responder.committed(&mut self.sessions, replica, out);
-        self.exchange.holdings.tell_the_rest(&mut self.sessions, &self.node, replica, out);
+        self.exchange.holdings.correct_understated(&mut self.sessions, &self.node, replica, out);
         for id in self.intake.committed() {
             let Some(session) = self.sessions.get_mut(id) else { continue };
             session.acknowledge(out);
-            let handled = self.exchange.ask_again(session, &self.node, replica, out);
-            self.conclude(id, handled, out)?;
+            let handled = self.exchange.request_resend(session, &self.node, replica, out);
+            self.handle_fault(id, handled, out)?;
         }
         Ok(())
     }
 }
 
 /// Frame handling.
-impl Engine {
+impl SyncEngine {
     fn frame(
         &mut self,
         id: SessionId,
         bytes: &[u8],
         replica: &mut Replica,
         out: &mut Vec<Output>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), EngineInputError> {
         let Some(session) = self.sessions.get_mut(id) else { return Ok(()) };
         let (number, frame) = session.receive(bytes, self.node.now_ms)?;
         match frame {
@@ -405,7 +409,7 @@ impl Engine {
         frame: Frame,
         replica: &mut Replica,
         out: &mut Vec<Output>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), EngineInputError> {
         let Self { sessions, exchange, node, .. } = self;
         let Some(session) = sessions.get_mut(id) else { return Ok(()) };
         match frame {
@@ -414,44 +418,51 @@ impl Engine {
             Frame::Events { body } => {
                 let heads =
                     self.intake.events(session, (number, &body), &mut self.gate, exchange, node, replica)?;
-                self.watermarks.events(session, (&heads, Backlog::of(&body)), node, replica)?;
+                self.watermarks.events(session, (&heads, SenderBacklog::of(&body)), node, replica)?;
             }
             Frame::Ack { through, incomplete } => {
                 session.acknowledged(through, &incomplete, exchange.holdings.vectors(), node)?;
                 exchange.sender.wake(id);
                 // A source of an older release announces no progress, and may now hold what this node relayed to it.
                 if !session.supports(Capability::CompleteStates) {
-                    self.watermarks.ask(session, node, replica);
+                    self.watermarks.schedule_request(session, node, replica);
                 }
             }
             Frame::Watermark(frame) => match frame {
                 WatermarkFrame::Request(page) => self.responder.request(session, &page, node, replica, out),
                 WatermarkFrame::Response(page) => self.watermarks.response(session, &page, node)?,
                 WatermarkFrame::Unavailable => self.watermarks.unavailable(id, node)?,
-                WatermarkFrame::Advanced => self.watermarks.ask(session, node, replica),
+                WatermarkFrame::Advanced => self.watermarks.schedule_request(session, node, replica),
             },
             Frame::Covers { scopes } => {
-                scopes.iter().try_for_each(|scope| exchange.covers(session, scope, node, replica, out))?;
+                scopes
+                    .iter()
+                    .try_for_each(|scope| exchange.handle_covers(session, scope, node, replica, out))?;
             }
-            Frame::Cells(cells) => exchange.cells(session, cells, node, replica, out)?,
+            Frame::Cells(cells) => exchange.handle_cells(session, cells, node, replica, out)?,
             Frame::More { cells } => send_cells(session, cells, None, out)?,
-            Frame::Found(found) => exchange.found(session, found, node, replica, out)?,
-            Frame::Page { scopes, last } => exchange.page(session, (scopes, last), node, replica, out)?,
-            Frame::Interest { added, removed } => self.interest_changed(id, added, &removed, replica, out)?,
-            Frame::Announce(entries) => exchange.announced(session, entries, node, replica)?,
-            Frame::Presence(told) => {
-                told.iter().for_each(|told| session.reports.doubt(&told.site));
-                self.presence.take((&session.peer, session.boot()), told, node)?;
+            Frame::Found(found) => exchange.handle_result(session, found, node, replica, out)?,
+            Frame::Page { scopes, last } => {
+                exchange.handle_page(session, (scopes, last), node, replica, out)?
             }
-            Frame::Behind(sites) => site_lag::take(session, sites, &exchange.holdings, node)?,
-            Frame::Uplink(has_uplink) => uplink::take(session, has_uplink, node)?,
+            Frame::Interest { added, removed } => self.interest_changed(id, added, &removed, replica, out)?,
+            Frame::Announce(entries) => exchange.handle_announcement(session, entries, node, replica)?,
+            Frame::Presence(updated) => {
+                updated.iter().for_each(|updated| session.reports.mark_unconfirmed(&updated.site));
+                self.presence.receive((&session.peer, session.boot()), updated, node)?;
+            }
+            Frame::Behind(sites) => site_lag::handle_report(session, sites, &exchange.holdings, node)?,
+            Frame::Uplink(has_uplink) => uplink::receive(session, has_uplink, node)?,
             Frame::Inquiry { number, question } => {
-                let answer =
-                    if session.take_inquiry(node)? { self.answer(&question, replica)? } else { Answer::Busy };
+                let answer = if session.admit_query(node)? {
+                    self.answer(&question, replica)?
+                } else {
+                    PropagationResponse::Busy
+                };
                 let answer = Frame::Answer { number, answer };
                 self.sessions.get_mut(id).into_iter().for_each(|s| s.send(&answer, Class::Control, out));
             }
-            Frame::Answer { number, answer } => session.take_answer(number, answer, out)?,
+            Frame::Answer { number, answer } => session.receive_query_response(number, answer, out)?,
             Frame::Hello(_) | Frame::Bye { .. } | Frame::Unknown { .. } => {}
         }
         Ok(())
@@ -464,38 +475,39 @@ impl Engine {
         hello: &Hello,
         replica: &Replica,
         out: &mut Vec<Output>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), EngineInputError> {
         check_versions(hello, &self.node, replica)?;
         let Some(session) = self.sessions.get_mut(id) else { return Ok(()) };
-        let listed = session.greeted(hello)?.unwrap_or_else(|| self.node.config.interest.clone());
+        let listed = session.receive_hello(hello)?.unwrap_or_else(|| self.node.config.interest.clone());
         let key = session.peer.key;
-        let is_changed = self.presence.begin(&session.peer, hello.boot, &mut session.telling, &self.node);
-        self.sessions.greeted(id);
+        let is_changed =
+            self.presence.begin(&session.peer, hello.boot, &mut session.presence_cursor, &self.node);
+        self.sessions.complete_handshake(id);
         self.presence_changed(is_changed);
-        if self.replaced_by_twin(id, out) {
+        if self.end_duplicate_sessions(id, out) {
             return Ok(());
         }
-        self.runs_changed(key);
+        self.check_duplicate_key(key);
         self.sessions.subscribe_to(id, &hello.interest, &self.node);
         let Some(session) = self.sessions.get_mut(id) else { return Ok(()) };
         for scope in hello.interest.listed().filter(|scope| self.node.wants(scope)) {
             self.exchange.holdings.vector(scope, replica);
         }
         if !session.peer.dialled {
-            self.exchange.greet(session, Some(&hello.interest), &self.node, replica, out);
+            self.exchange.send_hello(session, Some(&hello.interest), &self.node, replica, out);
         }
         self.uplink.begin(session, &self.node, out);
-        self.watermarks.ask(session, &self.node, replica);
+        self.watermarks.schedule_request(session, &self.node, replica);
         self.exchange.compare(session, hello, &listed, &self.node, replica, out)
     }
 
     /// Ends one of two sessions with the same node and writer epoch. The one dialled by the smaller key survives, or
     /// the newer if one side dialled both. Returns true if `id` was ended.
-    fn replaced_by_twin(&mut self, id: SessionId, out: &mut Vec<Output>) -> bool {
+    fn end_duplicate_sessions(&mut self, id: SessionId, out: &mut Vec<Output>) -> bool {
         let Some(session) = self.sessions.get(&id) else { return true };
         let dialled = session.peer.dialled;
         let own_key_smaller = self.node.config.local.key < session.peer.key;
-        for twin in self.sessions.twins(session) {
+        for twin in self.sessions.duplicates(session) {
             let other = self.sessions.get(&twin).is_some_and(|session| session.peer.dialled);
             let newer_stays = dialled == other || dialled == own_key_smaller;
             let goes = if newer_stays { twin } else { id };
@@ -512,31 +524,31 @@ impl Engine {
         &mut self,
         id: SessionId,
         scope: &Scope,
-        (vector, ask): (Vector, Ask),
+        (vector, ask): (VersionVector, VectorRequest),
         replica: &mut Replica,
         out: &mut Vec<Output>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), EngineInputError> {
         let Self { sessions, exchange, node, .. } = self;
         let Some(session) = sessions.get_mut(id) else { return Ok(()) };
         if !session.shares(scope, node) {
-            return session.outside(scope);
+            return session.check_unshared(scope);
         }
         let vector = replica.without_past(scope, vector);
         let parts = replica.parts_from(scope, &vector)?;
         let own = exchange.holdings.vector(scope, replica);
         self.conditions.check_own_history(scope, (&vector, &own), replica, out);
-        let due = exchange.take_vector(session, scope, (vector, ask), node, replica)?;
+        let due = exchange.handle_vector(session, scope, (vector, ask), node, replica)?;
         if parts {
             // A chain has forked: request the scope after the next commit, as for any missing events.
-            session.replies.ask_again(scope.clone());
+            session.replies.request_restart(scope.clone());
             self.intake.await_commit(id);
         }
-        if ask == Ask::Restart {
+        if ask == VectorRequest::Restart {
             session.send(&Frame::Restarted { scope: scope.clone() }, Class::Control, out);
-            self.repair.note_demand(scope, sessions, node, replica);
+            self.repair.note_resend_request(scope, sessions, node, replica);
         }
         let Some(session) = sessions.get_mut(id) else { return Ok(()) };
-        exchange.answer_vector(session, (scope, due), node, replica, out);
+        exchange.reply_to_vector(session, (scope, due), node, replica, out);
         Ok(())
     }
 }
@@ -554,7 +566,7 @@ fn check_versions(hello: &Hello, node: &ThisNode, replica: &Replica) -> Result<(
 }
 
 /// Returns whether the last commit dropped a scope's events because its site was decommissioned.
-fn has_gone(scope: &Scope, replica: &Replica) -> bool {
+fn was_decommissioned(scope: &Scope, replica: &Replica) -> bool {
     let before = replica.before(scope).filter(|_| replica.era(scope) > 0);
     before.is_some_and(|before| {
         !before.vector.is_empty() && replica.without_past(scope, before.vector.clone()).is_empty()

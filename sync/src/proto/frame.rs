@@ -11,22 +11,25 @@
 mod cells;
 pub mod codec;
 mod hello;
-pub(super) mod inquiry;
 pub(super) mod presence;
+pub(crate) mod query;
 pub mod watermark;
 
 use driftless_core::capability::Capabilities;
-use driftless_core::event::codec::{DecodeError, Reader, Writer};
-use driftless_core::event::version_vector::Vector;
-use driftless_core::ids::{Boot, FleetId};
+use driftless_core::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use driftless_core::event::version_vector::VersionVector;
+use driftless_core::ids::{FleetId, WriterEpoch};
 use driftless_core::name::Scope;
 
-use super::frame::codec::{Backlog, EventsBody};
-use super::frame::inquiry::{Answer, Question};
-use super::frame::presence::Told;
+use super::frame::codec::{EventsBody, SenderBacklog};
+use super::frame::presence::SitePresenceReport;
+use super::frame::query::{PropagationQuery, PropagationResponse};
 use super::frame::watermark::WatermarkFrame;
 use super::interest::{INTEREST_SCOPES_MAX, Interest};
-use super::reconciliation::iblt::{Cell, Item};
+use super::reconciliation::iblt::{Cell, IbltItem};
+
+#[doc(hidden)]
+pub use crate::compat::proto_frame::*;
 
 /// Maximum size of a frame without its length prefix, in bytes.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -40,7 +43,7 @@ pub const SCOPE_BYTES_MAX: usize = 160;
 pub const REASON_BYTES_MAX: usize = 512;
 
 /// Number of cells in a replica's IBLT, 32 bytes each in memory. They can decode about 3,000 differences.
-pub(crate) const SKETCH_CELLS: usize = 4_096;
+pub(crate) const IBLT_CELLS: usize = 4_096;
 
 /// Truncated digest of a scope, long enough to detect that two version vectors differ.
 pub type ShortDigest = [u8; 16];
@@ -58,11 +61,11 @@ pub enum Frame {
         /// The scope.
         scope: Scope,
         /// The events of the scope that the sender has stored durably.
-        vector: Vector,
+        vector: VersionVector,
         /// The response that the sender expects.
-        ask: Ask,
+        ask: VectorRequest,
     },
-    /// Marks the point from which the sender retransmits a scope, as requested by [`Ask::Restart`].
+    /// Marks the point from which the sender retransmits a scope, as requested by [`VectorRequest::RestartProgress`].
     Restarted {
         /// The scope.
         scope: Scope,
@@ -96,26 +99,26 @@ pub enum Frame {
     },
     /// The differences that the sender decoded from IBLT cells or a page. For scopes not listed, it stores everything
     /// that these describe.
-    Found(Found),
+    Found(ScopeDifferences),
     /// The next page of a sorted list of the sender's scopes. Used when the replicas differ by more than the IBLT can
     /// decode.
     Page {
         /// Each scope with its summary, in ascending order.
-        scopes: Vec<(Scope, Held)>,
+        scopes: Vec<(Scope, ScopeSummary)>,
         /// Whether this is the last page.
         last: bool,
     },
     /// The sender's interest changed.
     Interest {
         /// Scopes added to the interest, each with a summary of what the sender already stores.
-        added: Vec<(Scope, Held)>,
+        added: Vec<(Scope, ScopeSummary)>,
         /// Scopes removed from the interest.
         removed: Vec<Scope>,
     },
     /// Chain heads that the sender has stored durably but does not push. The receiver fetches them if needed.
-    Announce(Vec<(Scope, Vector)>),
+    Announce(Vec<(Scope, VersionVector)>),
     /// Between hubs: the presence of sites, as seen by the sender's own sessions.
-    Presence(Vec<Told>),
+    Presence(Vec<SitePresenceReport>),
     /// Between hubs: the sender's connected sites that lack some of its events. `None` if there are too many to list.
     Behind(Option<Vec<Scope>>),
     /// Between nodes of one site: whether the sender has a session with a hub.
@@ -125,14 +128,14 @@ pub enum Frame {
         /// Sequence number of the query, counted per direction.
         number: u64,
         /// The query.
-        question: Question,
+        question: PropagationQuery,
     },
     /// The response to a [`Frame::Inquiry`].
     Answer {
         /// Sequence number of the query.
         number: u64,
         /// The response.
-        answer: Answer,
+        answer: PropagationResponse,
     },
     /// A request for the receiver's complete state, or a report of the sender's.
     Watermark(WatermarkFrame),
@@ -152,7 +155,7 @@ pub enum Frame {
 
 impl Frame {
     /// Returns whether this frame can be a response that the receiver is waiting for, and so resets its stall timer.
-    pub(crate) fn is_answer(&self) -> bool {
+    pub(crate) fn is_response(&self) -> bool {
         match self {
             Self::Ack { .. } | Self::Vector { .. } | Self::Covers { .. } | Self::Restarted { .. } => true,
             Self::Cells(_) | Self::More { .. } | Self::Found(_) | Self::Page { .. } => true,
@@ -179,7 +182,7 @@ impl Frame {
 
 /// Result of a set reconciliation step: the scopes that differ, identified by their tags.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Found {
+pub struct ScopeDifferences {
     /// Scopes that both sides store differently. The sender's version vectors follow, or were already sent if this
     /// responds to a page.
     pub differing: Vec<ScopeTag>,
@@ -187,7 +190,7 @@ pub struct Found {
     pub lacking: Vec<ScopeTag>,
     /// The sender's own IBLT items for scopes in which it was never in the receiver's state. The receiver may recognise
     /// them as earlier states of its own, and responds next.
-    pub items: Vec<Item>,
+    pub items: Vec<IbltItem>,
 }
 
 /// A range of consecutive cells of an IBLT.
@@ -206,7 +209,7 @@ pub struct Cells {
 
 /// The response that the sender of a version vector expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ask {
+pub enum VectorRequest {
     /// Only the events that the sender lacks.
     Nothing,
     /// The receiver's version vector, unless already sent, and the events that the sender lacks.
@@ -225,11 +228,11 @@ pub struct Hello {
     /// The sender's fleet.
     pub fleet: FleetId,
     /// The sender's writer epoch, which distinguishes a reconnecting node from a clone of it.
-    pub boot: Boot,
+    pub boot: WriterEpoch,
     /// The sender's interest.
     pub interest: Interest,
     /// Summary of the sender's replica.
-    pub holdings: Holdings,
+    pub holdings: HandshakeDigests,
     /// The capability `entries`, in the form that release 0.2.0 sends and reads.
     pub knows_entries: bool,
     /// The capability `blobs`, in the form that release 0.2.0 sends and reads.
@@ -241,7 +244,7 @@ pub struct Hello {
 /// Summary of the events that a node stores in one scope. A peer that was once in the same state can derive from it
 /// which events the node lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Held {
+pub struct ScopeSummary {
     /// Number of events.
     pub events: u64,
     /// Truncated digest of the scope's version vector.
@@ -250,10 +253,10 @@ pub struct Held {
 
 /// Summary of a node's replica, as sent in its handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Holdings {
+pub enum HandshakeDigests {
     /// One summary per scope, in scope order: for the scopes that the sender lists or, if its interest is everything,
     /// for those that the receiver listed.
-    Scopes(Vec<Held>),
+    Scopes(Vec<ScopeSummary>),
     /// One digest over all scopes.
     Root(ShortDigest),
 }
@@ -288,7 +291,7 @@ pub fn frame_length(bytes: &[u8]) -> Result<Option<usize>, DecodeError> {
     if prefix.is_none() && bytes.len() < 4 {
         return Ok(None);
     }
-    let mut reader = Reader::new(&bytes[..prefix.map_or(4, |at| at + 1)]);
+    let mut reader = BinaryReader::new(&bytes[..prefix.map_or(4, |at| at + 1)]);
     match reader.varint("frame length") {
         Ok(length) if length as usize <= FRAME_BYTES_MAX => Ok(Some(reader.position() + length as usize)),
         _ => Err(reader.fault("frame length")),
@@ -297,7 +300,7 @@ pub fn frame_length(bytes: &[u8]) -> Result<Option<usize>, DecodeError> {
 
 /// Encodes a frame that is not [`Frame::Events`].
 pub(crate) fn encode(number: u64, frame: &Frame) -> Vec<u8> {
-    let mut body = Writer::default();
+    let mut body = BinaryWriter::default();
     let code = match frame {
         Frame::Hello(hello) => {
             hello::encode(&mut body, hello);
@@ -333,7 +336,7 @@ pub(crate) fn encode(number: u64, frame: &Frame) -> Vec<u8> {
             body.varint(*cells as u64);
             TYPE_MORE
         }
-        Frame::Found(Found { differing, lacking, items }) => {
+        Frame::Found(ScopeDifferences { differing, lacking, items }) => {
             [differing, lacking].into_iter().for_each(|tags| encode_all(&mut body, tags));
             encode_all(&mut body, items);
             TYPE_FOUND
@@ -394,16 +397,16 @@ pub(crate) fn encode(number: u64, frame: &Frame) -> Vec<u8> {
 }
 
 /// Encodes a frame of events. Several sessions can share its body.
-pub(crate) fn encode_events(number: u64, body: &EventsBody, backlog: Backlog) -> Vec<u8> {
+pub(crate) fn encode_events(number: u64, body: &EventsBody, backlog: SenderBacklog) -> Vec<u8> {
     envelope(number, TYPE_EVENTS, &[&[body.flags(backlog)], &body.bytes[1..]])
 }
 
 fn envelope(number: u64, code: u8, body: &[&[u8]]) -> Vec<u8> {
-    let mut inner = Writer::default();
+    let mut inner = BinaryWriter::default();
     inner.byte(code);
     inner.varint(number);
     let length = inner.bytes.len() + body.iter().map(|part| part.len()).sum::<usize>() + CHECK_BYTES;
-    let mut frame = Writer { bytes: Vec::with_capacity(length + 4) };
+    let mut frame = BinaryWriter { bytes: Vec::with_capacity(length + 4) };
     frame.varint(length as u64);
     let start = frame.bytes.len();
     frame.fixed(&inner.bytes);
@@ -415,7 +418,7 @@ fn envelope(number: u64, code: u8, body: &[&[u8]]) -> Vec<u8> {
 
 /// Decodes exactly one length-prefixed frame, and returns its number and the frame.
 pub(crate) fn decode(bytes: &[u8]) -> Result<(u64, Frame), DecodeError> {
-    let mut reader = Reader::new(bytes);
+    let mut reader = BinaryReader::new(bytes);
     let length = reader.varint("frame length")?;
     if length as usize > FRAME_BYTES_MAX || length as usize != reader.remaining() {
         return Err(reader.fault("frame length"));
@@ -426,7 +429,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(u64, Frame), DecodeError> {
     if reader.take(CHECK_BYTES, "frame check")? != &blake3::hash(inner).as_bytes()[..CHECK_BYTES] {
         return Err(DecodeError { what: "frame check", at: start });
     }
-    let mut reader = Reader::new(inner);
+    let mut reader = BinaryReader::new(inner);
     let code = reader.byte("frame type")?;
     let number = reader.varint("frame number")?;
     let frame = decode_body(code, &mut reader)?;
@@ -437,18 +440,18 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(u64, Frame), DecodeError> {
     Ok((number, frame))
 }
 
-fn decode_body(code: u8, reader: &mut Reader<'_>) -> Result<Frame, DecodeError> {
+fn decode_body(code: u8, reader: &mut BinaryReader<'_>) -> Result<Frame, DecodeError> {
     Ok(match code {
         TYPE_HELLO => Frame::Hello(hello::decode(reader)?),
         TYPE_VECTOR => {
             let scope = decode_scope(reader)?;
             let ask = match reader.byte("vector ask")? {
-                0 => Ask::Nothing,
-                1 => Ask::Reply,
-                2 => Ask::Restart,
+                0 => VectorRequest::Nothing,
+                1 => VectorRequest::Reply,
+                2 => VectorRequest::Restart,
                 _ => return Err(reader.fault("vector ask")),
             };
-            Frame::Vector { scope, vector: Vector::decode(reader)?, ask }
+            Frame::Vector { scope, vector: VersionVector::decode(reader)?, ask }
         }
         TYPE_RESTARTED => Frame::Restarted { scope: decode_scope(reader)? },
         TYPE_EVENTS => {
@@ -467,7 +470,7 @@ fn decode_body(code: u8, reader: &mut Reader<'_>) -> Result<Frame, DecodeError> 
         }
         TYPE_CELLS => Frame::Cells(cells::decode(reader)?),
         TYPE_MORE => Frame::More { cells: cells::number(reader)? },
-        TYPE_FOUND => Frame::Found(Found {
+        TYPE_FOUND => Frame::Found(ScopeDifferences {
             differing: decode_all(reader)?,
             lacking: decode_all(reader)?,
             items: decode_all(reader)?,
@@ -488,7 +491,7 @@ fn decode_body(code: u8, reader: &mut Reader<'_>) -> Result<Frame, DecodeError> 
         }
         TYPE_ANNOUNCE => {
             let count = reader.count(FRAME_SCOPES_MAX, "announced scopes")?;
-            let entries = (0..count).map(|_| Ok((decode_scope(reader)?, Vector::decode(reader)?)));
+            let entries = (0..count).map(|_| Ok((decode_scope(reader)?, VersionVector::decode(reader)?)));
             Frame::Announce(entries.collect::<Result<_, DecodeError>>()?)
         }
         TYPE_PRESENCE => Frame::Presence(presence::decode(reader)?),
@@ -499,9 +502,11 @@ fn decode_body(code: u8, reader: &mut Reader<'_>) -> Result<Frame, DecodeError> 
             _ => return Err(reader.fault("uplink")),
         },
         TYPE_INQUIRY => {
-            Frame::Inquiry { number: reader.varint("inquiry")?, question: Question::decode(reader)? }
+            Frame::Inquiry { number: reader.varint("inquiry")?, question: PropagationQuery::decode(reader)? }
         }
-        TYPE_ANSWER => Frame::Answer { number: reader.varint("answer")?, answer: Answer::decode(reader)? },
+        TYPE_ANSWER => {
+            Frame::Answer { number: reader.varint("answer")?, answer: PropagationResponse::decode(reader)? }
+        }
         TYPE_WATERMARK => Frame::Watermark(WatermarkFrame::decode(reader)?),
         TYPE_BYE => {
             let code = u32::try_from(reader.varint("bye code")?).map_err(|_| reader.fault("bye code"))?;
@@ -512,28 +517,28 @@ fn decode_body(code: u8, reader: &mut Reader<'_>) -> Result<Frame, DecodeError> 
 }
 
 /// Encodes a counted list of fixed-size values, such as scope tags or IBLT items.
-fn encode_all<const N: usize>(body: &mut Writer, all: &[[u8; N]]) {
+fn encode_all<const N: usize>(body: &mut BinaryWriter, all: &[[u8; N]]) {
     body.varint(all.len() as u64);
     all.iter().for_each(|one| body.fixed(one));
 }
 
-fn decode_all<const N: usize>(reader: &mut Reader<'_>) -> Result<Vec<[u8; N]>, DecodeError> {
+fn decode_all<const N: usize>(reader: &mut BinaryReader<'_>) -> Result<Vec<[u8; N]>, DecodeError> {
     let count = reader.count(FRAME_SCOPES_MAX, "scopes found")?;
     (0..count).map(|_| reader.fixed("scope found")).collect()
 }
 
-impl Held {
-    fn encode(&self, body: &mut Writer) {
+impl ScopeSummary {
+    fn encode(&self, body: &mut BinaryWriter) {
         body.varint(self.events);
         body.fixed(&self.digest);
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn decode(reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self { events: reader.varint("events held")?, digest: reader.fixed("digest held")? })
     }
 }
 
-fn encode_scopes(body: &mut Writer, scopes: &[(Scope, Held)]) {
+fn encode_scopes(body: &mut BinaryWriter, scopes: &[(Scope, ScopeSummary)]) {
     body.varint(scopes.len() as u64);
     for (scope, held) in scopes {
         body.text(scope.as_str());
@@ -541,12 +546,15 @@ fn encode_scopes(body: &mut Writer, scopes: &[(Scope, Held)]) {
     }
 }
 
-fn decode_scopes(reader: &mut Reader<'_>, max: usize) -> Result<Vec<(Scope, Held)>, DecodeError> {
+fn decode_scopes(
+    reader: &mut BinaryReader<'_>,
+    max: usize,
+) -> Result<Vec<(Scope, ScopeSummary)>, DecodeError> {
     let count = reader.count(max, "scopes")?;
-    (0..count).map(|_| Ok((decode_scope(reader)?, Held::decode(reader)?))).collect()
+    (0..count).map(|_| Ok((decode_scope(reader)?, ScopeSummary::decode(reader)?))).collect()
 }
 
-fn decode_scope(reader: &mut Reader<'_>) -> Result<Scope, DecodeError> {
+fn decode_scope(reader: &mut BinaryReader<'_>) -> Result<Scope, DecodeError> {
     reader.text(SCOPE_BYTES_MAX, "scope")?.parse().map_err(|_| reader.fault("scope"))
 }
 

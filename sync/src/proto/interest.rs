@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_site_may_hold_its_own_and_what_its_tenant_shares() {
+    fn site_may_store_its_own_scopes_and_shared_scopes_of_its_namespace() {
         for allowed in
             ["fleet", "profiles/acme", "sites/acme/store-1", "catalog/acme/pos", "entries/acme/store-1"]
         {

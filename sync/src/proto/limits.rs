@@ -1,8 +1,11 @@
 //! Resource limits and timeouts of the sync engine.
 
+#[doc(hidden)]
+pub use crate::compat::proto_limits::*;
+
 /// Resource limits and timeouts of a sync engine. Each field's name includes its unit.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct EngineLimits {
     /// Maximum number of concurrent sessions. Further ones are refused.
     pub sessions_max: usize,
     /// Maximum send window: unacknowledged bytes of events to one peer. One frame may exceed it.
@@ -47,7 +50,7 @@ pub struct Limits {
     pub presence_hubs_max: usize,
 }
 
-impl Default for Limits {
+impl Default for EngineLimits {
     fn default() -> Self {
         Self {
             sessions_max: 12_000,

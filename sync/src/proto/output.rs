@@ -1,8 +1,8 @@
 //! Actions that the sync engine asks its caller to perform.
 
-use super::frame::inquiry::Answer;
+use super::frame::query::PropagationResponse;
 use super::interest::{Class, SessionId};
-use super::status::Condition;
+use super::status::SyncCondition;
 
 /// An action that the sync engine, which does no IO itself, asks its caller to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum Output {
         reason: String,
     },
     /// Something that an operator should know; also kept in [`Engine::conditions`](super::Engine::conditions).
-    Condition(Condition),
+    Condition(SyncCondition),
     /// A hub has responded to a query from [`Engine::inquire`](super::Engine::inquire).
     Answered {
         /// The session.
@@ -34,6 +34,6 @@ pub enum Output {
         /// Sequence number of the query.
         number: u64,
         /// The hub's response.
-        answer: Answer,
+        answer: PropagationResponse,
     },
 }

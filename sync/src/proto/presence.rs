@@ -11,13 +11,16 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use driftless_core::ids::Boot;
+use driftless_core::ids::WriterEpoch;
 use driftless_core::name::Scope;
 
-pub use super::frame::presence::{PAGE_SITES_MAX, Told};
+pub use super::frame::presence::{PAGE_SITES_MAX, SitePresenceReport};
 use super::interest::{PeerId, PeerInfo, PeerKind};
 use super::reason::Violation;
 use super::this_node::ThisNode;
+
+#[doc(hidden)]
+pub use crate::compat::proto_presence::*;
 
 /// Delay between two pages of a large presence table, in milliseconds.
 const PAGE_PAUSE_MS: u64 = 20;
@@ -61,13 +64,13 @@ pub struct HubPresence {
     pub region: String,
     /// This node's connection to the hub, which determines how fresh the hub's reports are.
     pub lease: Lease,
-    boot: Boot,
+    boot: WriterEpoch,
     sites: Arc<BTreeMap<Scope, Lease>>,
 }
 
 /// A site's lease, and the hub at which the site has it.
 #[derive(Debug, Clone, Copy)]
-pub struct Heard<'a> {
+pub struct LeaseAtHub<'a> {
     /// The lease.
     pub lease: Lease,
     /// The hub that the site has or had a session with; `None` for this node. The lease is only as fresh as that hub's
@@ -79,13 +82,13 @@ pub struct Heard<'a> {
 /// copy-on-write.
 #[derive(Debug, Clone, Default)]
 pub struct Presence {
-    own: Arc<BTreeMap<Scope, Own>>,
+    own: Arc<BTreeMap<Scope, LocalLease>>,
     hubs: BTreeMap<PeerId, HubPresence>,
 }
 
 /// The lease of a site at this node.
 #[derive(Debug, Clone, Copy)]
-struct Own {
+struct LocalLease {
     /// Live sessions with nodes of the site.
     sessions: usize,
     /// Latest last-seen time among the site's closed sessions.
@@ -96,7 +99,7 @@ struct Own {
 
 /// Maintains a node's presence tables and produces the updates for other hubs.
 #[derive(Debug, Default)]
-pub(crate) struct Teller {
+pub(crate) struct PresenceTracker {
     known: Presence,
     /// Sites with a lease at this node, keyed by the sequence number of their last change.
     changes: BTreeMap<u64, Scope>,
@@ -106,30 +109,30 @@ pub(crate) struct Teller {
 
 /// Progress of sending this node's presence to one other hub.
 #[derive(Debug, Default)]
-pub(crate) struct Telling {
+pub(crate) struct PresenceCursor {
     /// Sequence number of the last change sent.
     through: u64,
     /// Time at which the next page is due.
     at_ms: Option<u64>,
-    lost: Option<Lost>,
+    replay: Option<PresenceReplay>,
 }
 
 /// The leases that a hub reported before it restarted, which are being sent back to it.
 #[derive(Debug)]
-struct Lost {
+struct PresenceReplay {
     sites: Arc<BTreeMap<Scope, Lease>>,
     /// The last site sent so far.
-    told: Option<Scope>,
+    last_sent: Option<Scope>,
 }
 
 impl Presence {
     /// Returns a site's best lease: a live session here, else one at another hub, else the most recently seen. Returns
     /// `None` if no hub has seen the site.
-    pub fn site(&self, site: &Scope) -> Option<Heard<'_>> {
-        let here = self.own.get(site).map(|own| Heard { lease: own.lease(), hub: None });
+    pub fn site(&self, site: &Scope) -> Option<LeaseAtHub<'_>> {
+        let here = self.own.get(site).map(|own| LeaseAtHub { lease: own.lease(), hub: None });
         let elsewhere = self.hubs.values().filter_map(|hub| {
             let lease = *hub.sites.get(site)?;
-            Some(Heard { lease, hub: Some(hub) })
+            Some(LeaseAtHub { lease, hub: Some(hub) })
         });
         here.into_iter().chain(elsewhere).reduce(|best, other| match (best.lease, other.lease) {
             (Lease::Connected, _) => best,
@@ -149,12 +152,12 @@ impl Presence {
         self.hubs.iter()
     }
 
-    fn told_sites(&self) -> usize {
+    fn reported_site_count(&self) -> usize {
         self.hubs.values().map(|hub| hub.sites.len()).sum()
     }
 }
 
-impl Own {
+impl LocalLease {
     fn lease(&self) -> Lease {
         match self.sessions {
             0 => Lease::Gone { heard_ms: self.heard_ms },
@@ -163,7 +166,7 @@ impl Own {
     }
 }
 
-impl Telling {
+impl PresenceCursor {
     /// Returns when the next presence page is due.
     pub(crate) fn due_ms(&self) -> Option<u64> {
         self.at_ms
@@ -176,13 +179,13 @@ impl Telling {
 }
 
 /// Session lifecycle.
-impl Teller {
+impl PresenceTracker {
     pub(crate) fn known(&self) -> &Presence {
         &self.known
     }
 
     /// Returns the writer epoch of the hub whose leases this node has recorded.
-    pub(crate) fn boot_of(&self, hub: PeerId) -> Option<Boot> {
+    pub(crate) fn epoch_of(&self, hub: PeerId) -> Option<WriterEpoch> {
         self.known.hubs.get(&hub).map(|hub| hub.boot)
     }
 
@@ -196,8 +199,8 @@ impl Teller {
     pub(crate) fn begin(
         &mut self,
         peer: &PeerInfo,
-        boot: Boot,
-        telling: &mut Telling,
+        boot: WriterEpoch,
+        cursor: &mut PresenceCursor,
         node: &ThisNode,
     ) -> bool {
         let (name, region) = match &peer.kind {
@@ -212,9 +215,9 @@ impl Teller {
         if known.is_some_and(|known| known.boot != boot) {
             // The hub has restarted, which ended its sessions and lost its presence table.
             disconnect(&mut sites, signed(node.now_ms));
-            telling.lost = Some(Lost { sites: sites.clone(), told: None });
+            cursor.replay = Some(PresenceReplay { sites: sites.clone(), last_sent: None });
         }
-        telling.at_ms = Some(node.now_ms);
+        cursor.at_ms = Some(node.now_ms);
         self.known.hubs.insert(hub, HubPresence { name, region, lease: Lease::Connected, boot, sites });
         self.drop_longest_gone_hub(node);
         false
@@ -237,9 +240,10 @@ impl Teller {
     }
 
     /// Updates a site's lease at this node with `with`. Returns whether the lease changed.
-    fn change(&mut self, site: &Scope, node: &ThisNode, with: impl FnOnce(&mut Own)) -> bool {
+    fn change(&mut self, site: &Scope, node: &ThisNode, with: impl FnOnce(&mut LocalLease)) -> bool {
         let own = Arc::make_mut(&mut self.known.own);
-        let entry = own.entry(site.clone()).or_insert(Own { sessions: 0, heard_ms: i64::MIN, change: 0 });
+        let entry =
+            own.entry(site.clone()).or_insert(LocalLease { sessions: 0, heard_ms: i64::MIN, change: 0 });
         let before = entry.lease();
         with(entry);
         if before == entry.lease() {
@@ -256,7 +260,7 @@ impl Teller {
         self.changes.insert(self.next_change, site.clone());
         if own.len() > self.connected + node.limits().presence_sites_max {
             let gone = own.iter().filter(|(_, own)| own.sessions == 0);
-            for site in longest_gone(gone.map(|(site, own)| (site, own.heard_ms))) {
+            for site in least_recently_seen(gone.map(|(site, own)| (site, own.heard_ms))) {
                 let dropped = own.remove(&site);
                 dropped.map(|own| self.changes.remove(&own.change));
             }
@@ -275,27 +279,27 @@ impl Teller {
 }
 
 /// Exchange with other hubs.
-impl Teller {
+impl PresenceTracker {
     /// Returns the next page of reports due for a hub. It is empty if none is due or this node is not a hub.
-    pub(crate) fn due(&self, telling: &mut Telling, node: &ThisNode) -> Vec<Told> {
-        if telling.at_ms.is_none_or(|at_ms| at_ms > node.now_ms) {
+    pub(crate) fn due(&self, cursor: &mut PresenceCursor, node: &ThisNode) -> Vec<SitePresenceReport> {
+        if cursor.at_ms.is_none_or(|at_ms| at_ms > node.now_ms) {
             return vec![];
         }
-        telling.at_ms = None;
+        cursor.at_ms = None;
         if !node.is_hub() {
             return vec![];
         }
-        let page = self.page(telling, node.now_ms);
-        let is_all_told = telling.through >= self.next_change && telling.lost.is_none();
-        telling.at_ms = (!is_all_told).then_some(node.now_ms + PAGE_PAUSE_MS);
+        let page = self.page(cursor, node.now_ms);
+        let is_all_sent = cursor.through >= self.next_change && cursor.replay.is_none();
+        cursor.at_ms = (!is_all_sent).then_some(node.now_ms + PAGE_PAUSE_MS);
         page
     }
 
     /// Records a hub's presence reports about its sites.
-    pub(crate) fn take(
+    pub(crate) fn receive(
         &mut self,
-        (peer, boot): (&PeerInfo, Option<Boot>),
-        told: Vec<Told>,
+        (peer, boot): (&PeerInfo, Option<WriterEpoch>),
+        reports: Vec<SitePresenceReport>,
         node: &ThisNode,
     ) -> Result<(), Violation> {
         if !peer.kind.is_hub() || !node.is_hub() {
@@ -305,7 +309,7 @@ impl Teller {
         let hub = self.known.hubs.get_mut(&PeerId(peer.key)).filter(|hub| Some(hub.boot) == boot);
         let Some(hub) = hub else { return Ok(()) };
         let sites = Arc::make_mut(&mut hub.sites);
-        for Told { site, silent_ms } in told {
+        for SitePresenceReport { site, silent_ms } in reports {
             let lease = match silent_ms {
                 None => Lease::Connected,
                 Some(silent_ms) => {
@@ -314,12 +318,12 @@ impl Teller {
             };
             sites.insert(site, lease);
         }
-        while self.known.told_sites() > node.limits().presence_sites_max {
+        while self.known.reported_site_count() > node.limits().presence_sites_max {
             let hubs = self.known.hubs.values_mut();
             let Some(largest) = hubs.max_by_key(|hub| hub.sites.len()) else { break };
             let sites = Arc::make_mut(&mut largest.sites);
             let heard = sites.iter().map(|(site, lease)| (site, lease.heard_ms(node.now_ms)));
-            for site in longest_gone(heard) {
+            for site in least_recently_seen(heard) {
                 sites.remove(&site);
             }
         }
@@ -327,30 +331,34 @@ impl Teller {
     }
 
     /// Builds the next page of reports that a hub has not received, and advances its cursor.
-    fn page(&self, telling: &mut Telling, now_ms: u64) -> Vec<Told> {
+    fn page(&self, cursor: &mut PresenceCursor, now_ms: u64) -> Vec<SitePresenceReport> {
         let silent = |lease: Lease| match lease {
             Lease::Connected => None,
             Lease::Gone { heard_ms } => Some(now_ms_since(now_ms, heard_ms)),
         };
         let mut page = vec![];
-        let mut changes = self.changes.range(telling.through + 1..);
+        let mut changes = self.changes.range(cursor.through + 1..);
         for (_, site) in changes.by_ref().take(PAGE_SITES_MAX) {
-            let lease = self.known.own.get(site).map(Own::lease);
-            page.extend(lease.map(|lease| Told { site: site.clone(), silent_ms: silent(lease) }));
+            let lease = self.known.own.get(site).map(LocalLease::lease);
+            page.extend(
+                lease.map(|lease| SitePresenceReport { site: site.clone(), silent_ms: silent(lease) }),
+            );
         }
-        telling.through = changes.next().map_or(self.next_change, |(next, _)| next - 1);
-        let Some(lost) = &mut telling.lost else { return page };
-        let after = lost.told.clone().map_or(Bound::Unbounded, Bound::Excluded);
+        cursor.through = changes.next().map_or(self.next_change, |(next, _)| next - 1);
+        let Some(lost) = &mut cursor.replay else { return page };
+        let after = lost.last_sent.clone().map_or(Bound::Unbounded, Bound::Excluded);
         let more = PAGE_SITES_MAX - page.len();
         let rest: Vec<_> = lost.sites.range((after, Bound::Unbounded)).take(more).collect();
         if let Some((site, _)) = rest.last() {
-            lost.told = Some((*site).clone());
+            lost.last_sent = Some((*site).clone());
         }
         let ended = rest.len() < more;
         let rest = rest.into_iter().filter(|(site, _)| !self.known.own.contains_key(site));
-        page.extend(rest.map(|(site, lease)| Told { site: site.clone(), silent_ms: silent(*lease) }));
+        page.extend(
+            rest.map(|(site, lease)| SitePresenceReport { site: site.clone(), silent_ms: silent(*lease) }),
+        );
         if ended {
-            telling.lost = None;
+            cursor.replay = None;
         }
         page
     }
@@ -358,7 +366,7 @@ impl Teller {
 
 /// Returns the least recently seen quarter of these sites, at least one. Evicting in batches amortises the cost of
 /// sorting.
-fn longest_gone<'a>(heard: impl Iterator<Item = (&'a Scope, i64)>) -> Vec<Scope> {
+fn least_recently_seen<'a>(heard: impl Iterator<Item = (&'a Scope, i64)>) -> Vec<Scope> {
     let mut heard: Vec<(i64, &Scope)> = heard.map(|(site, heard_ms)| (heard_ms, site)).collect();
     heard.sort_unstable();
     heard.truncate(heard.len().div_ceil(4));

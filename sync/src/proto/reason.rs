@@ -43,32 +43,32 @@ pub enum Violation {
 }
 
 /// Error from handling an engine input.
-pub(crate) enum Fault {
+pub(crate) enum EngineInputError {
     /// The session must end for this reason.
     End(Reason),
     /// The local store failed.
     Store(StoreError),
 }
 
-impl From<Violation> for Fault {
+impl From<Violation> for EngineInputError {
     fn from(violation: Violation) -> Self {
         Self::End(violation.into())
     }
 }
 
-impl From<Reason> for Fault {
+impl From<Reason> for EngineInputError {
     fn from(reason: Reason) -> Self {
         Self::End(reason)
     }
 }
 
-impl From<StoreError> for Fault {
+impl From<StoreError> for EngineInputError {
     fn from(error: StoreError) -> Self {
         Self::Store(error)
     }
 }
 
-impl From<DecodeError> for Fault {
+impl From<DecodeError> for EngineInputError {
     fn from(error: DecodeError) -> Self {
         Violation::Malformed(error).into()
     }

@@ -9,10 +9,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Scope};
-use driftless_core::replica::{Refusal, RefusalReason};
+use driftless_core::replica::{RefusalReason, RejectedEvent};
 
 use super::interest::PeerInfo;
 use super::reason::{Reason, Violation};
+
+#[doc(hidden)]
+pub use crate::compat::proto_refusals::*;
 
 /// Maximum number of rows over all peers.
 const ROWS_MAX: usize = 512;
@@ -55,7 +58,7 @@ pub enum RefusedFor {
 
 /// The claimed author of refused events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Claimed {
+pub struct ClaimedAuthor {
     /// The author's key.
     pub author: Author,
     /// Whether a valid signature proves the authorship. Otherwise it is only the peer's claim.
@@ -64,7 +67,7 @@ pub struct Claimed {
 
 /// One row of the refusal log, which aggregates identical refusals from one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refused {
+pub struct RefusalRow {
     /// Time of the first occurrence, on the engine's clock.
     pub first_ms: u64,
     /// Time of the last occurrence, on the engine's clock.
@@ -74,7 +77,7 @@ pub struct Refused {
     /// The peer that was refused or sent the refused data.
     pub peer: PeerInfo,
     /// Claimed author of the refused events, if any.
-    pub author: Option<Claimed>,
+    pub author: Option<ClaimedAuthor>,
     /// The affected scope, if any.
     pub scope: Option<Scope>,
     /// The affected document, if any.
@@ -89,15 +92,15 @@ pub struct Refused {
 #[derive(Debug, Default)]
 pub struct RefusedLog {
     /// Rows by peer key, newest last.
-    rows: BTreeMap<Author, VecDeque<Refused>>,
+    rows: BTreeMap<Author, VecDeque<RefusalRow>>,
     count: usize,
     totals: BTreeMap<RefusedFor, u64>,
     unlisted: u64,
 }
 
 /// The fields that make two refusals from one peer count as the same row.
-struct Subject {
-    author: Option<Claimed>,
+struct RefusalKey {
+    author: Option<ClaimedAuthor>,
     scope: Option<Scope>,
     document: Option<Document>,
     reason: RefusedFor,
@@ -105,8 +108,8 @@ struct Subject {
 
 impl RefusedLog {
     /// Returns all rows, newest first.
-    pub fn rows(&self) -> Vec<&Refused> {
-        let mut rows: Vec<&Refused> = self.rows.values().flatten().collect();
+    pub fn rows(&self) -> Vec<&RefusalRow> {
+        let mut rows: Vec<&RefusalRow> = self.rows.values().flatten().collect();
         rows.sort_by_key(|row| Reverse(row.last_ms));
         rows
     }
@@ -122,40 +125,51 @@ impl RefusedLog {
     }
 
     /// Records an event that the replica refused.
-    pub(super) fn note_event(&mut self, now_ms: u64, peer: &PeerInfo, refusal: &Refusal) {
-        let subject = Subject {
-            author: Some(Claimed { author: refusal.chain.author, is_proven: true }),
+    pub(super) fn record_event(&mut self, now_ms: u64, peer: &PeerInfo, refusal: &RejectedEvent) {
+        let subject = RefusalKey {
+            author: Some(ClaimedAuthor { author: refusal.chain.author, is_proven: true }),
             scope: Some(refusal.scope.clone()),
             document: refusal.document.clone(),
             reason: refusal.reason.into(),
         };
-        self.note(now_ms, peer, subject, &refusal.reason.to_string());
+        self.record(now_ms, peer, subject, &refusal.reason.to_string());
     }
 
     /// Records the end of a session, if the peer's behaviour or identity caused it.
-    pub(super) fn note_end(&mut self, now_ms: u64, peer: &PeerInfo, reason: &Reason) {
-        if let Some(subject) = Subject::of(reason) {
-            self.note(now_ms, peer, subject, &reason.to_string());
+    pub(super) fn record_session_end(&mut self, now_ms: u64, peer: &PeerInfo, reason: &Reason) {
+        if let Some(subject) = RefusalKey::of(reason) {
+            self.record(now_ms, peer, subject, &reason.to_string());
         }
     }
 
-    fn note(&mut self, now_ms: u64, peer: &PeerInfo, subject: Subject, message: &str) {
+    fn record(&mut self, now_ms: u64, peer: &PeerInfo, subject: RefusalKey, message: &str) {
         *self.totals.entry(subject.reason).or_default() += 1;
         let message = clipped(message);
         let key = peer.key;
         let rows = self.rows.entry(key).or_default();
-        if let Some(mut row) = rows.iter().position(|row| subject.is_of(row)).and_then(|at| rows.remove(at)) {
+        if let Some(mut row) = rows.iter().position(|row| subject.matches(row)).and_then(|at| rows.remove(at))
+        {
             row.times += 1;
             (row.last_ms, row.message) = (now_ms, message);
             rows.push_back(row);
             return;
         }
-        let Subject { author, scope, document, reason } = subject;
+        let RefusalKey { author, scope, document, reason } = subject;
         let first_ms = now_ms;
         let last_ms = now_ms;
         let peer = peer.clone();
         let times = 1;
-        rows.push_back(Refused { first_ms, last_ms, times, peer, author, scope, document, reason, message });
+        rows.push_back(RefusalRow {
+            first_ms,
+            last_ms,
+            times,
+            peer,
+            author,
+            scope,
+            document,
+            reason,
+            message,
+        });
         self.count += 1;
         let is_full = rows.len() > ROWS_PER_PEER_MAX;
         let shortened = if is_full { Some(key) } else { self.fullest().filter(|_| self.count > ROWS_MAX) };
@@ -166,7 +180,7 @@ impl RefusedLog {
 
     /// Returns the peer with the most rows. Ties go to the peer with the oldest row.
     fn fullest(&self) -> Option<Author> {
-        let weight = |rows: &VecDeque<Refused>| (rows.len(), Reverse(rows.front().map(|row| row.last_ms)));
+        let weight = |rows: &VecDeque<RefusalRow>| (rows.len(), Reverse(rows.front().map(|row| row.last_ms)));
         self.rows.iter().max_by_key(|(_, rows)| weight(rows)).map(|(key, _)| *key)
     }
 
@@ -182,7 +196,7 @@ impl RefusedLog {
     }
 }
 
-impl Subject {
+impl RefusalKey {
     /// Classifies the reason why a session ended. Returns `None` if the peer is not at fault.
     fn of(reason: &Reason) -> Option<Self> {
         let mut author = None;
@@ -190,7 +204,7 @@ impl Subject {
         let reason = match reason {
             Reason::Violation(violation) => match violation {
                 Violation::Signature { author: claimed, scope } => {
-                    author = Some(Claimed { author: *claimed, is_proven: false });
+                    author = Some(ClaimedAuthor { author: *claimed, is_proven: false });
                     about.clone_from(scope);
                     RefusedFor::Signature
                 }
@@ -227,7 +241,7 @@ impl Subject {
         Some(Self { author, scope: about, document: None, reason })
     }
 
-    fn is_of(&self, row: &Refused) -> bool {
+    fn matches(&self, row: &RefusalRow) -> bool {
         let Self { author, scope, document, reason } = self;
         (row.reason, &row.author, &row.scope, &row.document) == (*reason, author, scope, document)
     }
@@ -310,11 +324,11 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_one_peer_pushes_out_nothing_of_another() {
+    fn flooding_peer_does_not_evict_rows_of_other_peers() {
         let mut log = RefusedLog::default();
-        log.note_end(1, &peer(1), &outside(0));
+        log.record_session_end(1, &peer(1), &outside(0));
         for number in 0..100_000 {
-            log.note_end(2 + number as u64, &peer(2), &outside(number));
+            log.record_session_end(2 + number as u64, &peer(2), &outside(number));
         }
         let rows = log.rows();
         assert_eq!(rows.len(), 1 + ROWS_PER_PEER_MAX);
@@ -329,9 +343,9 @@ mod tests {
     fn repeated_refusals_are_counted_and_those_without_a_fault_of_the_peer_are_not_listed() {
         let mut log = RefusedLog::default();
         for now_ms in 1..=1_000 {
-            log.note_end(now_ms, &peer(1), &Reason::Revoked);
-            log.note_end(now_ms, &peer(1), &Reason::Stopping);
-            log.note_end(now_ms, &peer(1), &Reason::Peer("the peer said: x".to_owned()));
+            log.record_session_end(now_ms, &peer(1), &Reason::Revoked);
+            log.record_session_end(now_ms, &peer(1), &Reason::Stopping);
+            log.record_session_end(now_ms, &peer(1), &Reason::Peer("the peer said: x".to_owned()));
         }
         let rows = log.rows();
         assert_eq!(rows.len(), 1);
@@ -340,12 +354,12 @@ mod tests {
     }
 
     #[test]
-    fn many_peers_share_the_rows_and_a_message_has_an_end() {
+    fn total_rows_and_message_length_are_bounded() {
         let mut log = RefusedLog::default();
         for number in 0..600 {
-            log.note_end(u64::from(number), &peer(number), &outside(1));
+            log.record_session_end(u64::from(number), &peer(number), &outside(1));
             let long = Violation::Events("ä".repeat(100_000));
-            log.note_end(u64::from(number), &peer(number), &long.into());
+            log.record_session_end(u64::from(number), &peer(number), &long.into());
         }
         assert_eq!(log.rows().len(), ROWS_MAX);
         assert!(log.rows().iter().all(|row| row.message.len() <= MESSAGE_BYTES_MAX));

@@ -1,24 +1,27 @@
 //! Status that the engine reports: the state and lag of peers, conditions and counters.
 
-use driftless_core::ids::{Author, Boot};
+use driftless_core::ids::{Author, WriterEpoch};
 use driftless_core::name::Scope;
 
 use super::interest::{PeerInfo, SessionId};
 use super::presence::Lease;
+
+#[doc(hidden)]
+pub use crate::compat::proto_status::*;
 
 /// Maximum number of conditions that an engine keeps.
 pub(super) const CONDITIONS_MAX: usize = 64;
 
 /// An abnormal situation that the sync engine has detected and reports to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Condition {
+pub enum SyncCondition {
     /// A peer stores more of this node's own events than the local disk does. The disk was rolled back, and the events
     /// are being fetched.
     OwnHistoryRecovered {
         /// This node's key.
         author: Author,
         /// The writer epoch whose events were lost.
-        boot: Boot,
+        boot: WriterEpoch,
         /// The scope.
         scope: Scope,
         /// Number of lost events.
@@ -91,7 +94,7 @@ pub struct PeerStatus {
 
 /// Cumulative counters since the engine was created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct EngineCounters {
     /// Sessions ended for a protocol violation.
     pub violations: u64,
     /// New events accepted from peers.

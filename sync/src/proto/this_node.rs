@@ -4,7 +4,7 @@ use driftless_core::event::SCHEMA_VERSION;
 use driftless_core::name::Scope;
 
 use super::interest::{Interest, PeerInfo};
-use super::limits::Limits;
+use super::limits::EngineLimits;
 
 /// Lowest and highest protocol version that this release supports.
 pub const PROTOCOL_VERSIONS: (u32, u32) = (1, 1);
@@ -19,7 +19,7 @@ pub struct EngineConfig {
     /// The scopes that this node replicates.
     pub interest: Interest,
     /// Resource limits and timeouts.
-    pub limits: Limits,
+    pub limits: EngineLimits,
     /// Lowest and highest protocol version that this node offers.
     pub protocol: (u32, u32),
 }
@@ -27,7 +27,7 @@ pub struct EngineConfig {
 impl EngineConfig {
     /// Creates a configuration with this release's protocol versions and the default limits.
     pub fn new(local: PeerInfo, interest: Interest) -> Self {
-        Self { local, interest, limits: Limits::default(), protocol: PROTOCOL_VERSIONS }
+        Self { local, interest, limits: EngineLimits::default(), protocol: PROTOCOL_VERSIONS }
     }
 }
 
@@ -46,7 +46,7 @@ impl ThisNode {
         self.config.local.kind.is_hub()
     }
 
-    pub(crate) fn limits(&self) -> &Limits {
+    pub(crate) fn limits(&self) -> &EngineLimits {
         &self.config.limits
     }
 

@@ -7,7 +7,7 @@ use quinn::Connection;
 use tokio::time::sleep;
 
 /// Interval between liveness checks.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum idle timeout of a session, however often the node pings.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
 
@@ -19,8 +19,8 @@ const SILENCE_MIN: Duration = Duration::from_secs(10);
 pub struct Pulse {
     began: Instant,
     /// Time at which the peer was last seen, in milliseconds since `began`.
-    heard_ms: AtomicU64,
-    looks_max: u32,
+    last_seen_ms: AtomicU64,
+    silent_checks_max: u32,
 }
 
 impl Pulse {
@@ -28,9 +28,9 @@ impl Pulse {
     /// pings.
     #[expect(clippy::disallowed_methods, reason = "shell: says when a peer was heard")]
     pub fn new(ping_every: Duration) -> Self {
-        let looks = Self::silence_max(ping_every).as_millis().div_ceil(LOOK.as_millis());
-        let looks_max = u32::try_from(looks).unwrap_or(u32::MAX);
-        Self { began: Instant::now(), heard_ms: AtomicU64::new(0), looks_max }
+        let checks = Self::silence_max(ping_every).as_millis().div_ceil(CHECK_INTERVAL.as_millis());
+        let silent_checks_max = u32::try_from(checks).unwrap_or(u32::MAX);
+        Self { began: Instant::now(), last_seen_ms: AtomicU64::new(0), silent_checks_max }
     }
 
     /// Returns how long a peer may be silent. The session ends a few seconds later.
@@ -40,30 +40,30 @@ impl Pulse {
 
     /// Returns how long the peer has been silent.
     pub fn silent(&self) -> Duration {
-        self.began.elapsed().saturating_sub(Duration::from_millis(self.heard_ms.load(Ordering::Relaxed)))
+        self.began.elapsed().saturating_sub(Duration::from_millis(self.last_seen_ms.load(Ordering::Relaxed)))
     }
 
     /// Records that the peer was seen just now.
-    fn beat(&self) {
+    fn mark_seen(&self) {
         let heard_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.heard_ms.store(heard_ms, Ordering::Relaxed);
+        self.last_seen_ms.store(heard_ms, Ordering::Relaxed);
     }
 
     /// Watches a connection and returns once its peer has been silent for too long.
     ///
     /// It counts checks instead of measuring elapsed time, so that a suspended process does not time out its live peers
     /// when it resumes.
-    pub(super) async fn end(&self, connection: &Connection) {
+    pub(super) async fn wait_for_timeout(&self, connection: &Connection) {
         let mut known = 0;
-        let mut looks = 0;
-        while looks < self.looks_max {
-            sleep(LOOK).await;
-            let heard = frames_heard(connection);
+        let mut checks = 0;
+        while checks < self.silent_checks_max {
+            sleep(CHECK_INTERVAL).await;
+            let heard = frames_received(connection);
             if std::mem::replace(&mut known, heard) == heard {
-                looks += 1;
+                checks += 1;
             } else {
-                looks = 0;
-                self.beat();
+                checks = 0;
+                self.mark_seen();
             }
         }
     }
@@ -71,7 +71,7 @@ impl Pulse {
 
 /// Returns the number of received QUIC frames that show liveness. It counts authenticated frames, because anyone can
 /// forge datagrams.
-fn frames_heard(connection: &Connection) -> u64 {
+fn frames_received(connection: &Connection) -> u64 {
     let heard = connection.stats().frame_rx;
     heard.acks + heard.ping + heard.stream
 }

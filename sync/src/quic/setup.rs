@@ -18,7 +18,7 @@ use quinn::{
     TransportConfig, VarInt,
 };
 
-use super::Side;
+use super::ConnectionSide;
 
 /// Default idle time after which a dialler pings. Pings also keep NAT mappings open.
 pub const PING_EVERY: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ const ID_BYTES: (usize, usize) = (6, 2);
 /// Returns the server side of QUIC with this system's limits, for a rustls configuration.
 pub fn server_config(tls: rustls::ServerConfig) -> Result<ServerConfig, NoInitialCipherSuite> {
     let mut config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls)?));
-    config.transport_config(Arc::new(transport(Side::Accepted, PING_EVERY)));
+    config.transport_config(Arc::new(transport(ConnectionSide::Accepted, PING_EVERY)));
     config.max_incoming(1_024);
     Ok(config)
 }
@@ -40,19 +40,19 @@ pub fn server_config(tls: rustls::ServerConfig) -> Result<ServerConfig, NoInitia
 /// Returns the client side of QUIC with this system's limits, for a rustls configuration.
 pub fn client_config(tls: rustls::ClientConfig) -> Result<ClientConfig, NoInitialCipherSuite> {
     let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
-    config.transport_config(Arc::new(transport(Side::Dialled, PING_EVERY)));
+    config.transport_config(Arc::new(transport(ConnectionSide::Dialled, PING_EVERY)));
     Ok(config)
 }
 
 /// Returns the limits of a connection whose dialler pings after an idle time of `ping_every`.
 ///
 /// The acceptor waits a little longer, so it pings only if the dialler does so less often.
-pub fn transport(side: Side, ping_every: Duration) -> TransportConfig {
+pub fn transport(side: ConnectionSide, ping_every: Duration) -> TransportConfig {
     let mut transport = TransportConfig::default();
     let idle = IdleTimeout::try_from(IDLE_TIMEOUT.max(ping_every.saturating_mul(3)));
     let ping_every = match side {
-        Side::Dialled => ping_every,
-        Side::Accepted => ping_every.mul_f64(1.2),
+        ConnectionSide::Dialled => ping_every,
+        ConnectionSide::Accepted => ping_every.mul_f64(1.2),
     };
     transport
         // A timeout that the format cannot represent means no timeout.
@@ -80,7 +80,7 @@ pub fn endpoint_config(secret: &[u8; 32], run: [u8; 16]) -> EndpointConfig {
     let ids = key("driftless 2026 quic connection ids");
     let given = Arc::new(AtomicU64::new(0));
     config
-        .cid_generator(move || Box::new(Ids { key: ids, run, given: Arc::clone(&given) }))
+        .cid_generator(move || Box::new(KeyedConnectionIds { key: ids, run, issued: Arc::clone(&given) }))
         // Packets read in one batch have the same timestamp, so any minimum interval would leave all but one without a
         // reset.
         .min_reset_interval(Duration::ZERO);
@@ -107,14 +107,14 @@ impl HmacKey for ResetKey {
 }
 
 /// Generates connection ids that the node still recognises after a restart, and that look random to others.
-struct Ids {
+struct KeyedConnectionIds {
     key: [u8; 32],
     run: [u8; 16],
     /// Number of issued ids.
-    given: Arc<AtomicU64>,
+    issued: Arc<AtomicU64>,
 }
 
-impl Ids {
+impl KeyedConnectionIds {
     fn id(&self, unique: &[u8]) -> [u8; ID_BYTES.0 + ID_BYTES.1] {
         let mut id = [0; ID_BYTES.0 + ID_BYTES.1];
         id[..ID_BYTES.0].copy_from_slice(unique);
@@ -123,9 +123,9 @@ impl Ids {
     }
 }
 
-impl ConnectionIdGenerator for Ids {
+impl ConnectionIdGenerator for KeyedConnectionIds {
     fn generate_cid(&mut self) -> ConnectionId {
-        let number = self.given.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+        let number = self.issued.fetch_add(1, Ordering::Relaxed).to_be_bytes();
         let unique = blake3::keyed_hash(&self.key, &[&self.run[..], &number].concat());
         ConnectionId::new(&self.id(&unique.as_bytes()[..ID_BYTES.0]))
     }

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deliveries_happen_when_they_were_recorded_and_again() {
+    fn deliveries_follow_the_recording_and_repeat() {
         let link = Capacity::of_deliveries(&[2, 2, 5, 10]).unwrap();
         assert_eq!(link.period_ms(), 10);
         assert_eq!(link.carried_at(0, 1), 2);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_hold_until_the_next() {
+    fn rate_applies_until_the_next_sample() {
         let link = Capacity::of_rates(&[(500, 1_000), (1_500, 0), (2_500, 10_000), (3_500, 7)]).unwrap();
         assert_eq!(link.period_ms(), 3_000);
         assert_eq!(link.carried_at(0, 500), 500);

@@ -5,7 +5,7 @@ pub(super) mod claims;
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::event::ChainId;
-use driftless_core::event::record::Record;
+use driftless_core::event::record::LogRecord;
 use driftless_core::ids::EventId;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
 use driftless_core::replica::{LabelSelector, Replica, check};
@@ -13,18 +13,18 @@ use driftless_core::store::FaultyStore;
 use serde_json::Value;
 
 use super::node::NodeId;
-use super::report::Broken;
-use super::work::{NAMESPACE, Release, VOID_VALUE};
-use super::world::{World, churn};
+use super::report::PropertyViolation;
+use super::work::{NAMESPACE, SimRelease, VOID_VALUE};
+use super::world::{SimWorld, churn};
 use crate::proto::frame::FRAME_BYTES_MAX;
 use crate::proto::{Interest, PeerState};
 
 /// Maximum bytes in one direction for a reconnect without new events.
-pub const GREETING_BYTES_MAX: u64 = 300;
+pub const HANDSHAKE_BYTES_MAX: u64 = 300;
 
 /// Checks that every node stores the same events as the first hub in the scopes of its interest.
-pub(crate) fn convergence(world: &World) -> Result<(), Broken> {
-    let differs = |detail: String| Err(Broken::new(world.elapsed_ms(), "convergence", detail));
+pub(crate) fn convergence(world: &SimWorld) -> Result<(), PropertyViolation> {
+    let differs = |detail: String| Err(PropertyViolation::new(world.elapsed_ms(), "convergence", detail));
     let Some(reference) = world.replica(0) else { return differs("node 0 is down".into()) };
     let everything: BTreeSet<Scope> = reference.scopes().cloned().collect();
     for id in (0..world.nodes.len()).filter(|id| !world.nodes[*id].is_off) {
@@ -54,13 +54,13 @@ pub(crate) fn convergence(world: &World) -> Result<(), Broken> {
 }
 
 /// Checks that equal events give equal views.
-pub(crate) fn views(world: &World, nodes_max: usize) -> Result<(), Broken> {
+pub(crate) fn views(world: &SimWorld, nodes_max: usize) -> Result<(), PropertyViolation> {
     let step = world.nodes.len().div_ceil(nodes_max).max(1);
-    let reference = world.replica(0).map(shown).unwrap_or_default();
+    let reference = world.replica(0).map(comparable_views).unwrap_or_default();
     for id in (0..world.nodes.len()).step_by(step) {
         let Some(replica) = world.replica(id) else { continue };
         let interest = world.nodes[id].interest();
-        let mut here = shown(replica);
+        let mut here = comparable_views(replica);
         here.retain(|document, _| interest.contains(&document.scope()));
         let expected: BTreeMap<&Document, &Value> =
             reference.iter().filter(|(document, _)| interest.contains(&document.scope())).collect();
@@ -72,14 +72,14 @@ pub(crate) fn views(world: &World, nodes_max: usize) -> Result<(), Broken> {
                 .map(|(document, view)| format!("{document}: {:?} instead of {view}", found.get(*document)))
                 .or_else(|| found.keys().find(|d| !expected.contains_key(*d)).map(ToString::to_string));
             let detail = format!("node {id}: {}", wrong.unwrap_or_default());
-            return Err(Broken::new(world.elapsed_ms(), "views", detail));
+            return Err(PropertyViolation::new(world.elapsed_ms(), "views", detail));
         }
     }
     Ok(())
 }
 
 /// Checks that every hub stores all acknowledged writes. Returns the number of writes.
-pub(crate) fn acknowledged(world: &World) -> Result<u64, Broken> {
+pub(crate) fn acknowledged(world: &SimWorld) -> Result<u64, PropertyViolation> {
     // The events of a decommissioned site are deleted with it.
     let is_closed = |scope: &Scope| {
         let closed = |site: &str| world.churn.closed.contains(&Scope::site(NAMESPACE, site));
@@ -95,9 +95,9 @@ pub(crate) fn acknowledged(world: &World) -> Result<u64, Broken> {
                     writes.document,
                     writes.event.short(),
                     writes.node,
-                    writes.at_ms - World::begin_ms()
+                    writes.at_ms - SimWorld::begin_ms()
                 );
-                return Err(Broken::new(world.elapsed_ms(), "acknowledged writes", detail));
+                return Err(PropertyViolation::new(world.elapsed_ms(), "acknowledged writes", detail));
             }
         }
     }
@@ -105,25 +105,25 @@ pub(crate) fn acknowledged(world: &World) -> Result<u64, Broken> {
 }
 
 /// Checks that no node stores a scope that is forbidden to it or outside its interest.
-pub(crate) fn interest(world: &World) -> Result<(), Broken> {
+pub(crate) fn interest(world: &SimWorld) -> Result<(), PropertyViolation> {
     for (id, node, running) in world.running() {
         let wanted = node.interest();
         let outside = |scope: &&Scope| match scope.kind() {
             _ if !node.kind.may_hold(scope) => true,
             // A node keeps entries that are no longer in its interest.
-            ScopeKind::Entries { .. } => node.release == Release::First,
+            ScopeKind::Entries { .. } => node.release == SimRelease::First,
             _ => !wanted.contains(scope) && !running.left_over.contains(scope),
         };
         if let Some(scope) = running.replica.scopes().find(outside) {
             let detail = format!("node {id} ({}) holds {scope}", node.kind);
-            return Err(Broken::new(world.elapsed_ms(), "interest", detail));
+            return Err(PropertyViolation::new(world.elapsed_ms(), "interest", detail));
         }
     }
     Ok(())
 }
 
 /// Checks that every node's log has each event after its dependencies.
-pub(crate) fn causality(world: &World, nodes_max: usize) -> Result<(), Broken> {
+pub(crate) fn causality(world: &SimWorld, nodes_max: usize) -> Result<(), PropertyViolation> {
     let step = world.nodes.len().div_ceil(nodes_max).max(1);
     for id in (0..world.nodes.len()).step_by(step) {
         let Some(replica) = world.replica(id) else { continue };
@@ -135,28 +135,28 @@ pub(crate) fn causality(world: &World, nodes_max: usize) -> Result<(), Broken> {
 }
 
 fn log_is_causal(
-    world: &World,
+    world: &SimWorld,
     id: NodeId,
     replica: &Replica<FaultyStore>,
     scope: &Scope,
-) -> Result<(), Broken> {
+) -> Result<(), PropertyViolation> {
     let broken = |detail: String| {
-        Broken::new(world.elapsed_ms(), "causality", format!("node {id}, {scope}: {detail}"))
+        PropertyViolation::new(world.elapsed_ms(), "causality", format!("node {id}, {scope}: {detail}"))
     };
     let mut seen: BTreeSet<EventId> = BTreeSet::new();
-    let mut places: BTreeMap<ChainId, u64> = BTreeMap::new();
+    let mut last_seqs: BTreeMap<ChainId, u64> = BTreeMap::new();
     let mut after = 0;
     let vector = replica.vector(scope);
     loop {
         let read = replica.log(scope, after, 1 << 20).map_err(|error| broken(error.to_string()))?;
         for entry in &read.entries {
             let record =
-                Record::decode(world.fleet, &entry.bytes).map_err(|error| broken(error.to_string()))?;
+                LogRecord::decode(world.fleet, &entry.bytes).map_err(|error| broken(error.to_string()))?;
             // Replicas drop events of fenced writer epochs on arrival.
             if record.chain().is_closing() || vector.is_closed(&record.chain()) {
                 continue;
             }
-            let place = places.entry(record.chain()).or_default();
+            let place = last_seqs.entry(record.chain()).or_default();
             // Beyond a fork, a replica keeps only the events that others depend on.
             let fork = vector.head(&record.chain()).and_then(|head| head.fork_place());
             if record.first_seq() > place.saturating_add(1)
@@ -169,7 +169,7 @@ fn log_is_causal(
                 )));
             }
             *place = record.last().seq.max(*place);
-            let Record::Group(group) = record else { continue };
+            let LogRecord::Group(group) = record else { continue };
             for item in group.items() {
                 seen.insert(item.id());
             }
@@ -188,12 +188,13 @@ fn log_is_causal(
 }
 
 /// Checks the stores of some nodes as `driftless fsck` does, by replaying each document from its log.
-pub(crate) fn stores(world: &World, nodes_max: usize) -> Result<(), Broken> {
+pub(crate) fn stores(world: &SimWorld, nodes_max: usize) -> Result<(), PropertyViolation> {
     let running: Vec<_> = world.running().collect();
     let first = world.totals.writes as usize;
     for (id, node, _) in running.iter().cycle().skip(first % running.len().max(1)).take(nodes_max) {
-        let broken =
-            |detail: String| Broken::new(world.elapsed_ms(), "stores", format!("node {id}: {detail}"));
+        let broken = |detail: String| {
+            PropertyViolation::new(world.elapsed_ms(), "stores", format!("node {id}: {detail}"))
+        };
         let checked = check(node.store().image(), node.identity.clone());
         if let Some(defect) = checked.map_err(|error| broken(error.to_string()))?.findings.first() {
             return Err(broken(format!("{defect:?}")));
@@ -203,20 +204,20 @@ pub(crate) fn stores(world: &World, nodes_max: usize) -> Result<(), Broken> {
 }
 
 /// Checks that no node shows a value of an unauthorised event.
-pub(crate) fn void(world: &World, nodes_max: usize) -> Result<(), Broken> {
+pub(crate) fn no_unauthorised_values(world: &SimWorld, nodes_max: usize) -> Result<(), PropertyViolation> {
     let step = world.nodes.len().div_ceil(nodes_max).max(1);
     for id in (0..world.nodes.len()).step_by(step) {
-        let views = world.replica(id).map(shown).unwrap_or_default();
+        let views = world.replica(id).map(comparable_views).unwrap_or_default();
         if let Some((document, _)) = views.iter().find(|(_, view)| view.to_string().contains(VOID_VALUE)) {
             let detail = format!("node {id} shows a void write in {document}");
-            return Err(Broken::new(world.elapsed_ms(), "void", detail));
+            return Err(PropertyViolation::new(world.elapsed_ms(), "void", detail));
         }
     }
     Ok(())
 }
 
 /// Checks that the data in flight to each peer stays within its window.
-pub(crate) fn bounded_queues(world: &World) -> Result<(), Broken> {
+pub(crate) fn bounded_queues(world: &SimWorld) -> Result<(), PropertyViolation> {
     for (id, _, running) in world.running() {
         let window = running.engine.node.config.limits.window_bytes;
         let scopes = running.replica.scopes().count();
@@ -232,7 +233,7 @@ pub(crate) fn bounded_queues(world: &World) -> Result<(), Broken> {
                     queue.in_flight_bytes(),
                     queue.in_flight().len()
                 );
-                return Err(Broken::new(world.elapsed_ms(), "bounded queues", detail));
+                return Err(PropertyViolation::new(world.elapsed_ms(), "bounded queues", detail));
             }
         }
     }
@@ -240,7 +241,7 @@ pub(crate) fn bounded_queues(world: &World) -> Result<(), Broken> {
 }
 
 /// Checks that after convergence every connected peer is reported as in sync, with no events outstanding.
-pub(crate) fn status(world: &World) -> Result<(), Broken> {
+pub(crate) fn status(world: &SimWorld) -> Result<(), PropertyViolation> {
     for (id, _, running) in world.running() {
         for peer in running.engine.peers().iter().filter(|peer| peer.session.is_some()) {
             if peer.state != PeerState::InSync || peer.lag_events != 0 {
@@ -254,7 +255,7 @@ pub(crate) fn status(world: &World) -> Result<(), Broken> {
                     "node {id} says of {}: {:?}, behind by {} in {lacking:?}",
                     peer.peer.kind, peer.state, peer.lag_events
                 );
-                return Err(Broken::new(world.elapsed_ms(), "status", detail));
+                return Err(PropertyViolation::new(world.elapsed_ms(), "status", detail));
             }
         }
     }
@@ -262,7 +263,7 @@ pub(crate) fn status(world: &World) -> Result<(), Broken> {
 }
 
 /// Checks that every hub knows of each site whether it is connected, and to which hub.
-pub(crate) fn presence(world: &World) -> Result<(), Broken> {
+pub(crate) fn presence(world: &SimWorld) -> Result<(), PropertyViolation> {
     let mut connected: BTreeMap<Scope, BTreeSet<String>> = BTreeMap::new();
     for (_, node, running) in world.running().filter(|(_, node, _)| node.kind.is_hub()) {
         let live = running.engine.sessions.values().filter(|session| session.is_live());
@@ -286,7 +287,7 @@ pub(crate) fn presence(world: &World) -> Result<(), Broken> {
                     node.kind,
                     connected.get(site)
                 );
-                return Err(Broken::new(world.elapsed_ms(), "presence", detail));
+                return Err(PropertyViolation::new(world.elapsed_ms(), "presence", detail));
             }
         }
     }
@@ -294,7 +295,7 @@ pub(crate) fn presence(world: &World) -> Result<(), Broken> {
 }
 
 /// Checks that exactly one node of each site has an uplink. The nodes of a site must all reach each other.
-pub(crate) fn uplinks(world: &World) -> Result<(), Broken> {
+pub(crate) fn uplinks(world: &SimWorld) -> Result<(), PropertyViolation> {
     let mut holders: BTreeMap<Scope, BTreeSet<NodeId>> = BTreeMap::new();
     for (id, node, running) in world.running() {
         if let Some(site) = node.kind.own_scope() {
@@ -306,25 +307,28 @@ pub(crate) fn uplinks(world: &World) -> Result<(), Broken> {
         None => Ok(()),
         Some((site, holders)) => {
             let detail = format!("{site} has uplinks at nodes {holders:?}");
-            Err(Broken::new(world.elapsed_ms(), "uplinks", detail))
+            Err(PropertyViolation::new(world.elapsed_ms(), "uplinks", detail))
         }
     }
 }
 
 /// Checks that idle engines have sent no frames and read no log since `before`.
-pub(crate) fn idle_work(world: &World, before: &BTreeMap<NodeId, (u64, u64)>) -> Result<(), Broken> {
+pub(crate) fn idle_work(
+    world: &SimWorld,
+    before: &BTreeMap<NodeId, (u64, u64)>,
+) -> Result<(), PropertyViolation> {
     for (id, spent) in work_so_far(world) {
         if before.get(&id).is_some_and(|before| *before != spent) {
             let detail =
                 format!("node {id} went from {:?} to {spent:?} (frames, bytes read)", before.get(&id));
-            return Err(Broken::new(world.elapsed_ms(), "idle work", detail));
+            return Err(PropertyViolation::new(world.elapsed_ms(), "idle work", detail));
         }
     }
     Ok(())
 }
 
 /// Returns the frames sent in live sessions and the bytes of log read, by node.
-pub(crate) fn work_so_far(world: &World) -> BTreeMap<NodeId, (u64, u64)> {
+pub(crate) fn work_so_far(world: &SimWorld) -> BTreeMap<NodeId, (u64, u64)> {
     world
         .running()
         .map(|(id, _, running)| {
@@ -335,7 +339,7 @@ pub(crate) fn work_so_far(world: &World) -> BTreeMap<NodeId, (u64, u64)> {
 }
 
 /// Returns every view of a replica, without the fields that depend on the replica's own log.
-fn shown(replica: &Replica<FaultyStore>) -> BTreeMap<Document, Value> {
+fn comparable_views(replica: &Replica<FaultyStore>) -> BTreeMap<Document, Value> {
     let mut views = BTreeMap::new();
     for kind in Kind::ALL.into_iter().chain([Kind::Entry]) {
         for document in replica.names(kind, None, &LabelSelector::default()) {

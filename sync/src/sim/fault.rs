@@ -2,7 +2,7 @@
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FaultKind {
     Break,
     Partition,
     RegionPartition,

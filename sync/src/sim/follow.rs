@@ -14,7 +14,7 @@ const FOLLOWED_MAX: usize = 1_024;
 
 /// A tracked change that some nodes still lack.
 #[derive(Debug)]
-pub(crate) struct Followed {
+pub(crate) struct PropagatingChange {
     pub(crate) chain: ChainId,
     pub(crate) seq: u64,
     /// Time at which the change was durable on its first node.
@@ -26,18 +26,18 @@ pub(crate) struct Followed {
 
 /// Tracks changes that are still propagating, and records their latencies.
 #[derive(Debug, Default)]
-pub(crate) struct Follower {
-    under_way: BTreeMap<Scope, Vec<Followed>>,
+pub(crate) struct PropagationTracker {
+    in_progress: BTreeMap<Scope, Vec<PropagatingChange>>,
     followed: usize,
     /// Latency from the origin to each other node for every change, in order of arrival.
     took_ms: BTreeMap<Audience, Vec<u64>>,
 }
 
-impl Follower {
-    pub(crate) fn follow(&mut self, scope: Scope, change: Followed) {
+impl PropagationTracker {
+    pub(crate) fn follow(&mut self, scope: Scope, change: PropagatingChange) {
         if self.followed < FOLLOWED_MAX && !change.lacking.is_empty() {
             self.followed += 1;
-            self.under_way.entry(scope).or_default().push(change);
+            self.in_progress.entry(scope).or_default().push(change);
         }
     }
 
@@ -50,11 +50,11 @@ impl Follower {
         scopes: &BTreeSet<Scope>,
         (now, away_until): (u64, u64),
     ) {
-        if self.under_way.is_empty() {
+        if self.in_progress.is_empty() {
             return;
         }
         for scope in scopes {
-            let Some(changes) = self.under_way.get_mut(scope) else { continue };
+            let Some(changes) = self.in_progress.get_mut(scope) else { continue };
             let held = replica.vector(scope);
             for change in changes.iter_mut().filter(|change| held.covers(&change.chain, change.seq)) {
                 if change.lacking.remove(&node) {
@@ -64,10 +64,10 @@ impl Follower {
             }
             changes.retain(|change| !change.lacking.is_empty());
             if changes.is_empty() {
-                self.under_way.remove(scope);
+                self.in_progress.remove(scope);
             }
         }
-        self.followed = self.under_way.values().map(Vec::len).sum();
+        self.followed = self.in_progress.values().map(Vec::len).sum();
     }
 
     /// Returns the propagation latencies measured for an audience, in milliseconds.
@@ -76,7 +76,7 @@ impl Follower {
     }
 
     /// Returns the number of tracked changes that have not reached their whole audience.
-    pub(crate) fn under_way(&self) -> usize {
+    pub(crate) fn in_progress(&self) -> usize {
         self.followed
     }
 }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use super::capacity::Capacity;
 use super::node::NodeId;
 use super::random::Random;
-use super::scenario::{Faults, Link, Rate};
+use super::scenario::{LinkProperties, Rate, ScenarioFaults};
 use crate::proto::SessionId;
 
 /// One end of a connection.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct End {
+pub(crate) struct ConnectionEnd {
     pub(crate) node: NodeId,
     pub(crate) session: SessionId,
     /// Whether this end still considers the connection open.
@@ -25,11 +25,11 @@ pub(crate) struct End {
 
 /// A connection between two nodes.
 #[derive(Debug)]
-pub(crate) struct Connection {
-    pub(crate) ends: [End; 2],
+pub(crate) struct SimConnection {
+    pub(crate) ends: [ConnectionEnd; 2],
     latency_ms: u64,
     jitter_ms: u64,
-    lines: Lines,
+    lines: LinkCapacities,
     faulty: bool,
     /// Frames that wait for the end of a partition.
     stalled: Vec<(usize, Vec<u8>)>,
@@ -38,13 +38,13 @@ pub(crate) struct Connection {
 
 /// Capacity of the two directions of a connection, the dialler's first.
 #[derive(Debug)]
-enum Lines {
+enum LinkCapacities {
     Constant(u64),
     /// The recordings, and the time in them at which the connection started.
     Recorded([Arc<Capacity>; 2], u64),
 }
 
-impl Lines {
+impl LinkCapacities {
     fn draw(rate: &Rate, random: &mut Random) -> Self {
         match rate {
             Rate::Constant(bytes_per_second) => Self::Constant((*bytes_per_second).max(1)),
@@ -88,8 +88,8 @@ fn is_blocked(partitions: &BTreeMap<u64, Partition>, from: NodeId, to: NodeId) -
 
 /// All connections and partitions.
 #[derive(Debug, Default)]
-pub(crate) struct Network {
-    pub(crate) connections: BTreeMap<u64, Connection>,
+pub(crate) struct SimNetwork {
+    pub(crate) connections: BTreeMap<u64, SimConnection>,
     pub(crate) by_session: BTreeMap<(NodeId, SessionId), (u64, usize)>,
     pub(crate) partitions: BTreeMap<u64, Partition>,
     next: u64,
@@ -103,7 +103,7 @@ pub(crate) struct Arrival {
     pub(crate) bytes: Vec<u8>,
 }
 
-impl Network {
+impl SimNetwork {
     /// Returns whether two nodes can reach each other.
     pub(crate) fn reachable(&self, a: NodeId, b: NodeId) -> bool {
         self.reaches(a, b) && self.reaches(b, a)
@@ -118,14 +118,14 @@ impl Network {
     pub(crate) fn open(
         &mut self,
         nodes: [NodeId; 2],
-        link: &Link,
-        faults: &Faults,
+        link: &LinkProperties,
+        faults: &ScenarioFaults,
         random: &mut Random,
         now: u64,
     ) -> u64 {
         self.next += 1;
         let id = self.next;
-        let end = |side: usize| End {
+        let end = |side: usize| ConnectionEnd {
             node: nodes[side],
             session: SessionId(id * 2 + side as u64),
             open: true,
@@ -136,12 +136,12 @@ impl Network {
         for (side, end) in ends.iter().enumerate() {
             self.by_session.insert((end.node, end.session), (id, side));
         }
-        let connection = Connection {
+        let connection = SimConnection {
             ends,
             latency_ms: random.within(link.latency_ms.clone()),
             faulty: random.chance(faults.faulty_links_per_mille),
             jitter_ms: link.jitter_ms,
-            lines: Lines::draw(&link.rate, random),
+            lines: LinkCapacities::draw(&link.rate, random),
             stalled: vec![],
             stalled_since: None,
         };
@@ -154,7 +154,7 @@ impl Network {
         &mut self,
         (id, from): (u64, usize),
         bytes: Vec<u8>,
-        faults: &Faults,
+        faults: &ScenarioFaults,
         random: &mut Random,
         now: u64,
     ) -> Vec<Arrival> {
@@ -210,7 +210,7 @@ impl Network {
     /// Closes one end of a connection. The connection disappears once both ends are closed.
     ///
     /// Returns the other end if it is still open, with the earliest time at which it can notice.
-    pub(crate) fn close(&mut self, id: u64, side: usize) -> Option<(End, u64)> {
+    pub(crate) fn close(&mut self, id: u64, side: usize) -> Option<(ConnectionEnd, u64)> {
         let connection = self.connections.get_mut(&id)?;
         connection.ends[side].open = false;
         let end = connection.ends[side];

@@ -1,12 +1,12 @@
 //! Checks that an empty replica can be bootstrapped from any node's log.
 
-use driftless_core::ids::Boot;
+use driftless_core::ids::WriterEpoch;
 use driftless_core::name::Scope;
-use driftless_core::replica::{Config, Replica};
+use driftless_core::replica::{Replica, ReplicaConfig};
 use driftless_core::store::MemoryStore;
 
-use super::report::Broken;
-use super::world::World;
+use super::report::PropertyViolation;
+use super::world::SimWorld;
 
 /// Number of nodes that serve a new replica. They are evenly spread.
 const NODES_ASKED: usize = 6;
@@ -21,13 +21,14 @@ const PASSES_MAX: usize = 3;
 const READ_BYTES: usize = 64 << 10;
 
 /// Checks that a new replica accepts all events of a scope in a node's log, as in a session.
-pub(crate) fn are_served(world: &World) -> Result<(), Broken> {
+pub(crate) fn are_served(world: &SimWorld) -> Result<(), PropertyViolation> {
     let step = world.nodes.len().div_ceil(NODES_ASKED).max(1);
     for id in (0..world.nodes.len()).step_by(step) {
         let Some(replica) = world.replica(id) else { continue };
-        let broken =
-            |detail: String| Broken::new(world.elapsed_ms(), "newcomers", format!("node {id}: {detail}"));
-        let config = Config { boot: Boot::default(), ..world.nodes[id].identity.clone() };
+        let broken = |detail: String| {
+            PropertyViolation::new(world.elapsed_ms(), "newcomers", format!("node {id}: {detail}"))
+        };
+        let config = ReplicaConfig { boot: WriterEpoch::default(), ..world.nodes[id].identity.clone() };
         let newcomer = Replica::open(MemoryStore::new(), config);
         let mut newcomer = newcomer.map_err(|error| broken(error.to_string()))?;
         let others: Vec<Scope> =
@@ -38,7 +39,7 @@ pub(crate) fn are_served(world: &World) -> Result<(), Broken> {
             let mut lacks = u64::MAX;
             for _ in 0..PASSES_MAX {
                 if lacks > 0 {
-                    take(replica, &mut newcomer, scope).map_err(&broken)?;
+                    copy_scope(replica, &mut newcomer, scope).map_err(&broken)?;
                     lacks = replica.vector(scope).missing_in(&newcomer.vector(scope));
                 }
             }
@@ -50,7 +51,7 @@ pub(crate) fn are_served(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-fn take(
+fn copy_scope(
     from: &Replica<impl driftless_core::store::Store>,
     newcomer: &mut Replica<MemoryStore>,
     scope: &Scope,

@@ -3,48 +3,48 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::event::ChainId;
-use driftless_core::event::version_vector::Vector;
-use driftless_core::ids::{Author, Boot, EventId};
+use driftless_core::event::version_vector::VersionVector;
+use driftless_core::ids::{Author, EventId, WriterEpoch};
 use driftless_core::name::{Document, Scope};
-use driftless_core::replica::{Config, OpenError, Replica};
+use driftless_core::replica::{OpenError, Replica, ReplicaConfig};
 use driftless_core::store::{FailureRates, FaultyStore};
 
-use super::report::Cost;
-use super::work::Release;
-use crate::proto::{Engine, EngineConfig, Interest, Limits, PeerInfo, PeerKind};
+use super::report::HubCost;
+use super::work::SimRelease;
+use crate::proto::{EngineConfig, EngineLimits, Interest, PeerInfo, PeerKind, SyncEngine};
 
 /// Index of a node in the world.
 pub(crate) type NodeId = usize;
 
 /// The version vectors of a disk, by scope.
-pub(crate) type Held = BTreeMap<Scope, Vector>;
+pub(crate) type DiskVectors = BTreeMap<Scope, VersionVector>;
 
 /// A machine with its disk. It may be running or stopped.
-pub(crate) struct Node {
+pub(crate) struct SimNode {
     pub(crate) kind: PeerKind,
     /// Fleet and key of the node. A copy has those of its original.
-    pub(crate) identity: Config,
+    pub(crate) identity: ReplicaConfig,
     author: Author,
-    pub(crate) uplinks: Vec<Uplink>,
-    pub(crate) running: Option<Running>,
+    pub(crate) uplinks: Vec<SimUplink>,
+    pub(crate) running: Option<RunningSimNode>,
     /// The data that survives while the node is stopped.
     pub(crate) disk: FaultyStore,
     /// An older state of the disk, with its version vectors.
-    pub(crate) image: Option<(Held, FaultyStore)>,
+    pub(crate) image: Option<(DiskVectors, FaultyStore)>,
     /// The version vectors of the disk while the node is stopped.
-    pub(crate) at_rest: Held,
+    pub(crate) at_rest: DiskVectors,
     /// Number of times that the node has lost durable data, for example because its disk was rolled back.
-    pub(crate) forgot: u32,
+    pub(crate) data_losses: u32,
     pub(crate) skew_ms: i64,
-    pub(crate) release: Release,
+    pub(crate) release: SimRelease,
     /// The machine is switched off, and no supervisor starts it.
     pub(crate) is_off: bool,
     /// Whether another machine has run with this one's key and writer epoch.
     pub(crate) is_forked: bool,
     /// The node has no links until this time.
-    pub(crate) away_until: u64,
+    pub(crate) offline_until: u64,
     /// Accumulated costs from before the node's last start.
-    past: Cost,
+    past: HubCost,
     /// The scopes that the node wants at its start.
     pub(crate) first_interest: Interest,
     /// Counter that grows with every start and crash, so that steps scheduled before a restart are ignored.
@@ -53,7 +53,7 @@ pub(crate) struct Node {
 
 /// An outgoing connection that the node keeps open, with its dial targets and backoff state.
 #[derive(Clone)]
-pub(crate) struct Uplink {
+pub(crate) struct SimUplink {
     pub(crate) targets: Vec<NodeId>,
     pub(crate) next: usize,
     pub(crate) attempts: u32,
@@ -63,19 +63,19 @@ pub(crate) struct Uplink {
 }
 
 /// In-memory state of a running node, which a crash destroys.
-pub(crate) struct Running {
+pub(crate) struct RunningSimNode {
     pub(crate) replica: Replica<FaultyStore>,
-    pub(crate) engine: Engine,
+    pub(crate) engine: SyncEngine,
     pub(crate) wake_at: Option<u64>,
     pub(crate) commit_due: bool,
     /// Writes that are not acknowledged yet.
-    pub(crate) written: Vec<Written>,
+    pub(crate) written: Vec<StagedSimWrite>,
     /// Scopes that were on the disk at the start, and that the node has not wanted since.
     pub(crate) left_over: BTreeSet<Scope>,
 }
 
 /// A write that is not durable yet.
-pub(crate) struct Written {
+pub(crate) struct StagedSimWrite {
     pub(crate) document: Document,
     pub(crate) event: EventId,
     /// Number that distinguishes successive values in documents that a site writes about itself.
@@ -97,8 +97,8 @@ pub(crate) struct Acknowledged {
     pub(crate) writes: u64,
 }
 
-impl Node {
-    pub(crate) fn new(kind: PeerKind, identity: Config, skew_ms: i64) -> Self {
+impl SimNode {
+    pub(crate) fn new(kind: PeerKind, identity: ReplicaConfig, skew_ms: i64) -> Self {
         Self {
             first_interest: interest_of(&kind),
             kind,
@@ -108,14 +108,14 @@ impl Node {
             running: None,
             disk: FaultyStore::default(),
             image: None,
-            at_rest: Held::new(),
-            forgot: 0,
+            at_rest: DiskVectors::new(),
+            data_losses: 0,
             skew_ms,
-            release: Release::default(),
+            release: SimRelease::default(),
             is_off: false,
             is_forked: false,
-            away_until: 0,
-            past: Cost::default(),
+            offline_until: 0,
+            past: HubCost::default(),
             run: 0,
         }
     }
@@ -126,7 +126,7 @@ impl Node {
     }
 
     /// Returns the node's total cost across all restarts.
-    pub(crate) fn cost(&self) -> Cost {
+    pub(crate) fn cost(&self) -> HubCost {
         self.running.as_ref().map_or(self.past, |running| self.past.and(running.cost()))
     }
 
@@ -139,27 +139,33 @@ impl Node {
     }
 
     /// Starts the node from its disk. A failure leaves the disk unchanged.
-    pub(crate) fn start(&mut self, boot: Boot, limits: Limits) -> Result<(), OpenError> {
-        let config = Config { boot, ..self.identity.clone() };
+    pub(crate) fn start(&mut self, boot: WriterEpoch, limits: EngineLimits) -> Result<(), OpenError> {
+        let config = ReplicaConfig { boot, ..self.identity.clone() };
         let replica = Replica::open(self.disk.image(), config)?;
         self.disk = FaultyStore::default();
         let mut config = EngineConfig::new(self.info(false), self.first_interest.clone());
         config.protocol = self.release.protocol();
         config.limits = limits;
-        let mut engine = Engine::new(config);
+        let mut engine = SyncEngine::new(config);
         if let Interest::Scopes(scopes) = self.first_interest.clone() {
             engine.require_scopes(Box::new(move |_| scopes.clone()));
         }
         self.run += 1;
         let left_over =
             replica.scopes().filter(|scope| !self.first_interest.contains(scope)).cloned().collect();
-        self.running =
-            Some(Running { replica, engine, wake_at: None, commit_due: false, written: vec![], left_over });
+        self.running = Some(RunningSimNode {
+            replica,
+            engine,
+            wake_at: None,
+            commit_due: false,
+            written: vec![],
+            left_over,
+        });
         Ok(())
     }
 
     /// Returns the last sequence number of a chain that is on the node's disk.
-    pub(crate) fn holds(&self, scope: &Scope, chain: &ChainId) -> u64 {
+    pub(crate) fn stored_seq(&self, scope: &Scope, chain: &ChainId) -> u64 {
         match &self.running {
             Some(running) => running.replica.vector(scope).seq(chain),
             None => self.at_rest.get(scope).map_or(0, |vector| vector.seq(chain)),
@@ -184,7 +190,7 @@ impl Node {
     pub(crate) fn crash(&mut self) {
         self.past = self.cost();
         if let Some(running) = self.running.take() {
-            self.at_rest = running.held();
+            self.at_rest = running.durable_vectors();
             self.disk = running.replica.store().after_power_loss();
         }
         self.run += 1;
@@ -192,16 +198,16 @@ impl Node {
     }
 }
 
-impl Running {
+impl RunningSimNode {
     /// Returns the durable version vectors.
-    pub(crate) fn held(&self) -> Held {
+    pub(crate) fn durable_vectors(&self) -> DiskVectors {
         self.replica.scopes().map(|scope| (scope.clone(), self.replica.vector(scope))).collect()
     }
 
-    fn cost(&self) -> Cost {
+    fn cost(&self) -> HubCost {
         let counters = self.engine.counters();
         let reads = self.replica.store().reads();
-        Cost {
+        HubCost {
             frames: 0,
             bytes: 0,
             received: counters.events_accepted,

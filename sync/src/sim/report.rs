@@ -7,9 +7,12 @@ use driftless_core::store::StoreFault;
 
 use crate::proto::Footprint;
 
+#[doc(hidden)]
+pub use crate::compat::sim_report::*;
+
 /// A violated property.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broken {
+pub struct PropertyViolation {
     /// Virtual time of the violation.
     pub at_ms: u64,
     /// Name of the property.
@@ -18,7 +21,7 @@ pub struct Broken {
     pub detail: String,
 }
 
-impl Broken {
+impl PropertyViolation {
     pub(crate) fn new(at_ms: u64, property: &'static str, detail: impl Into<String>) -> Self {
         Self { at_ms, property, detail: detail.into() }
     }
@@ -26,16 +29,16 @@ impl Broken {
 
 /// A run with a violated property. It prints the command that repeats the run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct SimulationFailure {
     /// The scenario's name.
     pub scenario: String,
     /// The seed.
     pub seed: u64,
     /// The violated property.
-    pub broken: Broken,
+    pub broken: PropertyViolation,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for SimulationFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { scenario, seed, broken } = self;
         write!(
@@ -47,18 +50,18 @@ impl fmt::Display for Failure {
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for SimulationFailure {}
 
 /// Frames and their bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct FrameTraffic {
     /// Frames.
     pub frames: u64,
     /// Bytes of these frames.
     pub bytes: u64,
 }
 
-impl Traffic {
+impl FrameTraffic {
     pub(crate) fn note(&mut self, bytes: usize) {
         self.frames += 1;
         self.bytes += bytes as u64;
@@ -67,7 +70,7 @@ impl Traffic {
 
 /// The cost of sync for hubs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Cost {
+pub struct HubCost {
     /// Frames to and from edges.
     pub frames: u64,
     /// Bytes of these frames.
@@ -86,7 +89,7 @@ pub struct Cost {
     pub store_bytes_read: u64,
 }
 
-impl Cost {
+impl HubCost {
     /// Returns how often an event was received on average. The minimum is 1.
     pub fn times_received(&self) -> f64 {
         (self.received + self.received_again) as f64 / self.received.max(1) as f64
@@ -116,16 +119,16 @@ impl Cost {
 
 /// The cost for the hubs when all sites reconnected after an outage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Returned {
+pub struct ReconnectCost {
     /// Number of edges that reconnected.
     pub edges: u64,
     /// Cost from the first reconnection until convergence.
-    pub cost: Cost,
+    pub cost: HubCost,
 }
 
 /// The progress of a run at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Glance {
+pub struct SimulationProgress {
     /// Elapsed virtual time.
     pub virtual_ms: u64,
     /// Duration of the phase with work and faults.
@@ -148,9 +151,9 @@ pub struct Totals {
     /// Bytes of these frames.
     pub bytes: u64,
     /// Traffic between hubs and edges.
-    pub to_edges: Traffic,
+    pub to_edges: FrameTraffic,
     /// Traffic between hubs.
-    pub between_hubs: Traffic,
+    pub between_hubs: FrameTraffic,
     /// Opened connections.
     pub connections: u64,
     /// Writes.
@@ -198,7 +201,7 @@ impl Totals {
 
 /// Results of a simulation run in which every property held.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct SimulationReport {
     /// The scenario's name.
     pub scenario: String,
     /// The seed.
@@ -221,7 +224,7 @@ pub struct Report {
     /// Counters of the run.
     pub totals: Totals,
     /// Total cost for all hubs.
-    pub hubs: Cost,
+    pub hubs: HubCost,
     /// Peak memory of the sessions at any one hub.
     pub sessions_max: Footprint,
     /// Time until each node durably stored each tracked profile change, in milliseconds and in order of arrival.
@@ -231,7 +234,7 @@ pub struct Report {
     /// Number of tracked changes that did not reach their whole audience.
     pub not_arrived: usize,
     /// Cost for the hubs when the sites reconnected after an outage, if there was one.
-    pub returned: Option<Returned>,
+    pub returned: Option<ReconnectCost>,
     /// Hash of all simulated steps. It is equal for an equal scenario, seed and version of the software.
     pub trace: String,
 }

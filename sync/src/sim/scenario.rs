@@ -4,10 +4,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use driftless_core::replica::{CheckpointPolicy, ClosingPolicy};
+use driftless_core::replica::{CheckpointPolicy, EpochFencePolicy};
 use driftless_core::store::FailureRates;
 
 use super::capacity::Capacity;
+
+#[doc(hidden)]
+pub use crate::compat::sim_scenario::*;
 
 /// Parameters of one simulation: the fleet, its links, its workload and its faults. All times are virtual milliseconds.
 #[derive(Debug, Clone)]
@@ -36,29 +39,29 @@ pub struct Scenario {
     /// Interval between checks of properties during the phase with work and faults.
     pub step_ms: u64,
     /// Properties of connections.
-    pub links: Links,
+    pub links: ScenarioLinks,
     /// Writes of operators and sites.
-    pub work: Work,
+    pub work: ScenarioWorkload,
     /// Simulated faults.
-    pub faults: Faults,
+    pub faults: ScenarioFaults,
 }
 
 /// Properties of each kind of connection in a scenario.
 #[derive(Debug, Clone)]
-pub struct Links {
+pub struct ScenarioLinks {
     /// Connections between nodes of one site, and between hubs of one region.
-    pub within_region: Link,
+    pub within_region: LinkProperties,
     /// Connections between hubs of different regions.
-    pub between_regions: Link,
+    pub between_regions: LinkProperties,
     /// Connections between edges and hubs.
-    pub edges: Link,
+    pub edges: LinkProperties,
     /// Idle timeout, after which a silent connection ends.
     pub idle_timeout_ms: u64,
 }
 
 /// Properties of one kind of connection.
 #[derive(Debug, Clone)]
-pub struct Link {
+pub struct LinkProperties {
     /// Time from one end to the other, drawn once for each connection.
     pub latency_ms: Range<u64>,
     /// Largest addition to the latency of a frame.
@@ -87,7 +90,7 @@ pub struct Recording {
 
 /// Workload of a scenario, as mean times between writes. 0 means never.
 #[derive(Debug, Clone, Default)]
-pub struct Work {
+pub struct ScenarioWorkload {
     /// Interval between writes of operators, at any hub.
     pub operator_every_ms: u64,
     /// Interval between writes of sites, at any of their nodes.
@@ -97,7 +100,7 @@ pub struct Work {
     /// Policy by which sites write checkpoints, as edges do. `None` keeps all history.
     pub history: Option<CheckpointPolicy>,
     /// Policy by which nodes of sites fence their old writer epochs, as edges do. `None` fences none.
-    pub boots: Option<ClosingPolicy>,
+    pub boots: Option<EpochFencePolicy>,
     /// Interval between events that a site signs without authorisation.
     pub void_every_ms: u64,
     /// Maximum number of events in one burst of operator writes.
@@ -116,7 +119,7 @@ pub struct Work {
 
 /// Faults of a scenario, mostly as mean times between them. 0 means never.
 #[derive(Debug, Clone, Default)]
-pub struct Faults {
+pub struct ScenarioFaults {
     /// Interval between broken connections.
     pub break_every_ms: u64,
     /// Interval between partitions.
@@ -179,7 +182,7 @@ pub struct Outage {
 impl Scenario {
     /// Returns a small fleet at work on good links, without faults.
     pub fn calm(hubs: usize, sites: usize) -> Self {
-        let link = Link { latency_ms: 5..60, jitter_ms: 10, rate: Rate::Constant(10_000_000) };
+        let link = LinkProperties { latency_ms: 5..60, jitter_ms: 10, rate: Rate::Constant(10_000_000) };
         Self {
             name: "calm".into(),
             regions: 1,
@@ -192,20 +195,20 @@ impl Scenario {
             busy_ms: 20_000,
             settle_ms: 60_000,
             step_ms: 1_000,
-            links: Links {
+            links: ScenarioLinks {
                 within_region: link.clone(),
                 between_regions: link.clone(),
                 edges: link,
                 idle_timeout_ms: 15_000,
             },
-            work: Work {
+            work: ScenarioWorkload {
                 operator_every_ms: 400,
                 site_every_ms: 300,
                 void_every_ms: 5_000,
                 burst_max: 8,
-                ..Work::default()
+                ..ScenarioWorkload::default()
             },
-            faults: Faults::default(),
+            faults: ScenarioFaults::default(),
         }
     }
 
@@ -215,8 +218,8 @@ impl Scenario {
         scenario.name = "storm".into();
         scenario.busy_ms = 60_000;
         scenario.settle_ms = 180_000;
-        scenario.work.boots = Some(ClosingPolicy { boots_max: 1, boots_kept: 1 });
-        scenario.faults = Faults {
+        scenario.work.boots = Some(EpochFencePolicy { boots_max: 1, boots_kept: 1 });
+        scenario.faults = ScenarioFaults {
             break_every_ms: 1_500,
             partition_every_ms: 12_000,
             partition_ms: 25_000,
@@ -227,7 +230,7 @@ impl Scenario {
             faulty_frames_per_mille: 40,
             skew_ms: 3_600_000,
             cut_every_ms: 20_000,
-            ..Faults::default()
+            ..ScenarioFaults::default()
         };
         scenario
     }
@@ -272,21 +275,21 @@ impl Scenario {
         scenario.name = "churn".into();
         (scenario.nodes_per_site, scenario.hubs_alike) = (2, true);
         (scenario.step_ms, scenario.settle_ms) = (250, 180_000);
-        scenario.work = Work {
+        scenario.work = ScenarioWorkload {
             operator_every_ms: 700,
             site_every_ms: 350,
             history: Some(CheckpointPolicy { events_max: 4, bytes_max: 16 << 10 }),
-            boots: Some(ClosingPolicy { boots_max: 1, boots_kept: 1 }),
+            boots: Some(EpochFencePolicy { boots_max: 1, boots_kept: 1 }),
             burst_max: 3,
             ..scenario.work
         };
-        scenario.faults = Faults {
+        scenario.faults = ScenarioFaults {
             break_every_ms: 5_000,
             partition_every_ms: 30_000,
             partition_ms: 10_000,
             crash_every_ms: 8_000,
             skew_ms: 3_600_000,
-            ..Faults::default()
+            ..ScenarioFaults::default()
         };
         scenario
     }
@@ -308,7 +311,7 @@ impl Scenario {
     }
 
     /// Returns the properties of a connection between two nodes. Nodes are numbered with the hubs first.
-    pub(crate) fn link_between(&self, a: usize, b: usize) -> &Link {
+    pub(crate) fn link_between(&self, a: usize, b: usize) -> &LinkProperties {
         match (a < self.hubs, b < self.hubs) {
             (true, true) if self.region_of_hub(a) != self.region_of_hub(b) => &self.links.between_regions,
             (true, true) | (false, false) => &self.links.within_region,

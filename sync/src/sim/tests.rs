@@ -4,16 +4,16 @@ use std::ops::ControlFlow;
 
 use driftless_core::name::{Kind, Scope};
 use driftless_core::replica::{CheckpointPolicy, LabelSelector};
-use driftless_core::store::{Batch, Order, Store as _};
+use driftless_core::store::{ScanOrder, Store as _, WriteBatch};
 use driftless_core::testing;
 use serde_json::json;
 
 use super::node::NodeId;
 use super::world::{DOWN_MS, faults, reported_values};
 use super::*;
-use crate::proto::{CutTarget, Input};
+use crate::proto::{CutTarget, EngineInput};
 
-fn passes(scenario: &Scenario, seed: u64) -> Report {
+fn passes(scenario: &Scenario, seed: u64) -> SimulationReport {
     run(scenario, seed).unwrap_or_else(|failure| panic!("{failure}"))
 }
 
@@ -26,7 +26,7 @@ fn a_calm_fleet_converges() {
 
 #[test]
 fn checker_fails_if_sites_apply_every_stored_event() {
-    let mut world = World::new(&Scenario::storm(), &Churn::default(), 1);
+    let mut world = SimWorld::new(&Scenario::storm(), &Churn::default(), 1);
     world.complete_states.sites_apply_all = true;
     let failure = run_world(world, 1, &mut |_| {}).unwrap_err();
     assert_eq!(failure.broken.property, "complete states", "{failure}");
@@ -46,7 +46,7 @@ fn hubs_receive_each_event_close_to_once() {
         let calm = passes(&scenario, 1).totals;
         assert!(calm.hub_events > 1_000 && calm.received_per_event() <= 1.02, "{hubs} hubs: {calm:?}");
         let storm = Scenario::storm();
-        scenario.faults = Faults { copies: 0, faulty_links_per_mille: 0, ..storm.faults };
+        scenario.faults = ScenarioFaults { copies: 0, faulty_links_per_mille: 0, ..storm.faults };
         (scenario.busy_ms, scenario.settle_ms) = (storm.busy_ms, storm.settle_ms);
         let each: Vec<f64> =
             (1..=SEEDS).map(|seed| passes(&scenario, seed).totals.received_per_event()).collect();
@@ -62,14 +62,14 @@ fn wrong_presence_is_noticed() {
     checkers::presence(&world).unwrap();
     let running = world.nodes[0].running.as_mut().unwrap();
     let edge = running.engine.sessions.iter().find(|(_, session)| !session.is_hub()).map(|(id, _)| id);
-    let gone = Input::Closed { session: edge.unwrap(), reason: "unnoticed".into(), silent_ms: 0 };
+    let gone = EngineInput::Closed { session: edge.unwrap(), reason: "unnoticed".into(), silent_ms: 0 };
     running.engine.handle(world.now, gone, &mut running.replica, &mut vec![]).unwrap();
     assert_eq!(checkers::presence(&world).unwrap_err().property, "presence");
 }
 
 #[test]
 #[ignore = "second tier: large"]
-fn a_seed_is_a_run() {
+fn same_seed_gives_the_same_run() {
     let scenario = Scenario::storm();
     let first = passes(&scenario, 3);
     let second = passes(&scenario, 3);
@@ -97,14 +97,14 @@ fn a_site_of_several_nodes_survives_a_storm_with_checkpoints() {
 
 #[test]
 #[ignore = "second tier: large"]
-fn frequent_reports_of_sites_stay_short_at_every_node() {
+fn checkpoints_keep_history_of_frequent_site_reports_short() {
     const POLICY: CheckpointPolicy = CheckpointPolicy { events_max: 8, bytes_max: 16 << 10 };
     let mut scenario = Scenario::calm(2, 3);
     scenario.work.site_every_ms = 10;
     scenario.faults.crash_every_ms = 2_000;
     let longest = |history: Option<CheckpointPolicy>| {
-        let mut world = World::new(
-            &Scenario { work: Work { history, ..scenario.work.clone() }, ..scenario.clone() },
+        let mut world = SimWorld::new(
+            &Scenario { work: ScenarioWorkload { history, ..scenario.work.clone() }, ..scenario.clone() },
             &Churn::default(),
             7,
         );
@@ -125,7 +125,7 @@ fn frequent_reports_of_sites_stay_short_at_every_node() {
 }
 
 #[test]
-fn nodes_of_a_site_come_to_rest_with_one_uplink() {
+fn nodes_of_a_site_converge_on_one_uplink() {
     let mut scenario = Scenario::several_nodes();
     scenario.faults.copies = 0;
     for seed in 0..u64::from(testing::cases(3)) {
@@ -133,7 +133,7 @@ fn nodes_of_a_site_come_to_rest_with_one_uplink() {
         let moved = report.totals.closes.get("the uplink has moved");
         assert!(moved.is_some_and(|moved| *moved > 0), "{report:?}");
     }
-    let mut world = World::new(&scenario, &Churn::default(), 3);
+    let mut world = SimWorld::new(&scenario, &Churn::default(), 3);
     work_and_converge(&mut world, &mut |_| {}).unwrap();
     world.run_until(world.now + IDLE_MS).unwrap();
     checkers::uplinks(&world).unwrap();
@@ -188,12 +188,12 @@ fn regions_that_are_cut_off_and_hubs_that_fail_lose_nothing() {
     (scenario.regions, scenario.busy_ms) = (2, 120_000);
     scenario.work.machine_every_ms = 200;
     scenario.work.machines_per_followed = 4;
-    scenario.faults = Faults {
+    scenario.faults = ScenarioFaults {
         region_partition_every_ms: 30_000,
         partition_ms: 15_000,
         hub_failure_every_ms: 20_000,
         hub_failure_ms: 10_000,
-        ..Faults::default()
+        ..ScenarioFaults::default()
     };
     let report = passes(&scenario, 1);
     assert!(report.totals.faults["hub failures"] > 1 && report.totals.faults["partitions"] > 1);
@@ -206,18 +206,18 @@ fn regions_that_are_cut_off_and_hubs_that_fail_lose_nothing() {
 #[test]
 fn disks_that_lose_old_parts_of_their_logs_are_repaired_while_work_goes_on() {
     for seed in 0..u64::from(testing::cases(6)) {
-        let mut world = World::new(&Scenario::calm(3, 4), &Churn::default(), seed);
-        world.run_until(World::begin_ms() + 12_000).unwrap();
+        let mut world = SimWorld::new(&Scenario::calm(3, 4), &Churn::default(), seed);
+        world.run_until(SimWorld::begin_ms() + 12_000).unwrap();
         let mut lost = 0;
         for node in [1, 3, 2] {
-            lost += lose_first_runs(&mut world, node);
+            lost += lose_first_segments(&mut world, node);
             world.run_until(world.now + 9_000).unwrap();
-            keep_up(&mut world);
+            scrub_and_repair(&mut world);
         }
         assert!(lost > 3, "{lost}");
         work_and_converge(&mut world, &mut |_| {}).unwrap();
         for _ in 0..6 {
-            keep_up(&mut world);
+            scrub_and_repair(&mut world);
             world.run_until(world.now + 2_000).unwrap();
         }
         for (id, _, running) in world.running() {
@@ -228,7 +228,7 @@ fn disks_that_lose_old_parts_of_their_logs_are_repaired_while_work_goes_on() {
         let mended: u64 =
             world.running().map(|(_, _, running)| running.replica.scrub_counts().places_mended).sum();
         assert!(mended >= lost, "{mended} of {lost}");
-        let held = |world: &World, node: usize| {
+        let held = |world: &SimWorld, node: usize| {
             let replica = world.replica(node).unwrap();
             replica.scopes().map(|scope| replica.scrubbed(scope).map(|s| s.held)).collect::<Vec<_>>()
         };
@@ -239,11 +239,11 @@ fn disks_that_lose_old_parts_of_their_logs_are_repaired_while_work_goes_on() {
 
 /// Crashes a node and deletes the first segment of each scope that it stores completely. Returns the number of deleted
 /// segments.
-fn lose_first_runs(world: &mut World, node: usize) -> u64 {
+fn lose_first_segments(world: &mut SimWorld, node: usize) -> u64 {
     let reference = world.replica(0).unwrap();
     let held: Vec<_> = reference.scopes().map(|scope| (scope.clone(), reference.vector(scope))).collect();
     let running = world.nodes[node].running.as_mut().unwrap();
-    running.replica.settle().unwrap();
+    running.replica.flush_to_segments().unwrap();
     running.replica.flush_store().unwrap();
     let replica = &running.replica;
     let whole = held.iter().filter(|(scope, held)| replica.vector(scope).missing_in(held) == 0);
@@ -254,12 +254,12 @@ fn lose_first_runs(world: &mut World, node: usize) -> u64 {
     for scope in scopes {
         let start = format!("r{scope}\0");
         let end = format!("r{scope}\u{1}");
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         let mut first = |key: &[u8], _: &[u8]| {
             batch.delete(key);
             ControlFlow::Break(())
         };
-        disk.scan(start.as_bytes(), end.as_bytes(), Order::Ascending, &mut first).unwrap();
+        disk.scan(start.as_bytes(), end.as_bytes(), ScanOrder::Ascending, &mut first).unwrap();
         lost += batch.len() as u64;
         disk.apply(batch).unwrap();
     }
@@ -268,7 +268,7 @@ fn lose_first_runs(world: &mut World, node: usize) -> u64 {
 }
 
 /// Scrubs every store and requests missing events from peers, as daemons do continuously.
-fn keep_up(world: &mut World) {
+fn scrub_and_repair(world: &mut SimWorld) {
     for node in 0..world.nodes.len() {
         let now = world.now;
         let Some(running) = &mut world.nodes[node].running else { continue };
@@ -282,8 +282,8 @@ fn keep_up(world: &mut World) {
 }
 
 /// Returns a fleet that has just converged.
-fn converged() -> World {
-    let mut world = World::new(&Scenario::calm(2, 3), &Churn::default(), 5);
+fn converged() -> SimWorld {
+    let mut world = SimWorld::new(&Scenario::calm(2, 3), &Churn::default(), 5);
     work_and_converge(&mut world, &mut |_| {}).unwrap();
     check_everything(&world).unwrap();
     world
@@ -311,26 +311,26 @@ fn a_lost_write_is_noticed() {
 fn a_lost_value_of_a_site_is_noticed() {
     let mut world = converged();
     assert!(reported_values::are_shown(&world).unwrap() > 3);
-    let document = World::document(Kind::SiteStatus, "store-0001");
+    let document = SimWorld::document(Kind::SiteStatus, "store-0001");
     let chain = world.acknowledged.keys().next().unwrap().1;
-    world.values = reported_values::Values::default();
+    world.values = reported_values::AcknowledgedValues::default();
     world.values.note(&document, (4, 0), u64::MAX, (chain, 9));
     assert_eq!(reported_values::are_shown(&world).unwrap_err().property, "told values");
-    world.values.forgive(&document.scope(), &chain, 8);
+    world.values.exempt(&document.scope(), &chain, 8);
     assert_eq!(reported_values::are_shown(&world).unwrap(), 0, "the disk that had it went back in time");
 }
 
 /// The checker must not tolerate the loss because some other disk was rolled back.
 #[test]
-fn a_rolled_back_disk_excuses_what_it_lost_alone() {
+fn rollback_exempts_only_writes_that_the_rolled_back_disk_lost() {
     let mut world = converged();
     let (scope, chain) = world.acknowledged.keys().next().unwrap().clone();
     let told = world.acknowledged[&(scope.clone(), chain)].seq;
-    let lost = |world: &mut World, seq: u64| {
+    let lost = |world: &mut SimWorld, seq: u64| {
         world.acknowledged.get_mut(&(scope.clone(), chain)).unwrap().seq = seq;
         let image = world.nodes[1].running.as_ref().unwrap();
-        world.nodes[1].image = Some((image.held(), image.replica.store().image()));
-        faults::exempt_lost(world, 1, &node::Held::new());
+        world.nodes[1].image = Some((image.durable_vectors(), image.replica.store().image()));
+        faults::exempt_lost(world, 1, &node::DiskVectors::new());
         world.acknowledged[&(scope.clone(), chain)].seq
     };
     assert_eq!(lost(&mut world, told + 5), told + 5, "no disk had that");
@@ -347,15 +347,19 @@ fn events_of_a_stolen_key_have_no_effect_once_it_is_revoked() {
 fn the_effect_of_a_stolen_key_is_noticed() {
     let mut scenario = Scenario::calm(2, 3);
     scenario.faults.stolen_key_revoked_ms = Some(10_000);
-    let mut world = World::new(&scenario, &Churn::default(), 1);
-    world.run_until(World::begin_ms() + 9_000).unwrap();
-    assert_eq!(checkers::void(&world, 64).unwrap_err().property, "void", "it may sign until it is revoked");
+    let mut world = SimWorld::new(&scenario, &Churn::default(), 1);
+    world.run_until(SimWorld::begin_ms() + 9_000).unwrap();
+    assert_eq!(
+        checkers::no_unauthorised_values(&world, 64).unwrap_err().property,
+        "void",
+        "it may sign until it is revoked"
+    );
     work_and_converge(&mut world, &mut |_| {}).unwrap();
     check_everything(&world).unwrap();
 }
 
 #[test]
-fn a_scope_in_the_wrong_hands_is_noticed() {
+fn checker_detects_a_scope_at_an_unauthorised_node() {
     let mut world = converged();
     let scope = "sites/acme/store-0001".parse().unwrap();
     let read = world.replica(0).unwrap().log(&scope, 0, 1 << 20).unwrap();
@@ -371,10 +375,10 @@ fn work_in_an_idle_fleet_is_noticed() {
     let mut world = converged();
     world.run_until(world.now + IDLE_MS).unwrap();
     let before = checkers::work_so_far(&world);
-    let document = World::document(Kind::Site, "store-0001");
+    let document = SimWorld::document(Kind::Site, "store-0001");
     let patch = json!({"metadata": {"labels": {"tier": "noticed"}}});
     let change = driftless_core::replica::ChangeRequest::MergePatch(patch);
-    world.write(0, driftless_core::replica::Write::new(document, change, "ann", 1)).unwrap();
+    world.write(0, driftless_core::replica::DocumentWrite::new(document, change, "ann", 1)).unwrap();
     world.run_until(world.now + IDLE_MS).unwrap();
     assert_eq!(checkers::idle_work(&world, &before).unwrap_err().property, "idle work");
 }
@@ -383,7 +387,7 @@ fn work_in_an_idle_fleet_is_noticed() {
 #[test]
 fn an_engine_that_never_fetches_is_noticed() {
     let arrives = |fetches: bool| {
-        let mut world = World::new(&Scenario::calm(3, 2), &Churn::default(), 5);
+        let mut world = SimWorld::new(&Scenario::calm(3, 2), &Churn::default(), 5);
         if !fetches {
             world.limits.fetch_ms = u64::MAX / 4;
         }
@@ -393,10 +397,12 @@ fn an_engine_that_never_fetches_is_noticed() {
         let last = CutTarget::Named(world.nodes[2].kind.to_string());
         world.nodes[0].running.as_mut().unwrap().engine.cut(last, None, &mut outputs);
         world.carry_out(0, outputs).unwrap();
-        let document = World::document(Kind::Site, "store-0001");
+        let document = SimWorld::document(Kind::Site, "store-0001");
         let patch = json!({"metadata": {"labels": {"tier": "around"}}});
         let change = driftless_core::replica::ChangeRequest::MergePatch(patch);
-        world.write(0, driftless_core::replica::Write::new(document.clone(), change, "ann", 1)).unwrap();
+        world
+            .write(0, driftless_core::replica::DocumentWrite::new(document.clone(), change, "ann", 1))
+            .unwrap();
         world.run_until(world.now + IDLE_MS).unwrap();
         let digest = |node: usize| world.replica(node).unwrap().digest(&document.scope());
         assert_eq!(digest(0), digest(1), "the hub between them has it");
@@ -407,7 +413,7 @@ fn an_engine_that_never_fetches_is_noticed() {
 }
 
 #[test]
-fn a_seed_with_churn_is_a_run() {
+fn same_seed_with_churn_gives_the_same_run() {
     let run = |seed| run_with_churn(&Scenario::churn(), &Churn::drawn(3), seed).unwrap();
     assert_eq!(run(3), run(3));
     assert_ne!(run(3).trace, run(4).trace);
@@ -422,10 +428,14 @@ fn a_blocked_direction_stalls_only_its_own_frames() {
     for hub in [0, 1] {
         let (document, change) =
             world::workload::put(Kind::Site, &format!("by-{hub}"), json!({"spec": {"region": "eu"}}));
-        assert!(world.write(hub, driftless_core::replica::Write::new(document, change, "ann", 1)).unwrap());
+        assert!(
+            world
+                .write(hub, driftless_core::replica::DocumentWrite::new(document, change, "ann", 1))
+                .unwrap()
+        );
     }
-    let holds = |world: &World, hub, name| {
-        world.replica(hub).unwrap().version(&World::document(Kind::Site, name)).is_some()
+    let holds = |world: &SimWorld, hub, name| {
+        world.replica(hub).unwrap().version(&SimWorld::document(Kind::Site, name)).is_some()
     };
     world.run_until(world.now + 2_000).unwrap();
     assert_eq!((holds(&world, 1, "by-0"), holds(&world, 0, "by-1")), (true, false));

@@ -10,7 +10,7 @@ pub(crate) const VOID_VALUE: &str = "void-write";
 
 /// A kind of work.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Kind {
+pub(crate) enum WorkKind {
     Operator,
     Site,
     Checkpoint,
@@ -26,7 +26,7 @@ pub(crate) enum Kind {
 
 /// The software release that a simulated node runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Release {
+pub(crate) enum SimRelease {
     /// The first release, which supports neither entries nor reports of lagging sites.
     First,
     #[default]
@@ -35,7 +35,7 @@ pub(crate) enum Release {
     Later,
 }
 
-impl Release {
+impl SimRelease {
     /// Returns the lowest and highest protocol version that the release supports.
     pub(crate) fn protocol(self) -> (u32, u32) {
         (PROTOCOL_VERSIONS.0, PROTOCOL_VERSIONS.1 + u32::from(self == Self::Later))

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use driftless_core::event::ChainId;
 use driftless_core::event::record::group::CheckedSignatures;
-use driftless_core::ids::{Boot, FleetId};
+use driftless_core::ids::{FleetId, WriterEpoch};
 use driftless_core::name::{Document, Scope};
 use driftless_core::replica::Replica;
 use driftless_core::store::{FaultCounts, FaultyStore};
@@ -26,13 +26,13 @@ use driftless_core::testing;
 use self::writing::COMMIT_MS;
 use super::churn::Churn;
 use super::complete_states::CompleteStates;
-use super::follow::Follower;
-use super::network::{Arrival, Network, Partition};
-use super::node::{Acknowledged, Node, NodeId, Running};
+use super::follow::PropagationTracker;
+use super::network::{Arrival, Partition, SimNetwork};
+use super::node::{Acknowledged, NodeId, RunningSimNode, SimNode};
 use super::random::Random;
-use super::report::{Broken, Totals};
+use super::report::{PropertyViolation, Totals};
 use super::scenario::Scenario;
-use crate::proto::{CutTarget, Footprint, Input, Limits, Output, SessionId};
+use crate::proto::{CutTarget, EngineInput, EngineLimits, Footprint, Output, SessionId};
 
 /// Virtual time at which a world starts. It is not zero, so that sessions and clocks start at a later time.
 const BEGIN_MS: u64 = 1_000_000;
@@ -46,7 +46,7 @@ pub(crate) const DOWN_MS: std::ops::Range<u64> = 100..8_000;
 
 /// A step of the simulation, scheduled for a virtual time.
 #[derive(Debug)]
-pub(crate) enum Happening {
+pub(crate) enum SimStep {
     Arrive {
         connection: u64,
         to: usize,
@@ -73,16 +73,16 @@ pub(crate) enum Happening {
         heard_at: u64,
     },
     /// A connection that stalled in a partition ends, unless it has resumed.
-    GiveUp {
+    IdleTimeout {
         connection: u64,
         since: u64,
     },
     Start {
         node: NodeId,
     },
-    Work(crate::sim::work::Kind),
-    Fault(super::fault::Kind),
-    Churn(churn::Step),
+    Work(crate::sim::work::WorkKind),
+    Fault(super::fault::FaultKind),
+    Churn(churn::ChurnStep),
     Heal {
         partition: u64,
     },
@@ -92,37 +92,37 @@ pub(crate) enum Happening {
         target: CutTarget,
     },
     /// The disk of a node has free space again.
-    Room {
+    FreeDiskSpace {
         node: NodeId,
     },
     /// A node maintains its store.
-    Upkeep {
+    Maintenance {
         node: NodeId,
         run: u64,
     },
 }
 
 /// The state of a simulation: nodes, network, and the queue of steps in virtual time.
-pub(crate) struct World {
+pub(crate) struct SimWorld {
     pub(crate) scenario: Scenario,
     /// What changes in the fleet during the run.
-    pub(crate) churn: churn::State,
+    pub(crate) churn: churn::ChurnState,
     /// Id of the simulated fleet.
     pub(crate) fleet: FleetId,
-    pub(crate) nodes: Vec<Node>,
-    pub(crate) network: Network,
+    pub(crate) nodes: Vec<SimNode>,
+    pub(crate) network: SimNetwork,
     pub(crate) random: Random,
     pub(crate) now: u64,
     /// Acknowledged writes, by scope and chain.
     pub(crate) acknowledged: BTreeMap<(Scope, ChainId), Acknowledged>,
     /// Acknowledged values of documents that sites write about themselves.
-    pub(crate) values: reported_values::Values,
+    pub(crate) values: reported_values::AcknowledgedValues,
     /// The thief with a stolen key, if any.
     pub(crate) thief: Option<stolen_key::Thief>,
     pub(crate) totals: Totals,
-    pub(crate) follower: Follower,
+    pub(crate) follower: PropagationTracker,
     pub(crate) complete_states: CompleteStates,
-    pub(crate) before_return: Option<outage::Before>,
+    pub(crate) before_return: Option<outage::CostBeforeReconnect>,
     /// Peak memory of the sessions at any one hub.
     pub(crate) sessions_max: Footprint,
     /// Number of disk failures.
@@ -130,37 +130,37 @@ pub(crate) struct World {
     /// Signatures that any replica has checked.
     checked: CheckedSignatures,
     /// Limits of every engine.
-    pub(crate) limits: Limits,
+    pub(crate) limits: EngineLimits,
     /// Whether work and faults continue.
     pub(crate) busy: bool,
-    queue: BTreeMap<(u64, u64), Happening>,
+    queue: BTreeMap<(u64, u64), SimStep>,
     scheduled: u64,
     trace: blake3::Hasher,
 }
 
-impl World {
+impl SimWorld {
     /// Builds the fleet. The first hub has the authority's events, and by default all others start empty.
     pub(crate) fn new(scenario: &Scenario, churn: &Churn, seed: u64) -> Self {
         let disk_faults = FaultCounts::default();
         let mut world = Self {
             scenario: scenario.clone(),
-            churn: churn::State::new(churn),
+            churn: churn::ChurnState::new(churn),
             fleet: testing::fleet(),
             nodes: workload::fleet(scenario, churn, seed, &disk_faults),
-            network: Network::default(),
+            network: SimNetwork::default(),
             random: Random::new(seed),
             now: BEGIN_MS,
             acknowledged: BTreeMap::new(),
-            values: reported_values::Values::default(),
+            values: reported_values::AcknowledgedValues::default(),
             thief: None,
             totals: Totals::default(),
-            follower: Follower::default(),
+            follower: PropagationTracker::default(),
             complete_states: CompleteStates::default(),
             before_return: None,
             sessions_max: Footprint::default(),
             disk_faults,
             checked: CheckedSignatures::default(),
-            limits: Limits { sessions_max: 100_000, ..Limits::default() },
+            limits: EngineLimits { sessions_max: 100_000, ..EngineLimits::default() },
             busy: true,
             queue: BTreeMap::new(),
             scheduled: 0,
@@ -170,7 +170,7 @@ impl World {
         for node in 0..world.nodes.len() {
             world.nodes[node].skew_ms = world.random.below(2 * skew + 1) as i64 - skew as i64;
             let at = world.now + world.random.below(2_000);
-            world.schedule(at, Happening::Start { node });
+            world.schedule(at, SimStep::Start { node });
         }
         workload::schedule_all(&mut world);
         faults::schedule_all(&mut world);
@@ -180,7 +180,7 @@ impl World {
     }
 
     /// Runs until the given virtual time.
-    pub(crate) fn run_until(&mut self, end: u64) -> Result<(), Broken> {
+    pub(crate) fn run_until(&mut self, end: u64) -> Result<(), PropertyViolation> {
         while let Some(entry) = self.queue.first_entry() {
             let (at, _) = *entry.key();
             if at > end {
@@ -189,7 +189,7 @@ impl World {
             let happening = entry.remove();
             self.now = self.now.max(at);
             self.totals.happenings += 1;
-            self.happen(happening)?;
+            self.execute_step(happening)?;
         }
         self.now = end;
         Ok(())
@@ -210,12 +210,12 @@ impl World {
         BEGIN_MS
     }
 
-    pub(crate) fn schedule(&mut self, at: u64, happening: Happening) {
+    pub(crate) fn schedule(&mut self, at: u64, happening: SimStep) {
         self.scheduled += 1;
         self.queue.insert((at.max(self.now), self.scheduled), happening);
     }
 
-    pub(crate) fn note(&mut self, tag: u8, node: NodeId, detail: &[u8]) {
+    pub(crate) fn record_trace(&mut self, tag: u8, node: NodeId, detail: &[u8]) {
         self.trace.update(&self.now.to_le_bytes());
         self.trace.update(&[tag]);
         self.trace.update(&(node as u64).to_le_bytes());
@@ -223,43 +223,43 @@ impl World {
         self.trace.update(detail);
     }
 
-    fn happen(&mut self, happening: Happening) -> Result<(), Broken> {
+    fn execute_step(&mut self, happening: SimStep) -> Result<(), PropertyViolation> {
         match happening {
-            Happening::Arrive { connection, to, bytes } => self.arrive(connection, to, bytes),
-            Happening::Commit { node, run } => self.commit(node, run),
-            Happening::Wake { node, run } => {
+            SimStep::Arrive { connection, to, bytes } => self.arrive(connection, to, bytes),
+            SimStep::Commit { node, run } => self.commit(node, run),
+            SimStep::Wake { node, run } => {
                 let now = self.now;
-                let due = |running: &Running| running.wake_at.is_some_and(|at| at <= now);
+                let due = |running: &RunningSimNode| running.wake_at.is_some_and(|at| at <= now);
                 if self.nodes[node].run == run && self.nodes[node].running.as_ref().is_some_and(due) {
                     if let Some(running) = &mut self.nodes[node].running {
                         running.wake_at = None;
                     }
-                    return self.feed(node, Input::Tick);
+                    return self.feed(node, EngineInput::Tick);
                 }
                 Ok(())
             }
-            Happening::Dial { node, uplink, run } => self.dial(node, uplink, run),
-            Happening::Lose { connection, side, reason, heard_at } => {
+            SimStep::Dial { node, uplink, run } => self.dial(node, uplink, run),
+            SimStep::Lose { connection, side, reason, heard_at } => {
                 self.lose(connection, side, reason, heard_at)
             }
-            Happening::GiveUp { connection, since } => {
+            SimStep::IdleTimeout { connection, since } => {
                 let stalled = self.network.connections.get(&connection).and_then(|c| c.stalled_since);
                 if stalled == Some(since) {
                     self.break_connection(connection, since, "idle timeout")?;
                 }
                 Ok(())
             }
-            Happening::Start { node } => self.start(node),
-            Happening::Work(kind) => workload::work(self, kind),
-            Happening::Fault(kind) => faults::strike(self, kind),
-            Happening::Churn(step) => churn::take(self, step),
-            Happening::Heal { partition } => self.heal(partition),
-            Happening::Room { node } => {
+            SimStep::Start { node } => self.start(node),
+            SimStep::Work(kind) => workload::work(self, kind),
+            SimStep::Fault(kind) => faults::inject(self, kind),
+            SimStep::Churn(step) => churn::execute(self, step),
+            SimStep::Heal { partition } => self.heal(partition),
+            SimStep::FreeDiskSpace { node } => {
                 self.nodes[node].set_full(false);
                 Ok(())
             }
-            Happening::Upkeep { node, run } => disks::keep_up(self, node, run),
-            Happening::HealCut { node, run, target } => {
+            SimStep::Maintenance { node, run } => disks::maintain(self, node, run),
+            SimStep::HealCut { node, run, target } => {
                 if self.nodes[node].run == run
                     && let Some(running) = &mut self.nodes[node].running
                 {
@@ -271,7 +271,7 @@ impl World {
     }
 
     /// Passes an input to a node's engine and carries out its outputs.
-    pub(crate) fn feed(&mut self, node: NodeId, input: Input) -> Result<(), Broken> {
+    pub(crate) fn feed(&mut self, node: NodeId, input: EngineInput) -> Result<(), PropertyViolation> {
         let now = self.now;
         let Some(running) = &mut self.nodes[node].running else { return Ok(()) };
         let mut outputs = vec![];
@@ -282,7 +282,7 @@ impl World {
     }
 
     /// Carries out the outputs of an engine.
-    pub(crate) fn carry_out(&mut self, node: NodeId, outputs: Vec<Output>) -> Result<(), Broken> {
+    pub(crate) fn carry_out(&mut self, node: NodeId, outputs: Vec<Output>) -> Result<(), PropertyViolation> {
         let mut burst: BTreeMap<SessionId, usize> = BTreeMap::new();
         for output in &outputs {
             if let Output::Send { session, .. } = output {
@@ -291,7 +291,7 @@ impl World {
         }
         if let Some(frames) = burst.values().find(|frames| **frames > BURST_FRAMES_MAX) {
             let detail = format!("node {node} sends {frames} frames to one peer at once");
-            return Err(Broken::new(self.elapsed_ms(), "bounded queues", detail));
+            return Err(PropertyViolation::new(self.elapsed_ms(), "bounded queues", detail));
         }
         for output in outputs {
             match output {
@@ -310,7 +310,7 @@ impl World {
             }
         }
         self.end_needless_uplink(node)?;
-        self.settle_timers(node)
+        self.schedule_timers(node)
     }
 
     pub(crate) fn has_uplink_elsewhere(&self, node: NodeId) -> bool {
@@ -318,7 +318,7 @@ impl World {
     }
 
     /// Closes a node's uplink if another node of its site provides one, as an edge daemon does.
-    fn end_needless_uplink(&mut self, node: NodeId) -> Result<(), Broken> {
+    fn end_needless_uplink(&mut self, node: NodeId) -> Result<(), PropertyViolation> {
         if !self.has_uplink_elsewhere(node) {
             return Ok(());
         }
@@ -329,14 +329,14 @@ impl World {
         if uplinks.is_empty() { Ok(()) } else { self.carry_out(node, outputs) }
     }
 
-    fn settle_timers(&mut self, node: NodeId) -> Result<(), Broken> {
+    fn schedule_timers(&mut self, node: NodeId) -> Result<(), PropertyViolation> {
         let now = self.now;
         let run = self.nodes[node].run;
         let Some(running) = &mut self.nodes[node].running else { return Ok(()) };
         let mut due = vec![];
         if running.engine.wants_commit() && !running.commit_due {
             running.commit_due = true;
-            due.push(Happening::Commit { node, run });
+            due.push(SimStep::Commit { node, run });
         }
         let wake = running.engine.next_timeout().map(|at| at.max(now + 1));
         let sooner = wake.filter(|at| running.wake_at.is_none_or(|planned| *at < planned));
@@ -348,7 +348,7 @@ impl World {
             self.schedule(at, commit);
         }
         if let Some(at) = sooner {
-            self.schedule(at, Happening::Wake { node, run });
+            self.schedule(at, SimStep::Wake { node, run });
         }
         Ok(())
     }
@@ -372,36 +372,36 @@ impl World {
         let place = (connection, side);
         let arrivals = self.network.send(place, bytes, &self.scenario.faults, &mut self.random, self.now);
         for Arrival { at_ms, to, bytes } in arrivals {
-            self.schedule(at_ms, Happening::Arrive { connection, to, bytes });
+            self.schedule(at_ms, SimStep::Arrive { connection, to, bytes });
         }
     }
 
-    fn arrive(&mut self, connection: u64, to: usize, bytes: Vec<u8>) -> Result<(), Broken> {
+    fn arrive(&mut self, connection: u64, to: usize, bytes: Vec<u8>) -> Result<(), PropertyViolation> {
         let Some(end) = self.network.connections.get(&connection).map(|c| c.ends[to]) else { return Ok(()) };
         if !end.open {
             return Ok(());
         }
-        self.note(1, end.node, &bytes);
-        self.feed(end.node, Input::Frame { session: end.session, bytes })
+        self.record_trace(1, end.node, &bytes);
+        self.feed(end.node, EngineInput::Frame { session: end.session, bytes })
     }
 
-    fn start(&mut self, node: NodeId) -> Result<(), Broken> {
+    fn start(&mut self, node: NodeId) -> Result<(), PropertyViolation> {
         if self.nodes[node].running.is_some() || self.nodes[node].is_off {
             return Ok(());
         }
         let random = self.random.bytes16();
         let [_, _, _, _, _, _, _, _, last @ ..] = random;
         let boot = if self.nodes[node].kind.is_hub() {
-            Boot::of_hub(random)
+            WriterEpoch::of_hub(random)
         } else {
-            Boot::of_site(self.clock(node), last)
+            WriterEpoch::of_site(self.clock(node), last)
         };
         self.start_as(node, boot)
     }
 
     /// Starts a node with this writer epoch.
-    pub(crate) fn start_as(&mut self, node: NodeId, boot: Boot) -> Result<(), Broken> {
-        self.note(3, node, &boot.0);
+    pub(crate) fn start_as(&mut self, node: NodeId, boot: WriterEpoch) -> Result<(), PropertyViolation> {
+        self.record_trace(3, node, &boot.0);
         if let Err(error) = self.nodes[node].start(boot, self.limits) {
             return disks::fail_to_start(self, node, &error);
         }
@@ -411,18 +411,18 @@ impl World {
         self.complete_states.started(node, &self.nodes[node], self.scenario.faults.disks.is_some());
         self.check_complete_state(node)?;
         let run = self.nodes[node].run;
-        disks::keep_up_later(self, node, run);
+        disks::schedule_maintenance(self, node, run);
         churn::interest::follow_later(self, node);
         for uplink in 0..self.nodes[node].uplinks.len() {
             let at = self.now + self.random.below(500);
-            self.schedule(at, Happening::Dial { node, uplink, run });
+            self.schedule(at, SimStep::Dial { node, uplink, run });
         }
         Ok(())
     }
 
     /// Cuts a node's power, and restarts the node after a while.
     pub(crate) fn crash(&mut self, node: NodeId, down_ms: std::ops::Range<u64>) {
-        self.note(6, node, &[]);
+        self.record_trace(6, node, &[]);
         self.count_events_of(node);
         self.nodes[node].crash();
         for (connection, side) in self.network.of(node) {
@@ -430,16 +430,16 @@ impl World {
                 let at = self.now + self.random.below(self.scenario.links.idle_timeout_ms);
                 let reason = "idle timeout".to_owned();
                 let heard_at = self.now;
-                self.schedule(at, Happening::Lose { connection, side: 1 - side, reason, heard_at });
+                self.schedule(at, SimStep::Lose { connection, side: 1 - side, reason, heard_at });
             }
         }
         let at = self.now + self.random.within(down_ms);
-        self.schedule(at, Happening::Start { node });
+        self.schedule(at, SimStep::Start { node });
     }
 
     /// Adds the events that a hub has received to the totals, before a crash resets its counters.
     fn count_events_of(&mut self, node: NodeId) {
-        let Node { kind, running: Some(running), .. } = &self.nodes[node] else { return };
+        let SimNode { kind, running: Some(running), .. } = &self.nodes[node] else { return };
         if kind.is_hub() {
             let counters = running.engine.counters();
             self.totals.hub_events += counters.events_accepted;
@@ -452,17 +452,17 @@ impl World {
         (0..self.scenario.hubs).for_each(|hub| self.count_events_of(hub));
     }
 
-    /// Blocks the paths of a partition until [`World::heal`].
+    /// Blocks the paths of a partition until [`SimWorld::heal`].
     pub(crate) fn partition(&mut self, id: u64, partition: Partition) {
         self.network.partitions.insert(id, partition);
         for connection in self.network.stall(self.now) {
             let since = self.network.connections[&connection].stalled_since.unwrap_or(self.now);
             let at = since + self.scenario.links.idle_timeout_ms;
-            self.schedule(at, Happening::GiveUp { connection, since });
+            self.schedule(at, SimStep::IdleTimeout { connection, since });
         }
     }
 
-    pub(crate) fn heal(&mut self, partition: u64) -> Result<(), Broken> {
+    pub(crate) fn heal(&mut self, partition: u64) -> Result<(), PropertyViolation> {
         self.network.partitions.remove(&partition);
         for (connection, side, bytes) in self.network.resume() {
             self.transmit_on(connection, side, bytes);
@@ -471,7 +471,7 @@ impl World {
     }
 
     /// Returns the running nodes.
-    pub(crate) fn running(&self) -> impl Iterator<Item = (NodeId, &Node, &Running)> {
+    pub(crate) fn running(&self) -> impl Iterator<Item = (NodeId, &SimNode, &RunningSimNode)> {
         self.nodes
             .iter()
             .enumerate()
@@ -479,7 +479,7 @@ impl World {
     }
 
     /// Returns a random running node that `wanted` accepts.
-    pub(crate) fn any_running(&mut self, wanted: impl Fn(&Node) -> bool) -> Option<NodeId> {
+    pub(crate) fn any_running(&mut self, wanted: impl Fn(&SimNode) -> bool) -> Option<NodeId> {
         let candidates = self.running().filter(|(_, node, _)| wanted(node)).count();
         let chosen = self.random.below(candidates as u64) as usize;
         self.running().filter(|(_, node, _)| wanted(node)).nth(chosen).map(|(id, ..)| id)

@@ -14,21 +14,21 @@ use std::path::Path;
 use std::sync::Arc;
 
 use driftless_core::document::{DELETED_PATH, DocumentState, Effect, RebuildError, view};
-use driftless_core::event::{ChainId, Event, Header, Operation, SCHEMA_VERSION};
+use driftless_core::event::{ChainId, Event, Header, RegisterOperation, SCHEMA_VERSION};
 use driftless_core::ids::EventId;
 use driftless_core::name::{Document, Kind};
 use driftless_core::testing;
-use driftless_format::yaml::{Mode, each_document};
+use driftless_format::yaml::{YamlStrictness, each_document};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 /// One version of a file as registers: JSON text by path.
-pub type Content = BTreeMap<String, Arc<str>>;
+pub type FileRegisters = BTreeMap<String, Arc<str>>;
 
 /// A repository's history as events, with its manual merges.
 #[derive(Debug, Default)]
-pub struct Trace {
+pub struct RepositoryTrace {
     /// All events in topological order: each after its dependencies and its predecessors in the chain.
     pub events: Vec<Arc<Event>>,
     /// Number of distinct authors. They use the test keys from 1 to this number.
@@ -51,21 +51,21 @@ pub struct Merge {
     /// The automatic merge of all events of both sides.
     pub state: DocumentState,
     /// The file at the merge base; empty if there is none.
-    pub base: Content,
+    pub base: FileRegisters,
     /// The file on each side of the merge.
-    pub sides: [Content; 2],
+    pub sides: [FileRegisters; 2],
     /// The result of the manual merge.
-    pub human: Content,
+    pub human: FileRegisters,
 }
 
-impl Trace {
+impl RepositoryTrace {
     /// Reads the files `NAME.*.ndjson.zst` in `directory`, and converts them into events.
     pub fn read(directory: &Path, name: &str) -> anyhow::Result<Self> {
         let lines = |what: &str| directory.join(format!("{name}.{what}.ndjson.zst"));
-        let blobs: Vec<Blob> = read(&lines("blobs"))?;
+        let blobs: Vec<GitBlob> = read(&lines("blobs"))?;
         let merges: Vec<HumanMerge> = read(&lines("merges"))?;
-        let commits: Vec<Commit> = read(&lines("events"))?;
-        let mut replay = Replay::new(blobs, merges, &commits);
+        let commits: Vec<GitCommit> = read(&lines("events"))?;
+        let mut replay = TraceBuilder::new(blobs, merges, &commits);
         commits.iter().try_for_each(|commit| replay.commit(commit))?;
         Ok(replay.trace)
     }
@@ -73,26 +73,27 @@ impl Trace {
     /// Returns the indices of all events in a random causal delivery order, in which each event follows its
     /// dependencies and its predecessors in the chain.
     pub fn shuffled(&self, seed: u64) -> Vec<usize> {
-        let places: BTreeMap<EventId, usize> = self.events.iter().map(|event| event.id()).zip(0..).collect();
+        let positions: BTreeMap<EventId, usize> =
+            self.events.iter().map(|event| event.id()).zip(0..).collect();
         let mut waits = vec![0usize; self.events.len()];
         let mut awaited_by = vec![vec![]; self.events.len()];
-        for (place, event) in self.events.iter().enumerate() {
+        for (index, event) in self.events.iter().enumerate() {
             let header = event.header();
             let before: BTreeSet<EventId> =
                 header.dependencies.iter().copied().chain(header.previous).collect();
-            waits[place] = before.len();
-            before.iter().for_each(|id| awaited_by[places[id]].push(place));
+            waits[index] = before.len();
+            before.iter().for_each(|id| awaited_by[positions[id]].push(index));
         }
-        let mut ready: Vec<usize> = (0..waits.len()).filter(|place| waits[*place] == 0).collect();
+        let mut ready: Vec<usize> = (0..waits.len()).filter(|index| waits[*index] == 0).collect();
         let mut order = Vec::with_capacity(self.events.len());
         let mut random = seed;
         while !ready.is_empty() {
             // One SplitMix step. Any pseudo-random sequence would do.
             random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
             let mixed = (random ^ (random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            let place = ready.swap_remove((mixed >> 33) as usize % ready.len());
-            order.push(place);
-            for later in &awaited_by[place] {
+            let index = ready.swap_remove((mixed >> 33) as usize % ready.len());
+            order.push(index);
+            for later in &awaited_by[index] {
                 waits[*later] -= 1;
                 if waits[*later] == 0 {
                     ready.push(*later);
@@ -104,7 +105,7 @@ impl Trace {
 }
 
 #[derive(Deserialize)]
-struct Blob {
+struct GitBlob {
     id: String,
     text: Option<String>,
 }
@@ -122,16 +123,16 @@ struct HumanFile {
 }
 
 #[derive(Deserialize)]
-struct Commit {
+struct GitCommit {
     commit: String,
     parents: Vec<String>,
     writer: String,
     author_time: u64,
-    changes: Vec<Change>,
+    changes: Vec<GitFileChange>,
 }
 
 #[derive(Deserialize)]
-struct Change {
+struct GitFileChange {
     path: String,
     new: Option<String>,
 }
@@ -144,36 +145,36 @@ fn read<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Vec<T>> {
 
 /// The state of a file at one commit.
 #[derive(Debug, Clone, Default)]
-struct Version {
+struct FileVersion {
     /// The file's head events, sorted by id.
     heads: Vec<EventId>,
     /// `None` if the file does not exist.
-    content: Option<Arc<Content>>,
+    content: Option<Arc<FileRegisters>>,
 }
 
-type Tree = BTreeMap<Arc<str>, Version>;
+type CommitTree = BTreeMap<Arc<str>, FileVersion>;
 
-struct Replay {
+struct TraceBuilder {
     blobs: BTreeMap<String, String>,
     /// Manually merged files, by commit.
     merged: BTreeMap<String, Vec<HumanFile>>,
     /// Trees of commits that still have unprocessed children, with the number of those children.
-    trees: BTreeMap<String, (Tree, usize)>,
+    trees: BTreeMap<String, (CommitTree, usize)>,
     children: BTreeMap<String, usize>,
     documents: BTreeMap<Arc<str>, Document>,
-    places: BTreeMap<EventId, usize>,
-    writers: BTreeMap<String, Writer>,
-    trace: Trace,
+    positions: BTreeMap<EventId, usize>,
+    writers: BTreeMap<String, AuthorChain>,
+    trace: RepositoryTrace,
 }
 
-struct Writer {
+struct AuthorChain {
     number: u16,
     seq: u64,
     previous: Option<EventId>,
 }
 
-impl Replay {
-    fn new(blobs: Vec<Blob>, merges: Vec<HumanMerge>, commits: &[Commit]) -> Self {
+impl TraceBuilder {
+    fn new(blobs: Vec<GitBlob>, merges: Vec<HumanMerge>, commits: &[GitCommit]) -> Self {
         let blobs = blobs.into_iter().filter_map(|blob| Some((blob.id, blob.text?))).collect();
         let merged = merges.into_iter().map(|merge| (merge.commit, merge.files)).collect();
         let mut children: BTreeMap<String, usize> = BTreeMap::new();
@@ -186,29 +187,29 @@ impl Replay {
             trees: BTreeMap::new(),
             children,
             documents: BTreeMap::new(),
-            places: BTreeMap::new(),
+            positions: BTreeMap::new(),
             writers: BTreeMap::new(),
-            trace: Trace::default(),
+            trace: RepositoryTrace::default(),
         }
     }
 
-    fn commit(&mut self, commit: &Commit) -> anyhow::Result<()> {
+    fn commit(&mut self, commit: &GitCommit) -> anyhow::Result<()> {
         let mut trees =
             commit.parents.iter().map(|parent| self.tree_of(parent)).collect::<Vec<_>>().into_iter();
         let mut tree = trees.next().unwrap_or_default();
-        let mut wanted: BTreeMap<Arc<str>, Option<Arc<Content>>> = BTreeMap::new();
+        let mut committed: BTreeMap<Arc<str>, Option<Arc<FileRegisters>>> = BTreeMap::new();
         for change in &commit.changes {
             match self.content(change.new.as_deref()) {
-                Ok(content) => drop(wanted.insert(change.path.as_str().into(), content)),
+                Ok(content) => drop(committed.insert(change.path.as_str().into(), content)),
                 Err(Unreadable) => self.trace.unreadable += 1,
             }
         }
-        let trees: Vec<Tree> = trees.collect();
+        let trees: Vec<CommitTree> = trees.collect();
         for file in self.merged.remove(&commit.commit).unwrap_or_default() {
             let theirs = trees.first().and_then(|tree| tree.get(file.path.as_str()));
             let sides = [tree.get(file.path.as_str()), theirs].map(|side| side.cloned());
             let is_changed = commit.changes.iter().any(|change| change.path == file.path);
-            let human = match (wanted.get(file.path.as_str()), is_changed) {
+            let human = match (committed.get(file.path.as_str()), is_changed) {
                 (Some(human), _) => human.clone(),
                 (None, true) => None,
                 (None, false) => sides[0].as_ref().and_then(|ours| ours.content.clone()),
@@ -222,7 +223,7 @@ impl Replay {
                 if heads == ours.heads {
                     continue;
                 }
-                let result = wanted.remove(&path).unwrap_or_else(|| ours.content.clone());
+                let result = committed.remove(&path).unwrap_or_else(|| ours.content.clone());
                 let version = if heads == theirs.heads {
                     self.write(commit, &path, theirs, result)
                 } else {
@@ -231,7 +232,7 @@ impl Replay {
                 tree.insert(path, version);
             }
         }
-        for (path, content) in wanted {
+        for (path, content) in committed {
             let before = tree.remove(&path).unwrap_or_default();
             let after = self.write(commit, &path, before, content);
             tree.insert(path, after);
@@ -242,8 +243,8 @@ impl Replay {
         Ok(())
     }
 
-    fn tree_of(&mut self, commit: &str) -> Tree {
-        let Some((tree, children)) = self.trees.get_mut(commit) else { return Tree::new() };
+    fn tree_of(&mut self, commit: &str) -> CommitTree {
+        let Some((tree, children)) = self.trees.get_mut(commit) else { return CommitTree::new() };
         *children -= 1;
         match children {
             0 => self.trees.remove(commit).map(|(tree, _)| tree).unwrap_or_default(),
@@ -254,14 +255,14 @@ impl Replay {
     /// Appends an event for a non-merge change to a file, unless no register changes.
     fn write(
         &mut self,
-        commit: &Commit,
+        commit: &GitCommit,
         path: &Arc<str>,
-        before: Version,
-        wanted: Option<Arc<Content>>,
-    ) -> Version {
-        let nothing = Content::new();
+        before: FileVersion,
+        committed: Option<Arc<FileRegisters>>,
+    ) -> FileVersion {
+        let nothing = FileRegisters::new();
         let old = before.content.as_deref();
-        let new = wanted.as_deref();
+        let new = committed.as_deref();
         if old == new {
             return before;
         }
@@ -269,37 +270,37 @@ impl Replay {
         let mut operations = vec![];
         for (path, value) in new.into_iter().flatten() {
             if old.get(path) != Some(value) {
-                operations.push(Operation::Put { path: path.clone(), value: value.clone() });
+                operations.push(RegisterOperation::Put { path: path.clone(), value: value.clone() });
             }
         }
         let gone = old.keys().filter(|path| new.is_none_or(|new| !new.contains_key(*path)));
-        operations.extend(gone.map(|path| Operation::Delete { path: path.clone() }));
+        operations.extend(gone.map(|path| RegisterOperation::Delete { path: path.clone() }));
         if new.is_none() {
-            operations.push(Operation::Put { path: DELETED_PATH.to_owned(), value: "true".into() });
+            operations.push(RegisterOperation::Put { path: DELETED_PATH.to_owned(), value: "true".into() });
         }
         let incarnation = self.incarnation(&before.heads) + u32::from(is_new);
         let event = self.append(commit, path, before.heads, incarnation, operations);
-        Version { heads: vec![event], content: wanted }
+        FileVersion { heads: vec![event], content: committed }
     }
 
     /// Merges a file that both sides changed. If the automatic merge differs from the manual one or has conflicts, the
     /// manual result is appended as an event.
     fn merge(
         &mut self,
-        commit: &Commit,
+        commit: &GitCommit,
         path: &Arc<str>,
         heads: Vec<EventId>,
-        human: Option<Arc<Content>>,
-    ) -> anyhow::Result<Version> {
+        human: Option<Arc<FileRegisters>>,
+    ) -> anyhow::Result<FileVersion> {
         let state = self.state(&heads)?;
         let shown = if state.is_live() {
             Some(view::flatten(&view::resource(&self.document(path), &state))?)
         } else {
             None
         };
-        let is_settled = shown.as_ref() == human.as_deref() && state.conflicts().is_empty();
-        if is_settled {
-            return Ok(Version { heads, content: human });
+        let matches_manual = shown.as_ref() == human.as_deref() && state.conflicts().is_empty();
+        if matches_manual {
+            return Ok(FileVersion { heads, content: human });
         }
         let (incarnation, operations) = match &human {
             Some(human) => {
@@ -308,22 +309,22 @@ impl Replay {
             }
             None => {
                 let registers = state.registers().map(|(path, _)| path).filter(|path| *path != DELETED_PATH);
-                let deletes = registers.map(|path| Operation::Delete { path: path.to_owned() });
-                let whole = Operation::Put { path: DELETED_PATH.to_owned(), value: "true".into() };
+                let deletes = registers.map(|path| RegisterOperation::Delete { path: path.to_owned() });
+                let whole = RegisterOperation::Put { path: DELETED_PATH.to_owned(), value: "true".into() };
                 (state.incarnation(), deletes.chain([whole]).collect())
             }
         };
         let event = self.append(commit, path, heads, incarnation, operations);
-        Ok(Version { heads: vec![event], content: human })
+        Ok(FileVersion { heads: vec![event], content: human })
     }
 
     /// Records a file's manual merge together with the automatic one, for later comparison.
     fn compare(
         &mut self,
-        commit: &Commit,
+        commit: &GitCommit,
         file: HumanFile,
-        [ours, theirs]: [Version; 2],
-        human: Option<Arc<Content>>,
+        [ours, theirs]: [FileVersion; 2],
+        human: Option<Arc<FileRegisters>>,
     ) -> anyhow::Result<()> {
         let heads = self.heads(&ours.heads, &theirs.heads);
         let base = self.content(file.base.as_deref());
@@ -332,7 +333,9 @@ impl Replay {
             return Ok(());
         };
         let state = self.state(&heads)?;
-        let plain = |content: Option<Arc<Content>>| content.map_or_else(Content::new, Arc::unwrap_or_clone);
+        let plain = |content: Option<Arc<FileRegisters>>| {
+            content.map_or_else(FileRegisters::new, Arc::unwrap_or_clone)
+        };
         self.trace.merges.push(Merge {
             path: file.path,
             commit: commit.commit.clone(),
@@ -350,12 +353,12 @@ impl Replay {
             return ours.to_vec();
         }
         let both: BTreeSet<EventId> = ours.iter().chain(theirs).copied().collect();
-        let seen = self.behind(both.iter().flat_map(|id| self.event(id).header().dependencies.clone()));
+        let seen = self.ancestors(both.iter().flat_map(|id| self.event(id).header().dependencies.clone()));
         both.difference(&seen).copied().collect()
     }
 
     /// Returns these events and all their ancestors.
-    fn behind(&self, heads: impl IntoIterator<Item = EventId>) -> BTreeSet<EventId> {
+    fn ancestors(&self, heads: impl IntoIterator<Item = EventId>) -> BTreeSet<EventId> {
         let mut open: Vec<EventId> = heads.into_iter().collect();
         let mut met = BTreeSet::new();
         while let Some(id) = open.pop() {
@@ -367,12 +370,12 @@ impl Replay {
     }
 
     fn state(&self, heads: &[EventId]) -> Result<DocumentState, RebuildError> {
-        let behind = self.behind(heads.iter().copied());
-        DocumentState::rebuild(behind.iter().map(|id| (self.event(id).as_ref(), Effect::Effective)))
+        let history = self.ancestors(heads.iter().copied());
+        DocumentState::rebuild(history.iter().map(|id| (self.event(id).as_ref(), Effect::Effective)))
     }
 
     fn event(&self, id: &EventId) -> &Arc<Event> {
-        &self.trace.events[self.places[id]]
+        &self.trace.events[self.positions[id]]
     }
 
     fn incarnation(&self, heads: &[EventId]) -> u32 {
@@ -387,16 +390,16 @@ impl Replay {
 
     fn append(
         &mut self,
-        commit: &Commit,
+        commit: &GitCommit,
         path: &Arc<str>,
         dependencies: Vec<EventId>,
         incarnation: u32,
-        operations: Vec<Operation>,
+        operations: Vec<RegisterOperation>,
     ) -> EventId {
         let lamport = dependencies.iter().map(|id| self.event(id).header().lamport).max().unwrap_or(0) + 1;
         let document = self.document(path);
         let next = u16::try_from(self.writers.len() + 1).expect("a few hundred people write a repository");
-        let first = Writer { number: next, seq: 0, previous: None };
+        let first = AuthorChain { number: next, seq: 0, previous: None };
         let writer = self.writers.entry(commit.writer.clone()).or_insert(first);
         writer.seq += 1;
         let header = Header {
@@ -419,18 +422,19 @@ impl Replay {
         let id = event.id();
         writer.previous = Some(id);
         self.trace.writers = self.trace.writers.max(next.min(writer.number));
-        self.places.insert(id, self.trace.events.len());
+        self.positions.insert(id, self.trace.events.len());
         self.trace.events.push(Arc::new(event));
         id
     }
 
     /// Parses a blob into registers. If the file has several YAML documents, they are keyed by index.
-    fn content(&self, blob: Option<&str>) -> Result<Option<Arc<Content>>, Unreadable> {
+    fn content(&self, blob: Option<&str>) -> Result<Option<Arc<FileRegisters>>, Unreadable> {
         let Some(blob) = blob else { return Ok(None) };
         let text = self.blobs.get(blob).ok_or(Unreadable)?;
         let mut documents = vec![];
-        let read =
-            each_document(blob, text.as_bytes(), Mode::Lenient, &mut |found| documents.push(found.value));
+        let read = each_document(blob, text.as_bytes(), YamlStrictness::Lenient, &mut |found| {
+            documents.push(found.value)
+        });
         read.map_err(|_| Unreadable)?;
         let value = match documents.len() {
             0 => Value::Object(Map::new()),

@@ -2,17 +2,17 @@
 
 use serde_json::{Value, json};
 
-use crate::rig::{Fleet, Outcome, PROFILE, until};
+use crate::rig::{CommandResult, PROFILE, TestFleet, until};
 
 const HUB: &str = "hub-eu";
 const TENANTS: [&str; 2] = ["bakery", "garage"];
 
 #[test]
-fn namespaces_can_use_one_name_and_revoke_it_separately() {
+fn namespaces_can_share_a_user_name_and_revoke_it_separately() {
     if !crate::rig::has_curl() {
         return;
     }
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let admins = TENANTS.map(|tenant| {
         let role = format!("admin@{tenant}");
         let made = fleet.cli(HUB, &["kubeconfig", "--user", tenant, "--role", &role]).ok().stdout;
@@ -61,10 +61,10 @@ fn namespaces_can_use_one_name_and_revoke_it_separately() {
 
 #[test]
 fn a_site_sees_only_its_namespace_in_the_status_of_a_hub() {
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     for tenant in TENANTS {
         let token = fleet.token(&["-n", tenant, "--role", "edge", "--site", &format!("{tenant}-1")]);
-        fleet.newcomer(&format!("{tenant}-1"), &token);
+        fleet.edge_without_waiting(&format!("{tenant}-1"), &token);
         let profile = PROFILE.replace("store-base", &format!("{tenant}-base"));
         fleet.cli_with(HUB, &["apply", "-f", "-", "-n", tenant], &profile).ok();
     }
@@ -88,7 +88,7 @@ fn a_site_sees_only_its_namespace_in_the_status_of_a_hub() {
 }
 
 /// Extracts the access token from the output of `registry settings k3s`.
-fn password_of(settings: &Outcome) -> String {
+fn password_of(settings: &CommandResult) -> String {
     let (_, rest) = settings.stdout.split_once("password: \"").unwrap();
     rest.split_once('"').unwrap().0.to_owned()
 }

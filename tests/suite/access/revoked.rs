@@ -3,12 +3,12 @@
 
 use std::process::{Child, Command, Stdio};
 
-use driftless::api::{Needs, rules};
-use driftless::cli::client::{Ask, Client, ClientError};
+use driftless::api::{RoutePermission, rules};
+use driftless::cli::client::{ClientError, ClientRequest, NodeClient};
 use driftless::identity::{ClientConfig, read_kubeconfig};
 use serde_json::Value;
 
-use crate::rig::{Fleet, Node, PROFILE, failed_start, until};
+use crate::rig::{PROFILE, TestFleet, TestNode, failed_start, until};
 
 /// The edge of a site that is unaffected by any revocation.
 const BYSTANDER: &str = "kiosk";
@@ -16,7 +16,7 @@ const BYSTANDER: &str = "kiosk";
 const PROBES: [&str; 2] = ["/apis/driftless.dev/v1/namespaces/default/profiles", "/v2/"];
 
 /// A credential under test, with its row in `docs/ACCESS.md` and a valid node of its own site.
-struct Credential {
+struct TestedCredential {
     row: &'static str,
     config: ClientConfig,
     own_site: Option<&'static str>,
@@ -27,7 +27,7 @@ fn revoked_credentials_are_refused_at_hubs_at_their_site_and_at_other_sites() {
     if !crate::rig::has_curl() {
         return;
     }
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     fleet.hub("hub-ap", "ap");
     for site in [BYSTANDER, "robbed", "swapped", "closed", "copied"] {
         fleet.edge("hub-eu", site);
@@ -53,7 +53,7 @@ fn revoked_credentials_are_refused_at_hubs_at_their_site_and_at_other_sites() {
         credentials.extend(of_edge(&fleet, "the new node after any of these", site, site));
     }
 
-    let nodes = |one: &Credential| [Some("hub-eu"), Some("hub-us"), one.own_site, Some(BYSTANDER)];
+    let nodes = |one: &TestedCredential| [Some("hub-eu"), Some("hub-us"), one.own_site, Some(BYSTANDER)];
     for credential in &credentials {
         let [at_hubs, at_own_site, at_other_site] = expected(credential.row);
         for (node, expected) in
@@ -83,7 +83,7 @@ fn revoked_credentials_are_refused_at_hubs_at_their_site_and_at_other_sites() {
 
 #[test]
 fn a_decommissioned_node_gets_no_session_at_another_site_and_its_bundles_are_refused() {
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     let bystander = fleet.edge("hub-eu", BYSTANDER).quic.clone();
     fleet.edge("hub-eu", "closed");
     let bundle = fleet.path("closed.bundle").display().to_string();
@@ -93,10 +93,10 @@ fn a_decommissioned_node_gets_no_session_at_another_site_and_its_bundles_are_ref
 
     fleet.cli("hub-eu", &["site", "decommission", "closed", "--online"]).ok();
     fleet.apply("hub-eu", PROFILE).ok();
-    fleet.shows(BYSTANDER, "profile/store-base", ".spec.priority", "100");
+    fleet.wait_for_field(BYSTANDER, "profile/store-base", ".spec.priority", "100");
     until("the other site has heard of it", || !accepts(&fleet, BYSTANDER, &admin.config));
     fleet.cli(BYSTANDER, &["bundle", "import", &bundle]).refused(1, &["revoked"]);
-    fleet.node("closed").tell(&["--peer", &bystander]);
+    fleet.node("closed").add_arguments(&["--peer", &bystander]);
     fleet.node("closed").restart();
     until("the other site refuses the session", || {
         fleet.node(BYSTANDER).log().contains("a peer was refused")
@@ -105,8 +105,8 @@ fn a_decommissioned_node_gets_no_session_at_another_site_and_its_bundles_are_ref
 }
 
 #[test]
-fn revoking_a_node_ends_the_remaining_uses_of_its_join_token() {
-    let mut fleet = Fleet::new();
+fn revoking_a_node_invalidates_remaining_uses_of_its_join_token() {
+    let mut fleet = TestFleet::new();
     for (site, command) in [
         ("stolen", &["revoke", "--site", "stolen"][..]),
         ("closed", &["site", "decommission", "closed", "--online"]),
@@ -120,13 +120,13 @@ fn revoking_a_node_ends_the_remaining_uses_of_its_join_token() {
         failed_start(&fleet.path(&format!("{site}-thief")), &["edge", "--node", "n2", "--join", &join])
             .refused(1, &["the token was revoked"]);
         let join = ["edge", "--node", "n3", "--join", &format!("@{}", unused.display())].map(str::to_owned);
-        Node::start("new", fleet.path(&format!("{site}-new")), Default::default(), join.to_vec()).stop();
+        TestNode::start("new", fleet.path(&format!("{site}-new")), Default::default(), join.to_vec()).stop();
     }
     assert_eq!(fleet.cli("hub-eu", &["token", "list"]).ok().stdout.matches("Revoked").count(), 2);
 }
 
 /// Returns the credentials that exist before the revocations.
-fn issued_before(fleet: &Fleet) -> Vec<Credential> {
+fn issued_before(fleet: &TestFleet) -> Vec<TestedCredential> {
     let mut credentials = vec![];
     for (row, node, own_site) in [
         ("a node after `revoke`", "robbed", "robbed.n2"),
@@ -144,16 +144,21 @@ fn issued_before(fleet: &Fleet) -> Vec<Credential> {
     });
     let configs = made.into_iter().chain(own_credentials(fleet, "hub-ap"));
     let row = "a hub after `revoke`, and all that it issued";
-    credentials.extend(configs.map(|config| Credential { row, config, own_site: None }));
+    credentials.extend(configs.map(|config| TestedCredential { row, config, own_site: None }));
     credentials
 }
 
-fn of_edge(fleet: &Fleet, row: &'static str, node: &str, own_site: &'static str) -> [Credential; 2] {
-    own_credentials(fleet, node).map(|config| Credential { row, config, own_site: Some(own_site) })
+fn of_edge(
+    fleet: &TestFleet,
+    row: &'static str,
+    node: &str,
+    own_site: &'static str,
+) -> [TestedCredential; 2] {
+    own_credentials(fleet, node).map(|config| TestedCredential { row, config, own_site: Some(own_site) })
 }
 
 /// Returns a node's `admin.kubeconfig`, and its node certificate as a client certificate.
-fn own_credentials(fleet: &Fleet, node: &str) -> [ClientConfig; 2] {
+fn own_credentials(fleet: &TestFleet, node: &str) -> [ClientConfig; 2] {
     let admin = read_kubeconfig(&fleet.path(node).join("admin.kubeconfig"), None).unwrap();
     let read =
         |name: &str| Some(std::fs::read_to_string(fleet.path(node).join("identity").join(name)).unwrap());
@@ -173,29 +178,29 @@ fn expected(row: &str) -> [bool; 3] {
 
 /// Returns a request for each route that needs a credential.
 fn guarded_routes() -> Vec<(&'static str, String)> {
-    let guarded = rules().iter().filter(|rule| rule.needs != Needs::Nothing);
+    let guarded = rules().iter().filter(|rule| rule.needs != RoutePermission::Nothing);
     guarded.map(|rule| (rule.method.as_str(), rule.path.replace(['{', '}'], ""))).collect()
 }
 
-fn accepts(fleet: &Fleet, node: &str, config: &ClientConfig) -> bool {
+fn accepts(fleet: &TestFleet, node: &str, config: &ClientConfig) -> bool {
     statuses(fleet, node, config, [("GET", PROBES[0].to_owned())]) == [200]
 }
 
 /// Sends requests to a node, and returns their status codes.
 fn statuses(
-    fleet: &Fleet,
+    fleet: &TestFleet,
     node: &str,
     config: &ClientConfig,
     requests: impl IntoIterator<Item = (&'static str, String)>,
 ) -> Vec<u16> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = Client::new(&ClientConfig { server: fleet.url(node), ..config.clone() }).unwrap();
+        let client = NodeClient::new(&ClientConfig { server: fleet.url(node), ..config.clone() }).unwrap();
         let mut codes = vec![];
         for (method, path) in requests {
             let ask = match method {
-                "GET" => Ask::get(&path),
-                method => Ask::send(method.parse().unwrap(), &path, &Value::Null),
+                "GET" => ClientRequest::get(&path),
+                method => ClientRequest::send(method.parse().unwrap(), &path, &Value::Null),
             };
             codes.push(match client.answer(ask).await {
                 Ok(_) => 200,
@@ -208,7 +213,7 @@ fn statuses(
 }
 
 /// Starts a watch at the bystander with an edge's `admin.kubeconfig`, and waits for the response headers.
-fn start_watch(fleet: &Fleet, node: &str) -> Child {
+fn start_watch(fleet: &TestFleet, node: &str) -> Child {
     let head = fleet.path("watch.head");
     let mut curl = Command::new("curl");
     curl.current_dir(fleet.path(node).join("identity")).stdout(Stdio::null());

@@ -6,31 +6,31 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use driftless::api::{Needs, Right, SERVED, rules};
-use driftless::cli::client::{Ask, Client, ClientError};
+use driftless::api::{Right, RoutePermission, SERVED, rules};
+use driftless::cli::client::{ClientError, ClientRequest, NodeClient};
 use driftless::identity::read_kubeconfig;
 use serde_json::{Value, json};
 
-use crate::rig::{Fleet, MACHINE, until};
+use crate::rig::{MACHINE, TestFleet, until};
 
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 const ROLES: [&str; 7] =
     ["viewer", "operator", "admin", "viewer@acme", "operator@acme", "admin@acme", "admin@umbrella"];
 
 /// A user, and the node to which they send requests.
-struct Person {
+struct UserAtNode {
     title: String,
     /// The roles that are valid at this node.
     roles: Vec<String>,
     /// Whether the user belongs to a site other than this node's.
     is_away: bool,
-    client: Client,
+    client: NodeClient,
     node: &'static str,
 }
 
-impl Person {
+impl UserAtNode {
     fn of(
-        fleet: &Fleet,
+        fleet: &TestFleet,
         title: &str,
         roles: &[&str],
         is_away: bool,
@@ -39,17 +39,17 @@ impl Person {
     ) -> Self {
         let mut config = read_kubeconfig(file, None).unwrap();
         config.server = fleet.url(node);
-        let client = Client::new(&config).unwrap();
+        let client = NodeClient::new(&config).unwrap();
         let roles = roles.iter().map(|role| (*role).to_owned()).collect();
         Self { title: title.to_owned(), roles, is_away, client, node }
     }
 
     /// Returns whether the user's roles include the required one, in a namespace or fleet-wide.
-    fn holds(&self, taken: &str, namespace: Option<&str>) -> bool {
+    fn has_role(&self, required: &str, namespace: Option<&str>) -> bool {
         let level = |role: &str| ["viewer", "operator", "admin"].iter().position(|name| *name == role);
         self.roles.iter().any(|role| match role.split_once('@') {
-            Some((role, only)) => level(role) >= level(taken) && namespace == Some(only),
-            None => level(role) >= level(taken),
+            Some((role, only)) => level(role) >= level(required) && namespace == Some(only),
+            None => level(role) >= level(required),
         })
     }
 
@@ -57,14 +57,14 @@ impl Person {
     async fn may(&self, method: &str, path: &str, body: Option<&Value>) -> bool {
         let none = Value::Null;
         let ask = match method {
-            "GET" => Ask::get(path),
-            "PATCH" => Ask::send_as(
+            "GET" => ClientRequest::get(path),
+            "PATCH" => ClientRequest::send_as(
                 hyper::Method::PATCH,
                 path,
                 "application/merge-patch+json",
                 body.unwrap_or(&none),
             ),
-            method => Ask::send(method.parse().unwrap(), path, body.unwrap_or(&none)),
+            method => ClientRequest::send(method.parse().unwrap(), path, body.unwrap_or(&none)),
         };
         match self.client.answer(ask).await {
             Ok(_) | Err(ClientError::NotJson { .. }) => true,
@@ -76,16 +76,17 @@ impl Person {
     async fn can_i(&self, spec: Value) -> bool {
         let review =
             json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": spec});
-        let answer = self.client.json(Ask::send(hyper::Method::POST, REVIEWS, &review)).await.unwrap();
+        let answer =
+            self.client.json(ClientRequest::send(hyper::Method::POST, REVIEWS, &review)).await.unwrap();
         answer["status"]["allowed"].as_bool().unwrap()
     }
 }
 
 #[test]
-fn every_route_and_kind_lets_through_whom_the_page_names_and_no_others() {
-    let mut fleet = Fleet::new();
+fn every_route_and_kind_is_authorised_as_documented() {
+    let mut fleet = TestFleet::new();
     let token = fleet.token(&["-n", "acme", "--role", "edge", "--site", "store-01"]);
-    fleet.newcomer("store-01", &token);
+    fleet.edge_without_waiting("store-01", &token);
     let admin = ["profile", "override"].map(|kind| resource(kind, "there").to_string());
     admin.iter().for_each(|resource| drop(fleet.apply("hub-eu", resource).ok()));
     until("the edge takes changes", || fleet.apply("store-01", MACHINE).code == 0);
@@ -108,11 +109,11 @@ fn every_route_and_kind_lets_through_whom_the_page_names_and_no_others() {
                 let made = fleet.cli("hub-eu", &["kubeconfig", "--user", &name, "--role", role]).ok().stdout;
                 std::fs::write(&file, made).unwrap();
             }
-            people.push(Person::of(&fleet, role, &[role], false, node, &file));
+            people.push(UserAtNode::of(&fleet, role, &[role], false, node, &file));
         }
         let sites_own = fleet.path("store-01").join("admin.kubeconfig");
         let (roles, is_away) = if node == "store-01" { (["admin"], false) } else { (["viewer@acme"], true) };
-        people.push(Person::of(&fleet, "the site's own", &roles, is_away, node, &sites_own));
+        people.push(UserAtNode::of(&fleet, "the site's own", &roles, is_away, node, &sites_own));
     }
     let routes = routes();
     let mut wrong: Vec<String> = vec![];
@@ -124,21 +125,21 @@ fn every_route_and_kind_lets_through_whom_the_page_names_and_no_others() {
     assert!(wrong.is_empty(), "{} differ from docs/ACCESS.md:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-fn check(person: &Person, routes: &[Route], events: &[String; 2]) -> Vec<String> {
+fn check(person: &UserAtNode, routes: &[DocumentedRoute], events: &[String; 2]) -> Vec<String> {
     let event = &events[usize::from(person.node != "hub-eu")];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut wrong = vec![];
         // Only edges have an active configuration.
-        let is_of_edges = |route: &Route| ["/v1/config", "/v1/cluster"].contains(&&*route.path);
+        let is_of_edges = |route: &DocumentedRoute| ["/v1/config", "/v1/cluster"].contains(&&*route.path);
         for route in routes.iter().filter(|route| !is_of_edges(route) || person.node != "hub-eu") {
-            let Example { path, body, namespace } = example(route, person.node, event);
+            let SampleRequest { path, body, namespace } = example(route, person.node, event);
             let expected = match route.takes.as_str() {
                 "no credential" | "any credential" => true,
-                "viewer, or a site's own people" => person.holds("viewer", None) || person.is_away,
+                "viewer, or a site's own people" => person.has_role("viewer", None) || person.is_away,
                 role if person.is_away && role != "viewer" => false,
-                role if route.of == "the fleet" => person.holds(role, None),
-                role => person.holds(role, namespace),
+                role if route.of == "the fleet" => person.has_role(role, None),
+                role => person.has_role(role, namespace),
             };
             if person.may(&route.method, &path, body.as_ref()).await != expected {
                 wrong.push(format!(
@@ -157,7 +158,7 @@ fn check(person: &Person, routes: &[Route], events: &[String; 2]) -> Vec<String>
 }
 
 /// Compares the documented permission for a verb on a kind with the result of `can-i`.
-async fn check_kind(person: &Person, plural: &str, verb: &str) -> Option<String> {
+async fn check_kind(person: &UserAtNode, plural: &str, verb: &str) -> Option<String> {
     let served = SERVED.iter().find(|served| served.plural == plural).unwrap();
     let at_edge = person.node == "store-01";
     let is_written = match written_at(served.kind.name()).as_str() {
@@ -172,10 +173,10 @@ async fn check_kind(person: &Person, plural: &str, verb: &str) -> Option<String>
     let expected = if is_read {
         // Sites do not replicate quotas. A list omits what the user may not read.
         let is_hidden = person.is_away && plural == "contentquotas" && verb == "get";
-        person.holds("viewer", namespace) && !is_hidden
+        person.has_role("viewer", namespace) && !is_hidden
     } else {
         let namespace = namespace.filter(|_| plural != "contentquotas");
-        is_written && !person.is_away && person.holds("operator", namespace)
+        is_written && !person.is_away && person.has_role("operator", namespace)
     };
     let name = match served.kind.name() {
         "Machine" | "DriftReport" | "Member" | "Release" => "store-01.none",
@@ -211,7 +212,7 @@ async fn check_kind(person: &Person, plural: &str, verb: &str) -> Option<String>
 }
 
 #[test]
-fn the_page_shows_every_route_and_every_kind() {
+fn access_document_lists_every_route_and_kind() {
     let shown: BTreeSet<String> = routes()
         .into_iter()
         .map(|route| format!("{} {} | {} | {}", route.method, route.path, route.takes, route.of))
@@ -225,11 +226,11 @@ fn the_page_shows_every_route_and_every_kind() {
                 Right::Administer => "admin",
             };
             let (takes, of) = match rule.needs {
-                Needs::Nothing => ("no credential", "-"),
-                Needs::Credential => ("any credential", "-"),
-                Needs::Glance => ("viewer, or a site's own people", "the fleet"),
-                Needs::Everywhere(right) => (role(right), "the fleet"),
-                Needs::There(right) => (role(right), "what is named"),
+                RoutePermission::Nothing => ("no credential", "-"),
+                RoutePermission::Credential => ("any credential", "-"),
+                RoutePermission::Glance => ("viewer, or a site's own people", "the fleet"),
+                RoutePermission::Everywhere(right) => (role(right), "the fleet"),
+                RoutePermission::There(right) => (role(right), "what is named"),
             };
             format!("{} {} | {takes} | {of}", rule.method, rule.path)
         })
@@ -241,7 +242,7 @@ fn the_page_shows_every_route_and_every_kind() {
 }
 
 /// A row of the route table in `docs/ACCESS.md`.
-struct Route {
+struct DocumentedRoute {
     method: String,
     path: String,
     takes: String,
@@ -252,7 +253,7 @@ fn page() -> String {
     std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/ACCESS.md")).unwrap()
 }
 
-fn routes() -> Vec<Route> {
+fn routes() -> Vec<DocumentedRoute> {
     let page = page();
     let rows = page.lines().filter_map(|line| {
         let [request, takes, of] =
@@ -262,7 +263,7 @@ fn routes() -> Vec<Route> {
         };
         let (method, path) = request.strip_suffix('`')?.split_once(' ')?;
         let [method, path, takes, of] = [method, path, takes, of].map(str::to_owned);
-        Some(Route { method, path, takes, of })
+        Some(DocumentedRoute { method, path, takes, of })
     });
     rows.collect()
 }
@@ -282,13 +283,13 @@ fn written_at(kind: &str) -> String {
 
 /// A sample request for a route, with its target's namespace. Mutating requests are malformed or name a missing target,
 /// so that they change nothing.
-struct Example {
+struct SampleRequest {
     path: String,
     body: Option<Value>,
     namespace: Option<&'static str>,
 }
 
-fn example(route: &Route, node: &str, event: &str) -> Example {
+fn example(route: &DocumentedRoute, node: &str, event: &str) -> SampleRequest {
     let is_hub = node == "hub-eu";
     // A single target without a namespace is in the node's default one. A list without a namespace covers all.
     let namespace = match route.path.as_str() {
@@ -358,7 +359,7 @@ fn example(route: &Route, node: &str, event: &str) -> Example {
         "/v1/tokens" => json!({"role": "edge", "namespace": "acme", "site": "store-03"}),
         _ => json!({"metadata": {"name": "store-01.none", "namespace": "acme"}, "spec": {"wrong": true}}),
     };
-    Example { path: path + &query, body: (route.method != "GET").then_some(body), namespace }
+    SampleRequest { path: path + &query, body: (route.method != "GET").then_some(body), namespace }
 }
 
 fn resource(kind: &str, name: &str) -> Value {

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::rig::{Fleet, Outcome, driftless};
+use crate::rig::{CommandResult, TestFleet, driftless};
 
 const OF_ACME: &str = "
 apiVersion: driftless.dev/v1
@@ -12,30 +12,30 @@ spec: {priority: 100, selector: {matchLabels: {class: store}}, values: {pos: {re
 ";
 
 /// A user with a kubeconfig issued by the hub.
-struct Person<'a> {
-    fleet: &'a Fleet,
+struct UserWithRoles<'a> {
+    fleet: &'a TestFleet,
     kubeconfig: String,
 }
 
-impl<'a> Person<'a> {
-    fn with(fleet: &'a Fleet, name: &str, roles: &[&str]) -> Self {
+impl<'a> UserWithRoles<'a> {
+    fn with(fleet: &'a TestFleet, name: &str, roles: &[&str]) -> Self {
         let mut arguments = vec!["kubeconfig", "--user", name];
         roles.iter().for_each(|role| arguments.extend(["--role", role]));
         let made = fleet.cli("hub-eu", &arguments).ok().stdout;
         Self { fleet, kubeconfig: fleet.file(&format!("{name}.kubeconfig"), &made) }
     }
 
-    fn does(&self, arguments: &[&str], input: &str) -> Outcome {
+    fn does(&self, arguments: &[&str], input: &str) -> CommandResult {
         let mut command = Command::new(driftless());
         command.args(["--kubeconfig", &self.kubeconfig]).args(arguments);
-        Outcome::of_command(&mut command, input)
+        CommandResult::of_command(&mut command, input)
     }
 }
 
 #[test]
-fn a_role_lets_people_do_what_it_says_where_it_says() {
-    let fleet = Fleet::new();
-    let mia = Person::with(&fleet, "mia", &["viewer", "operator@acme"]);
+fn role_grants_only_its_verbs_in_its_namespace() {
+    let fleet = TestFleet::new();
+    let mia = UserWithRoles::with(&fleet, "mia", &["viewer", "operator@acme"]);
     mia.does(&["apply", "-f", "-"], OF_ACME).ok();
     let elsewhere = OF_ACME.replace("namespace: acme", "namespace: umbrella");
     mia.does(&["apply", "-f", "-"], &elsewhere).refused(1, &["operator@acme", "umbrella"]);
@@ -46,7 +46,7 @@ fn a_role_lets_people_do_what_it_says_where_it_says() {
     let history = mia.does(&["history", "profile/store-base", "-n", "acme"], "").ok().stdout;
     assert!(history.contains("user/mia"), "{history}");
 
-    let guest = Person::with(&fleet, "guest", &["viewer@acme"]);
+    let guest = UserWithRoles::with(&fleet, "guest", &["viewer@acme"]);
     let listed = guest.does(&["get", "profiles", "-n", "acme"], "").ok().stdout;
     assert!(listed.contains("store-base"), "{listed}");
     for elsewhere in [&["get", "profiles", "-n", "umbrella"][..], &["get", "profiles", "-A"], &["status"]] {
@@ -56,7 +56,7 @@ fn a_role_lets_people_do_what_it_says_where_it_says() {
     let answer = guest.does(&["auth", "can-i", "create", "profiles"], "").stdout;
     assert!(answer.starts_with("no"), "{answer}");
 
-    let boss = Person::with(&fleet, "boss", &["admin"]);
+    let boss = UserWithRoles::with(&fleet, "boss", &["admin"]);
     boss.does(&["token", "create", "--role", "edge", "--site", "store-1"], "").ok();
     let unknown = ["kubeconfig", "--user", "eve", "--role", "root"];
     mia.fleet.cli("hub-eu", &unknown).refused(1, &["viewer, operator and admin"]);

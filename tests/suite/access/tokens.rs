@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
-use crate::rig::{Fleet, Outcome, until};
+use crate::rig::{CommandResult, TestFleet, until};
 
 const PROFILES: &str = "/apis/driftless.dev/v1/namespaces/acme/profiles";
 const OF_ACME: &str = r#"{
@@ -16,7 +16,7 @@ fn a_token_works_at_every_node_within_its_roles_until_its_revocation() {
     if !crate::rig::has_curl() {
         return;
     }
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
     let token = access(&fleet, "hub-eu", &["--user", "ci", "--role", "viewer", "--role", "operator@acme"]);
     for node in ["hub-eu", "hub-us", "store-01"] {
@@ -64,7 +64,7 @@ fn a_token_works_at_every_node_within_its_roles_until_its_revocation() {
 
 #[test]
 fn kubectl_and_our_own_client_work_with_a_token() {
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let token = access(&fleet, "hub-eu", &["--user", "ci", "--role", "operator"]);
     let file = fleet.file("ci.token", &token);
     let made = fleet.cli("hub-eu", &["kubeconfig", "--token", &format!("@{file}")]).ok().stdout;
@@ -72,7 +72,7 @@ fn kubectl_and_our_own_client_work_with_a_token() {
     let kubeconfig = fleet.file("ci.kubeconfig", &made);
     let mut own = Command::new(crate::rig::driftless());
     own.args(["--kubeconfig", &kubeconfig, "auth", "whoami"]);
-    let whoami = Outcome::of_command(&mut own, "").ok().stdout;
+    let whoami = CommandResult::of_command(&mut own, "").ok().stdout;
     assert!(whoami.contains("user/ci"), "{whoami}");
 
     let kubectl = std::env::var("KUBECTL").unwrap_or_else(|_| "kubectl".to_owned());
@@ -83,7 +83,7 @@ fn kubectl_and_our_own_client_work_with_a_token() {
     let does = |arguments: &[&str], input: &str| {
         let mut command = Command::new(&kubectl);
         command.args(["--kubeconfig", &kubeconfig]).args(arguments);
-        Outcome::of_command(&mut command, input).ok().stdout
+        CommandResult::of_command(&mut command, input).ok().stdout
     };
     assert!(does(&["apply", "-f", "-"], OF_ACME).contains("created"));
     assert!(does(&["get", "profiles", "-n", "acme"], "").contains("store-base"));
@@ -92,8 +92,8 @@ fn kubectl_and_our_own_client_work_with_a_token() {
 }
 
 #[test]
-fn a_watch_ends_when_what_it_was_opened_with_is_revoked() {
-    let fleet = Fleet::new();
+fn watch_ends_when_its_credential_is_revoked() {
+    let fleet = TestFleet::new();
     fleet.apply("hub-eu", crate::rig::PROFILE).ok();
     let token = access(&fleet, "hub-eu", &["--user", "ci", "--role", "viewer"]);
     let made = fleet.cli("hub-eu", &["kubeconfig", "--token", &token]).ok().stdout;
@@ -112,11 +112,11 @@ fn a_watch_ends_when_what_it_was_opened_with_is_revoked() {
 }
 
 #[test]
-fn credentials_of_a_revoked_hub_open_nothing_and_its_sites_go_on() {
+fn revoked_hubs_credentials_are_rejected_and_its_sites_keep_working() {
     if !crate::rig::has_curl() {
         return;
     }
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-us", "store-01");
     let token = access(&fleet, "hub-us", &["--user", "ci", "--role", "admin"]);
     let certificate = fleet.cli("hub-us", &["kubeconfig", "--user", "eve", "--role", "admin"]).ok().stdout;
@@ -124,10 +124,10 @@ fn credentials_of_a_revoked_hub_open_nothing_and_its_sites_go_on() {
     let kubeconfig = fleet.file("eve.kubeconfig", &certificate);
     let as_eve = || {
         let mut command = Command::new(crate::rig::driftless());
-        Outcome::of_command(command.args(["--kubeconfig", &kubeconfig, "auth", "whoami"]), "")
+        CommandResult::of_command(command.args(["--kubeconfig", &kubeconfig, "auth", "whoami"]), "")
     };
     as_eve().ok();
-    fleet.shows("hub-eu", "hubstatus/hub-us", ".metadata.name", "hub-us");
+    fleet.wait_for_field("hub-eu", "hubstatus/hub-us", ".metadata.name", "hub-us");
     assert_eq!(fleet.curl_with(&token, "hub-eu", "GET", "/v1/whoami", "").0, 200);
 
     fleet.cli("hub-eu", &["revoke", "--hub", "hub-us", "--reason", "stolen"]).ok();
@@ -139,13 +139,13 @@ fn credentials_of_a_revoked_hub_open_nothing_and_its_sites_go_on() {
     fleet.node("store-01").stop();
     fleet.node("store-01").restart();
     fleet.apply("hub-eu", crate::rig::PROFILE).ok();
-    fleet.shows("store-01", "profile/store-base", ".spec.priority", "100");
+    fleet.wait_for_field("store-01", "profile/store-base", ".spec.priority", "100");
     fleet.cli("store-01", &["auth", "whoami"]).ok();
 }
 
 #[test]
-fn credentials_of_a_stolen_machine_read_nothing_elsewhere() {
-    let mut fleet = Fleet::new();
+fn stolen_machines_credentials_are_rejected_at_other_nodes() {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     let hub = fleet.url("hub-eu");
     let at_the_hub = || fleet.cli("store-01", &["--server", &hub, "get", "sites"]);
@@ -158,12 +158,12 @@ fn credentials_of_a_stolen_machine_read_nothing_elsewhere() {
 }
 
 #[test]
-fn a_caller_of_a_site_reads_nothing_of_another_at_a_hub() {
-    let mut fleet = Fleet::new();
+fn site_caller_cannot_read_another_site_at_a_hub() {
+    let mut fleet = TestFleet::new();
     for site in ["store-01", "store-02"] {
         fleet.edge("hub-eu", site);
         fleet.apply(site, &crate::rig::MACHINE.replace("store-01", site)).ok();
-        fleet.shows("hub-eu", &format!("machine/{site}.till-1"), ".spec.capacity.cpu", "4");
+        fleet.wait_for_field("hub-eu", &format!("machine/{site}.till-1"), ".spec.capacity.cpu", "4");
     }
     let hub = fleet.url("hub-eu");
     let ask = |arguments: &[&str]| fleet.cli("store-01", &[&["--server", &hub], arguments].concat());
@@ -187,8 +187,8 @@ fn a_caller_of_a_site_reads_nothing_of_another_at_a_hub() {
 
 /// A hub can issue credentials with any name and role, so those must not be a substitute for the authority's signature.
 #[test]
-fn the_authority_signs_for_people_for_whom_its_own_hub_vouches_and_for_no_others() {
-    let fleet = Fleet::of_two_regions();
+fn authority_signs_only_for_users_authenticated_by_its_own_hub() {
+    let fleet = TestFleet::of_two_regions();
     let hub = fleet.url("hub-eu");
     let others = |arguments: &[&str]| fleet.cli("hub-us", &[&["--server", &hub], arguments].concat());
     others(&["get", "sites"]).ok();
@@ -210,16 +210,16 @@ fn the_authority_signs_for_people_for_whom_its_own_hub_vouches_and_for_no_others
     let kubeconfig = fleet.file("mia.kubeconfig", &made);
     let mut mia = Command::new(crate::rig::driftless());
     mia.args(["--kubeconfig", &kubeconfig, "token", "create", "--role", "hub"]);
-    Outcome::of_command(&mut mia, "").ok();
+    CommandResult::of_command(&mut mia, "").ok();
 }
 
 /// A user name proves nothing; only possession of a key does.
 #[test]
-fn an_admin_who_is_called_admin_gets_no_secret_keys() {
+fn user_named_admin_cannot_export_private_keys() {
     if !crate::rig::has_curl() {
         return;
     }
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let namesake = access(&fleet, "hub-eu", &["--user", "admin", "--role", "admin"]);
     let (status, answer) = fleet.curl_with(&namesake, "hub-eu", "GET", "/v1/snapshot?keys=true", "");
     assert!(status == 403 && answer.contains("admin.kubeconfig of its data directory"), "{answer}");
@@ -228,15 +228,15 @@ fn an_admin_who_is_called_admin_gets_no_secret_keys() {
 }
 
 #[test]
-fn texts_of_a_site_steer_no_terminal_and_other_accounts_see_no_store() {
+fn site_text_cannot_control_terminals_and_store_is_private_to_its_owner() {
     use std::os::unix::fs::PermissionsExt as _;
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     let evil = r#"{"metadata":{"annotations":{"note":"\u001b]0;owned\u0007\u009b2J\r"}}}"#;
     fleet.apply("store-01", crate::rig::MACHINE).ok();
     let reason = "--reason=\u{1b}[2Jgone";
     fleet.cli("store-01", &["patch", "machine", "store-01.till-1", "-p", evil, reason]).ok();
-    fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
+    fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
     let name = "machine/store-01.till-1";
     for shown in [&["history", name][..], &["blame", name], &["describe", name], &["audit", "--all"]] {
         until("the hub shows the change", || fleet.cli("hub-eu", shown).ok().stdout.contains("gone"));
@@ -252,15 +252,15 @@ fn texts_of_a_site_steer_no_terminal_and_other_accounts_see_no_store() {
 
 /// Operators often try a hub on one machine first, and open it to others later.
 #[test]
-fn a_hub_is_reached_by_its_advertised_name_also_when_that_is_set_later() {
-    let mut fleet = Fleet::new();
+fn hub_is_reachable_by_advertised_name_set_after_first_start() {
+    let mut fleet = TestFleet::new();
     let port = fleet.node("hub-eu").quic.rsplit_once(':').unwrap().1.to_owned();
     fleet.node("hub-eu").stop();
     let elsewhere = format!("127.0.0.2:{port}");
-    fleet.node("hub-eu").tell(&["--advertise", &elsewhere, "--api", "0.0.0.0:0"]);
+    fleet.node("hub-eu").add_arguments(&["--advertise", &elsewhere, "--api", "0.0.0.0:0"]);
     fleet.node("hub-eu").restart();
     let server = fleet.url("hub-eu").replace("127.0.0.1", "127.0.0.2");
-    fleet.shows("hub-eu", "hubstatus/hub-eu", ".spec.api", &server);
+    fleet.wait_for_field("hub-eu", "hubstatus/hub-eu", ".spec.api", &server);
 
     let asked = ["kubeconfig", "--user", "mia", "--role", "viewer"];
     let here = fleet.cli("hub-eu", &asked).ok();
@@ -272,11 +272,12 @@ fn a_hub_is_reached_by_its_advertised_name_also_when_that_is_set_later() {
     assert_eq!(made.stderr, "");
     let kubeconfig = fleet.file("mia.kubeconfig", &made.stdout);
     let mut command = Command::new(crate::rig::driftless());
-    let whoami = Outcome::of_command(command.args(["--kubeconfig", &kubeconfig, "auth", "whoami"]), "").ok();
+    let whoami =
+        CommandResult::of_command(command.args(["--kubeconfig", &kubeconfig, "auth", "whoami"]), "").ok();
     assert!(whoami.stdout.contains("user/mia"), "{whoami:?}");
 }
 
 /// Returns a new access token issued by a hub.
-fn access(fleet: &Fleet, hub: &str, arguments: &[&str]) -> String {
+fn access(fleet: &TestFleet, hub: &str, arguments: &[&str]) -> String {
     fleet.cli(hub, &[&["token", "create"], arguments].concat()).ok().stdout.trim().to_owned()
 }

@@ -3,16 +3,16 @@
 use driftless_core::testing::skipped;
 
 use super::*;
-use crate::rig::pass;
+use crate::rig::sleep_for;
 
 const TILL: &str = "apps/Deployment/pos/till";
 
 #[test]
 #[ignore = "second tier: needs Kubernetes"]
-fn the_sample_store_runs_and_explains_itself_and_its_app_leaves_again() {
-    let Some(cluster) = Kubernetes::cluster() else { return };
-    let fleet = one_store();
-    let _applier = Applier::start(&fleet, SITE, &cluster);
+fn sample_site_is_applied_and_explained_and_its_app_is_pruned() {
+    let Some(cluster) = TestCluster::cluster() else { return };
+    let fleet = one_site();
+    let _applier = ClusterApplierProcess::start(&fleet, SITE, &cluster);
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../node/samples/store");
     run(&fleet, &format!("catalog push {sample}/till.yaml --app till --version 1.0 --no-images")).ok();
     run(&fleet, &format!("apply -f {sample}/fleet.yaml")).ok();
@@ -36,7 +36,7 @@ fn the_sample_store_runs_and_explains_itself_and_its_app_leaves_again() {
     let mut prune = Command::new("kubectl");
     prune.env("KUBECTL_APPLYSET", "true").arg("--kubeconfig").arg(cluster.kubeconfig());
     prune.args("-n driftless-system apply --prune --applyset driftless -f -".split(' '));
-    Outcome::of_command(&mut prune, &settings("x", "1").to_string())
+    CommandResult::of_command(&mut prune, &settings("x", "1").to_string())
         .refused(1, &["managed by tooling \"driftless\""]);
 
     assert!(run(&fleet, "get sites").ok().stdout.trim_end().ends_with(" 1/1"));
@@ -47,7 +47,7 @@ fn the_sample_store_runs_and_explains_itself_and_its_app_leaves_again() {
     )
     .ok();
     assert!(why.stdout.contains("store-17.memory") && why.stdout.contains("128Mi"), "{}", why.stdout);
-    fleet.shows(HUB, "machine/store-17.rack-1", ".spec.capacity.cpu", "8");
+    fleet.wait_for_field(HUB, "machine/store-17.rack-1", ".spec.capacity.cpu", "8");
     let open = "override set store-17.open --object networking.k8s.io/NetworkPolicy/pos/all spec.podSelector={} --permanent --reason r";
     run(&fleet, open).refused(1, &["baseline"]);
 
@@ -71,16 +71,16 @@ fn the_sample_store_runs_and_explains_itself_and_its_app_leaves_again() {
     // Without any profile, the site keeps what it runs.
     run(&fleet, "delete profile/baseline").ok();
     until_status(&fleet, SITE, |status| !condition(status, "NoProfile").is_null());
-    pass(std::time::Duration::from_secs(1));
+    sleep_for(std::time::Duration::from_secs(1));
     assert_eq!(members(&cluster), ["Namespace/pos", "NetworkPolicy/only-from-pos"]);
 }
 
 #[test]
 #[ignore = "second tier: needs Kubernetes"]
-fn other_managers_keep_their_fields_by_the_mode_and_scaling_stays() {
-    let Some(cluster) = Kubernetes::cluster() else { return };
-    let fleet = one_store();
-    let applier = Applier::start(&fleet, SITE, &cluster);
+fn other_field_managers_are_respected_per_mode_and_scaling_is_kept() {
+    let Some(cluster) = TestCluster::cluster() else { return };
+    let fleet = one_site();
+    let applier = ClusterApplierProcess::start(&fleet, SITE, &cluster);
     let with = |mode: &str, objects: Value| {
         profile(
             &fleet,
@@ -104,7 +104,7 @@ fn other_managers_keep_their_fields_by_the_mode_and_scaling_stays() {
     rival("theirs");
     cluster.kubectl("-n pos scale deployment/till --replicas 3").ok();
     cluster.kubectl(r#"-n pos patch deployment/till --type json -p [{"op":"add","path":"/spec/template/spec/containers/0/args/-","value":"-v"}]"#).ok();
-    let _applier = Applier::start(&fleet, SITE, &cluster);
+    let _applier = ClusterApplierProcess::start(&fleet, SITE, &cluster);
     let image =
         json!({"spec": {"template": {"spec": {"containers": [{"name": "main", "image": "till:2"}]}}}});
     with("Inform", json!({"ConfigMap/pos/till": {"data": {"other": "new"}}, TILL: image}));
@@ -144,9 +144,9 @@ fn other_managers_keep_their_fields_by_the_mode_and_scaling_stays() {
 #[test]
 #[ignore = "second tier: needs Kubernetes"]
 fn definitions_adoption_immutable_fields_and_pruning() {
-    let Some(cluster) = Kubernetes::cluster() else { return };
-    let fleet = one_store();
-    let _applier = Applier::start(&fleet, SITE, &cluster);
+    let Some(cluster) = TestCluster::cluster() else { return };
+    let fleet = one_site();
+    let _applier = ClusterApplierProcess::start(&fleet, SITE, &cluster);
     let claim =
         json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
     let mut changed = deployment("till", "till:1");
@@ -191,14 +191,14 @@ fn definitions_adoption_immutable_fields_and_pruning() {
 
 #[test]
 #[ignore = "second tier: needs Kubernetes"]
-fn a_chart_runs_its_hooks_and_waits_for_the_app_that_it_needs() {
+fn chart_runs_its_hooks_and_waits_for_its_dependency() {
     if let Err(error) = Command::new("helm").arg("version").output() {
         return skipped("helm", &error.to_string());
     }
-    let Some(cluster) = Kubernetes::cluster() else { return };
-    let fleet = one_store();
-    let _applier = Applier::start(&fleet, SITE, &cluster);
-    Outcome::of_command(Command::new("helm").arg("create").arg(fleet.path("shop")), "").ok();
+    let Some(cluster) = TestCluster::cluster() else { return };
+    let fleet = one_site();
+    let _applier = ClusterApplierProcess::start(&fleet, SITE, &cluster);
+    CommandResult::of_command(Command::new("helm").arg("create").arg(fleet.path("shop")), "").ok();
     let hook = |name: &str, events: &str, weight: &str| {
         let annotations = json!({"helm.sh/hook": events, "helm.sh/hook-weight": weight});
         let pod = json!({"restartPolicy": "Never", "containers": [{"name": "main", "image": "ending/hook"}]});
@@ -246,10 +246,10 @@ fn a_chart_runs_its_hooks_and_waits_for_the_app_that_it_needs() {
 /// `DRIFTLESS_IDLE_SECONDS` sets how long the test watches the idle process.
 #[test]
 #[ignore = "second tier: needs Kubernetes"]
-fn of_500_objects_one_change_costs_two_writes_and_an_idle_site_only_renews_its_lease() {
-    let Some(cluster) = Kubernetes::cluster() else { return };
-    let mut fleet = one_store();
-    let applier = Applier::start(&fleet, SITE, &cluster);
+fn one_change_among_500_objects_costs_two_writes_and_idle_site_only_renews_its_lease() {
+    let Some(cluster) = TestCluster::cluster() else { return };
+    let mut fleet = one_site();
+    let applier = ClusterApplierProcess::start(&fleet, SITE, &cluster);
     let mut objects: Vec<Value> =
         (0..50).map(|number| deployment(&format!("till-{number}"), "till:1")).collect();
     let service = json!({"spec": {"clusterIP": "None", "ports": [{"port": 80}]}});
@@ -278,7 +278,7 @@ fn of_500_objects_one_change_costs_two_writes_and_an_idle_site_only_renews_its_l
     let edge = fleet.node(SITE).process_id();
     let events = || fleet.json(HUB, &["history", "sitestatus/store-17"])["entries"].as_array().unwrap().len();
     let (seen, reported, spent_ns) = (cluster.requests().len(), events(), cpu_ns(applier.child.id()));
-    pass(std::time::Duration::from_secs(seconds));
+    sleep_for(std::time::Duration::from_secs(seconds));
     let idle: std::collections::BTreeSet<String> =
         since(seen).filter(|request| !request.starts_with("watch ")).collect();
     assert_eq!((Vec::from_iter(idle), events()), (vec!["update leases/driftless".to_owned()], reported));

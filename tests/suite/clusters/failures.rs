@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use driftless::cluster::kubernetes::{self, Answer, Events, Lost, Verb};
-use driftless::cluster::{Content, Edge, Goal, Options, Pending, Report};
+use driftless::cluster::kubernetes::{self, ClusterUnavailable, KubeResult, KubeWatchStream, Verb};
+use driftless::cluster::{
+    BlobReader, ClusterFuture, ClusterOptions, ClusterReport, DesiredClusterState, EdgeChannels,
+};
 use tokio::sync::{Notify, watch};
 
 use super::*;
@@ -12,11 +14,11 @@ use crate::rig::DEADLINE;
 
 #[test]
 #[ignore = "second tier: needs Kubernetes"]
-fn a_cluster_that_is_away_holds_back_no_file_and_a_cut_off_site_gets_a_lost_one_back() {
-    let Some(mut cluster) = Kubernetes::cluster() else { return };
-    let mut fleet = one_store();
+fn unreachable_cluster_does_not_block_files_and_partitioned_site_restores_a_lost_cluster() {
+    let Some(mut cluster) = TestCluster::cluster() else { return };
+    let mut fleet = one_site();
     cluster.certify_applier_until(2020);
-    let applier = Applier::start(&fleet, SITE, &cluster);
+    let applier = ClusterApplierProcess::start(&fleet, SITE, &cluster);
     let mut till = deployment("till", "till:1");
     till["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
         json!([{"secretRef": {"name": "by-hand"}}]);
@@ -50,7 +52,7 @@ fn a_cluster_that_is_away_holds_back_no_file_and_a_cut_off_site_gets_a_lost_one_
     drop(applier);
     fleet.node(SITE).kill();
     cluster.lose_etcd();
-    let _applier = Applier::start(&fleet, SITE, &cluster);
+    let _applier = ClusterApplierProcess::start(&fleet, SITE, &cluster);
     fleet.node(SITE).restart();
     cluster.start();
     let is_back = |status: &Value| {
@@ -67,17 +69,17 @@ fn a_cluster_that_is_away_holds_back_no_file_and_a_cut_off_site_gets_a_lost_one_
 
 #[test]
 #[ignore = "second tier: needs Kubernetes"]
-fn one_node_applies_at_a_time_and_a_spare_that_knows_less_removes_nothing() {
+fn one_node_applies_at_a_time_and_stale_standby_prunes_nothing() {
     const SPARE: &str = "store-17.spare";
-    let Some(cluster) = Kubernetes::cluster() else { return };
-    let mut fleet = one_store();
+    let Some(cluster) = TestCluster::cluster() else { return };
+    let mut fleet = one_site();
     fleet.edge_beside(HUB, SITE, "spare");
     push(&fleet, "till", "1", &[settings("till", "1")]);
     push(&fleet, "new", "1", &[settings("new", "1")]);
     profile(&fleet, "till=1", json!({}));
-    let first = Applier::start(&fleet, SITE, &cluster);
+    let first = ClusterApplierProcess::start(&fleet, SITE, &cluster);
     until_ready(&fleet);
-    let spare = Applier::start(&fleet, SPARE, &cluster);
+    let spare = ClusterApplierProcess::start(&fleet, SPARE, &cluster);
     let state_of_spare = |status: &Value| status["nodes"]["spare"]["cluster"]["state"].clone();
     until_status(&fleet, HUB, |status| state_of_spare(status) == "Standby");
     fleet.cli(SPARE, &["cluster", "--leave"]).refused(1, &["runs already"]);
@@ -86,7 +88,7 @@ fn one_node_applies_at_a_time_and_a_spare_that_knows_less_removes_nothing() {
     profile(&fleet, "till=1 new=1", json!({}));
     until("the new app is there", || members(&cluster).len() == 3);
     first.stop();
-    let _spare = Applier::start(&fleet, SPARE, &cluster);
+    let _spare = ClusterApplierProcess::start(&fleet, SPARE, &cluster);
     until_status(&fleet, SPARE, |status| state_of_spare(status) == "Behind");
     assert_eq!(members(&cluster), ["ConfigMap/new", "ConfigMap/till", "Namespace/pos"]);
     fleet.heal(SPARE);
@@ -101,8 +103,8 @@ fn one_node_applies_at_a_time_and_a_spare_that_knows_less_removes_nothing() {
 /// Each applier crashes at its first write other than to the Lease, before it sees the response.
 #[test]
 #[ignore = "second tier: needs Kubernetes"]
-fn with_a_crash_at_every_write_each_goal_is_reached() {
-    let Some(cluster) = Kubernetes::cluster() else { return };
+fn desired_state_is_reached_despite_a_crash_at_every_write() {
+    let Some(cluster) = TestCluster::cluster() else { return };
     let annotations = json!({"helm.sh/hook": "pre-install,post-upgrade,pre-delete", "helm.sh/hook-delete-policy": "hook-succeeded"});
     let pod = json!({"restartPolicy": "Never", "containers": [{"name": "main", "image": "ending/hook"}]});
     let hook = object(
@@ -124,7 +126,7 @@ fn with_a_crash_at_every_write_each_goal_is_reached() {
     for (version, (objects, kinds)) in releases.into_iter().enumerate() {
         let app = json!({"till": {"namespace": "pos", "sources": [{"manifests": version.to_string()}]}});
         let goal = json!({"configHash": version.to_string(), "site": SITE, "node": "n1", "apps": if objects.is_empty() { json!({}) } else { app }});
-        let manifests = Arc::new(Manifests(json!({"kind": "List", "items": objects}).to_string()));
+        let manifests = Arc::new(FixedManifests(json!({"kind": "List", "items": objects}).to_string()));
         let is_reached = || {
             members(&cluster)
                 .iter()
@@ -145,17 +147,19 @@ fn with_a_crash_at_every_write_each_goal_is_reached() {
 }
 
 /// Runs an applier until its first write, or until all its apps are ready. Returns whether it wrote.
-async fn until_first_write(cluster: &Kubernetes, goal: &Value, content: Arc<Manifests>) -> bool {
-    let client = kubernetes::Client::new(Some(cluster.kubeconfig_of_applier()));
-    let dying = Arc::new(Dying { client, writes: AtomicUsize::new(0), has_died: Notify::new() });
-    let goals = watch::Sender::new(Some(Arc::new(serde_json::from_value::<Goal>(goal.clone()).unwrap())));
-    let (reports, mut reported) = watch::channel(Report::default());
-    let edge = Edge { goals: goals.subscribe(), reports, content };
-    let is_done = |report: &Report| {
+async fn until_first_write(cluster: &TestCluster, goal: &Value, content: Arc<FixedManifests>) -> bool {
+    let client = kubernetes::KubeClient::new(Some(cluster.kubeconfig_of_applier()));
+    let dying = Arc::new(CrashingClient { client, writes: AtomicUsize::new(0), has_died: Notify::new() });
+    let goals = watch::Sender::new(Some(Arc::new(
+        serde_json::from_value::<DesiredClusterState>(goal.clone()).unwrap(),
+    )));
+    let (reports, mut reported) = watch::channel(ClusterReport::default());
+    let edge = EdgeChannels { goals: goals.subscribe(), reports, content };
+    let is_done = |report: &ClusterReport| {
         !report.status.goal.is_empty() && report.status.apps.values().all(|app| app.reason.is_empty())
     };
     tokio::select! {
-        () = driftless::cluster::run(Options::new(PathBuf::new()), dying.clone(), edge, std::future::pending()) => {}
+        () = driftless::cluster::run(ClusterOptions::new(PathBuf::new()), dying.clone(), edge, std::future::pending()) => {}
         () = dying.has_died.notified() => {}
         _ = reported.wait_for(is_done) => {}
         () = tokio::time::sleep(DEADLINE) => panic!("the applier is stuck"),
@@ -163,26 +167,26 @@ async fn until_first_write(cluster: &Kubernetes, goal: &Value, content: Arc<Mani
     dying.writes.load(Ordering::Relaxed) > 0
 }
 
-struct Manifests(String);
+struct FixedManifests(String);
 
-impl Content for Manifests {
-    fn read<'a>(&'a self, _: &'a str, _: &'a str) -> Pending<'a, Result<Vec<u8>, String>> {
+impl BlobReader for FixedManifests {
+    fn read<'a>(&'a self, _: &'a str, _: &'a str) -> ClusterFuture<'a, Result<Vec<u8>, String>> {
         Box::pin(async { Ok(self.0.clone().into_bytes()) })
     }
 }
 
-struct Dying {
-    client: kubernetes::Client,
+struct CrashingClient {
+    client: kubernetes::KubeClient,
     writes: AtomicUsize,
     has_died: Notify,
 }
 
-impl kubernetes::Kubernetes for Dying {
-    fn connect(&self) -> Pending<'_, Result<(), Lost>> {
+impl kubernetes::Kubernetes for CrashingClient {
+    fn connect(&self) -> ClusterFuture<'_, Result<(), ClusterUnavailable>> {
         self.client.connect()
     }
 
-    fn send<'a>(&'a self, verb: Verb, path: &'a str, body: &'a Value) -> Pending<'a, Answer> {
+    fn send<'a>(&'a self, verb: Verb, path: &'a str, body: &'a Value) -> ClusterFuture<'a, KubeResult> {
         Box::pin(async move {
             let answer = self.client.send(verb, path, body).await;
             if matches!(verb, Verb::Get | Verb::Discover)
@@ -197,7 +201,7 @@ impl kubernetes::Kubernetes for Dying {
         })
     }
 
-    fn watch<'a>(&'a self, path: &'a str) -> Pending<'a, Answer<Events>> {
+    fn watch<'a>(&'a self, path: &'a str) -> ClusterFuture<'a, KubeResult<KubeWatchStream>> {
         self.client.watch(path)
     }
 }

@@ -1,6 +1,6 @@
 //! Changes, failures and rollouts across many sites, as seen from the hub.
 
-use driftless::cli::client::{Ask, Client};
+use driftless::cli::client::{ClientRequest, NodeClient};
 use driftless::identity::read_kubeconfig;
 
 use super::*;
@@ -8,23 +8,25 @@ use crate::rig::time_until;
 
 /// `DRIFTLESS_CLUSTERS` sets how many sites get real clusters. The others have a simulated applier.
 #[test]
-fn a_change_reaches_ready_pods_a_broken_app_is_named_and_a_bad_release_is_taken_back() {
+fn change_reaches_ready_pods_broken_app_is_reported_and_bad_release_is_rolled_back() {
     let number = |name: &str, usual: usize| std::env::var(name).map_or(usual, |text| text.parse().unwrap());
-    let clusters: Vec<Kubernetes> =
-        (0..number("DRIFTLESS_CLUSTERS", 0)).map_while(|_| Kubernetes::cluster()).collect();
+    let clusters: Vec<TestCluster> =
+        (0..number("DRIFTLESS_CLUSTERS", 0)).map_while(|_| TestCluster::cluster()).collect();
     let sites: Vec<String> =
         (0..number("DRIFTLESS_EDGES", 4)).map(|number| format!("store-{number:02}")).collect();
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let mut appliers = vec![];
     for (number, site) in sites.iter().enumerate() {
         fleet.edge(HUB, site);
         match clusters.get(number) {
-            Some(cluster) => appliers.push(Applier::start(&fleet, site, cluster)),
+            Some(cluster) => appliers.push(ClusterApplierProcess::start(&fleet, site, cluster)),
             None => drop(
                 runtime.spawn(model(
-                    Client::new(&read_kubeconfig(&fleet.path(site).join("admin.kubeconfig"), None).unwrap())
-                        .unwrap(),
+                    NodeClient::new(
+                        &read_kubeconfig(&fleet.path(site).join("admin.kubeconfig"), None).unwrap(),
+                    )
+                    .unwrap(),
                 )),
             ),
         }
@@ -87,8 +89,8 @@ fn a_change_reaches_ready_pods_a_broken_app_is_named_and_a_bad_release_is_taken_
 }
 
 #[test]
-fn the_command_says_what_it_lacks() {
-    let fleet = one_store();
+fn cluster_command_reports_missing_prerequisites() {
+    let fleet = one_site();
     fleet.cli(HUB, &["cluster", "k3s.yaml"]).refused(1, &["is a hub"]);
     if std::env::var_os("KUBERNETES_SERVICE_HOST").is_none() {
         fleet.cli(SITE, &["cluster"]).refused(1, &["name a kubeconfig"]);
@@ -101,10 +103,11 @@ fn the_command_says_what_it_lacks() {
 }
 
 /// Simulates `driftless cluster` at one edge. Each app is ready immediately, except at version `bad`.
-async fn model(edge: Client) {
+async fn model(edge: NodeClient) {
     let (mut report, mut etag) = (json!({}), String::new());
-    while edge.json(Ask::send(hyper::Method::PUT, "/v1/cluster", &report)).await.is_ok() {
-        let Ok(answer) = edge.json(Ask::get(&format!("/v1/cluster?wait=30s&have={etag}"))).await else {
+    while edge.json(ClientRequest::send(hyper::Method::PUT, "/v1/cluster", &report)).await.is_ok() {
+        let Ok(answer) = edge.json(ClientRequest::get(&format!("/v1/cluster?wait=30s&have={etag}"))).await
+        else {
             return;
         };
         etag = answer["etag"].as_str().unwrap().to_owned();

@@ -15,7 +15,7 @@ const LOGIN: (&str, &str) =
 
 #[test]
 fn a_signature_in_a_layout_is_linked_to_its_image() {
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let dir = fleet.path("layout");
     let index = || serde_json::from_slice::<Value>(&std::fs::read(dir.join("index.json")).unwrap()).unwrap();
     let image = Layout::write(&dir, "registry.example/shop/till:1", 1);
@@ -32,8 +32,8 @@ fn a_signature_in_a_layout_is_linked_to_its_image() {
 }
 
 #[test]
-fn a_site_gets_the_platforms_of_its_machines_and_a_tag_keeps_its_image() {
-    let mut fleet = Fleet::new();
+fn site_fetches_only_its_machines_platforms_and_a_tag_keeps_its_image() {
+    let mut fleet = TestFleet::new();
     fleet.edge(HUB, "store-01");
     let name = "shop.example/till:1";
     let image = Layout::write(&fleet.path("first"), name, 1);
@@ -68,17 +68,17 @@ fn a_site_gets_the_platforms_of_its_machines_and_a_tag_keeps_its_image() {
 
 #[test]
 #[ignore = "second tier: needs skopeo"]
-fn archives_of_both_kinds_give_their_images() {
+fn both_archive_formats_are_imported() {
     if !has(&["skopeo"]) {
         return;
     }
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let image = Layout::write(&fleet.path("layout"), "shop.example/till:1", 1);
     for (version, kind) in ["oci-archive", "docker-archive"].iter().enumerate() {
         let file = fleet.path(&format!("{kind}.tar")).display().to_string();
         let name = format!("shop.example/till:{kind}");
         skopeo(&["copy", &format!("oci:{}", image.dir.display()), &format!("{kind}:{file}:{name}")]);
-        Outcome::of_command(Command::new("gzip").args(["--keep", &file]), "").ok();
+        CommandResult::of_command(Command::new("gzip").args(["--keep", &file]), "").ok();
         run(&fleet, HUB, &format!("catalog push {file} --app till --version {version}")).ok();
         let again = run(&fleet, HUB, &format!("catalog push {file}.gz --app till --version {version}")).ok();
         assert!(again.stdout.contains("unchanged") && again.stdout.contains("0 B sent"), "{again:?}");
@@ -98,12 +98,12 @@ fn archives_of_both_kinds_give_their_images() {
 
 #[test]
 #[ignore = "second tier: needs docker-registry"]
-fn a_registry_with_a_login_gives_images_signatures_and_charts() {
+fn images_signatures_and_charts_are_fetched_from_an_authenticated_registry() {
     if !has(&["docker-registry", "skopeo", "helm"]) {
         return;
     }
-    let fleet = Fleet::new();
-    let registry = Registry::start(&fleet);
+    let fleet = TestFleet::new();
+    let registry = ReferenceRegistry::start(&fleet);
     let name = format!("{}/shop/till:1", registry.address);
     let logins = json!({"auths": {&registry.address: {"auth": LOGIN.1}}});
     let logins = fleet.file("config.json", &logins.to_string());
@@ -128,7 +128,10 @@ fn a_registry_with_a_login_gives_images_signatures_and_charts() {
         let mut command = Command::new(driftless());
         without_settings(&mut command);
         command.env("DOCKER_CONFIG", logins).arg("--data-dir").arg(fleet.path(HUB));
-        Outcome::of_command(command.args(["catalog", "push", "--app", "till"]).args(line.split(' ')), "")
+        CommandResult::of_command(
+            command.args(["catalog", "push", "--app", "till"]).args(line.split(' ')),
+            "",
+        )
     };
     let with_login = |line: &str| push(&fleet.path(""), line);
     push(&fleet.path("none"), &format!("{name} --version 1")).refused(1, &["docker login"]);
@@ -162,7 +165,7 @@ fn a_registry_with_a_login_gives_images_signatures_and_charts() {
         .unwrap();
     let values = fleet.file("values.yaml", &format!("image: {name}\n"));
     let helm = |arguments: &[&str]| {
-        Outcome::of_command(Command::new("helm").args(arguments).current_dir(fleet.path("")), "").ok()
+        CommandResult::of_command(Command::new("helm").args(arguments).current_dir(fleet.path("")), "").ok()
     };
     helm(&["package", "chart"]);
     helm(&[
@@ -184,13 +187,13 @@ fn a_registry_with_a_login_gives_images_signatures_and_charts() {
 }
 
 /// A `docker-registry` process on a free port, with one user.
-struct Registry {
+struct ReferenceRegistry {
     child: Child,
     address: String,
 }
 
-impl Registry {
-    fn start(fleet: &Fleet) -> Self {
+impl ReferenceRegistry {
+    fn start(fleet: &TestFleet) -> Self {
         let config = json!({
             "version": "0.1", "log": {"level": "info"}, "http": {"addr": "127.0.0.1:0"},
             "storage": {"filesystem": {"rootdirectory": fleet.path("registry")}},
@@ -207,7 +210,7 @@ impl Registry {
     }
 }
 
-impl Drop for Registry {
+impl Drop for ReferenceRegistry {
     fn drop(&mut self) {
         self.child.kill().and_then(|()| self.child.wait()).unwrap();
     }

@@ -61,7 +61,7 @@ pub(super) fn pod(image: &str) -> String {
 }
 
 pub(super) fn skopeo(arguments: &[&str]) {
-    Outcome::of_command(Command::new("skopeo").arg("--insecure-policy").args(arguments), "").ok();
+    CommandResult::of_command(Command::new("skopeo").arg("--insecure-policy").args(arguments), "").ok();
 }
 
 pub(super) fn has(programs: &[&str]) -> bool {

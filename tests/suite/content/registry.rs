@@ -16,18 +16,18 @@ const SITE: &str = "store-01";
 
 #[test]
 #[ignore = "second tier: needs conformance"]
-fn a_hub_passes_the_tests_of_the_specification() {
+fn hub_passes_oci_conformance_suite() {
     if !has_conformance() {
         return;
     }
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     // The development version of the specification requires everything that the current one leaves optional.
     conformance(&fleet, HUB, &token(&fleet, "operator@default"), &[("OCI_VERSION", "dev")]);
 }
 
 #[test]
 #[ignore = "second tier: needs conformance"]
-fn an_edge_without_a_hub_passes_the_tests_of_the_specification_for_pulls() {
+fn disconnected_edge_passes_oci_pull_conformance() {
     if !has_conformance() {
         return;
     }
@@ -51,12 +51,12 @@ fn an_edge_without_a_hub_passes_the_tests_of_the_specification_for_pulls() {
 }
 
 #[test]
-fn an_edge_answers_only_what_releases_name_and_only_to_its_namespace() {
+fn edge_serves_only_release_content_and_only_to_its_namespace() {
     if !crate::rig::has_curl() {
         return;
     }
     let (fleet, image, viewer) = site_with_image("docker.io/library/till:1");
-    let status = |path: &str| ask(&fleet, SITE, &viewer, "GET", path, "").0;
+    let status = |path: &str| registry_request(&fleet, SITE, &viewer, "GET", path, "").0;
     for name in ["library/till", "default/library/till", "default/docker.io/library/till"] {
         assert_eq!(status(&format!("/v2/{name}/manifests/1")), 200, "{name}");
     }
@@ -66,12 +66,12 @@ fn an_edge_answers_only_what_releases_name_and_only_to_its_namespace() {
     assert_eq!(status(&format!("/v2/library/other/manifests/{}", image.index)), 404);
     // No machine of the site has this layer's platform.
     assert_eq!(status(&format!("/v2/library/till/blobs/{}", image.layers[1])), 404);
-    assert_eq!(ask(&fleet, SITE, &viewer, "POST", "/v2/default/till/blobs/uploads/", "").0, 405);
+    assert_eq!(registry_request(&fleet, SITE, &viewer, "POST", "/v2/default/till/blobs/uploads/", "").0, 405);
 
     let stranger = token(&fleet, "operator@other");
     let path = "/v2/library/till/manifests/1";
     until("the edge refuses another namespace", || {
-        [401, 403].contains(&ask(&fleet, SITE, &stranger, "GET", path, "").0)
+        [401, 403].contains(&registry_request(&fleet, SITE, &stranger, "GET", path, "").0)
     });
     assert_eq!(fleet.curl(SITE, "GET", path, "").unwrap().0, 200);
     let (status, answer) = fleet.curl_as(&["--include".to_owned()], SITE, "GET", "/v2/", "").unwrap();
@@ -79,14 +79,15 @@ fn an_edge_answers_only_what_releases_name_and_only_to_its_namespace() {
 }
 
 #[test]
-fn roles_hold_within_their_namespace() {
+fn registry_roles_apply_only_within_their_namespace() {
     if !crate::rig::has_curl() {
         return;
     }
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let [operator, viewer, stranger] =
         ["operator@default", "viewer@default", "operator@other"].map(|role| token(&fleet, role));
-    let status = |token: &str, method: &str, path: &str| ask(&fleet, HUB, token, method, path, "").0;
+    let status =
+        |token: &str, method: &str, path: &str| registry_request(&fleet, HUB, token, method, path, "").0;
     let blob = put_image(&fleet, HUB, &operator, "1", "one");
     let tag = "/v2/default/till/manifests/1";
     assert_eq!(
@@ -106,17 +107,17 @@ fn roles_hold_within_their_namespace() {
 }
 
 #[test]
-fn hubs_copy_pushes_and_deletions_and_keep_them_through_kills() {
+fn hubs_replicate_pushes_and_deletions_across_kills() {
     if !crate::rig::has_curl() {
         return;
     }
     const OTHER: &str = "hub-us";
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     let token = token(&fleet, "operator@default");
-    let get = |fleet: &Fleet, hub: &str, path: &str| {
-        ask(fleet, hub, &token, "GET", &format!("/v2/default/till/{path}"), "")
+    let get = |fleet: &TestFleet, hub: &str, path: &str| {
+        registry_request(fleet, hub, &token, "GET", &format!("/v2/default/till/{path}"), "")
     };
-    let has_tags = |fleet: &Fleet, hub: &str, tags: Value| {
+    let has_tags = |fleet: &TestFleet, hub: &str, tags: Value| {
         until(&format!("{hub} has the tags {tags}"), || {
             serde_json::from_str::<Value>(&get(fleet, hub, "tags/list").1)
                 .is_ok_and(|list| list["tags"] == tags)
@@ -133,7 +134,7 @@ fn hubs_copy_pushes_and_deletions_and_keep_them_through_kills() {
     fleet.node(HUB).kill();
     fleet.node(OTHER).restart();
     put_image(&fleet, OTHER, &token, "3", "three");
-    assert_eq!(ask(&fleet, OTHER, &token, "DELETE", "/v2/default/till/manifests/1", "").0, 202);
+    assert_eq!(registry_request(&fleet, OTHER, &token, "DELETE", "/v2/default/till/manifests/1", "").0, 202);
     fleet.node(HUB).restart();
     for hub in [HUB, OTHER] {
         has_tags(&fleet, hub, json!(["2", "3"]));
@@ -149,11 +150,11 @@ fn the_certificate_of_an_edge_follows_the_addresses_of_its_site() {
         return;
     }
     let (mut fleet, _, token) = site_with_image("shop.example/till:1");
-    let annotate = |fleet: &Fleet, addresses: &str| {
+    let annotate = |fleet: &TestFleet, addresses: &str| {
         run(fleet, HUB, &format!("annotate site/{SITE} driftless.dev/addresses={addresses} --overwrite"))
     };
     // curl connects to loopback, but verifies the certificate against `address`.
-    let serves = |fleet: &Fleet, address: &str| {
+    let serves = |fleet: &TestFleet, address: &str| {
         let mut curl = Command::new("curl");
         curl.args([
             "-sSf",
@@ -165,8 +166,11 @@ fn the_certificate_of_an_edge_follows_the_addresses_of_its_site() {
             &format!("::{}", address_of(fleet, SITE)),
         ]);
         curl.arg("--cacert").arg(fleet.path(HUB).join("identity/root.pem"));
-        Outcome::of_command(curl.arg(format!("https://{address}:7421/v2/shop.example/till/manifests/1")), "")
-            .code
+        CommandResult::of_command(
+            curl.arg(format!("https://{address}:7421/v2/shop.example/till/manifests/1")),
+            "",
+        )
+        .code
             == 0
     };
     let [name, ip] = ["edge.store-01.example", "192.0.2.7"];
@@ -187,8 +191,8 @@ fn the_certificate_of_an_edge_follows_the_addresses_of_its_site() {
 }
 
 /// Returns a fleet whose site runs an image, that image, and a viewer token that the edge accepts.
-fn site_with_image(name: &str) -> (Fleet, Layout, String) {
-    let mut fleet = Fleet::new();
+fn site_with_image(name: &str) -> (TestFleet, Layout, String) {
+    let mut fleet = TestFleet::new();
     fleet.edge(HUB, SITE);
     let token = token(&fleet, "viewer@default");
     let image = Layout::write(&fleet.path("image"), name, 1);
@@ -198,7 +202,7 @@ fn site_with_image(name: &str) -> (Fleet, Layout, String) {
     (fleet, image, token)
 }
 
-fn token(fleet: &Fleet, role: &str) -> String {
+fn token(fleet: &TestFleet, role: &str) -> String {
     run(fleet, HUB, &format!("token create --user {} --role {role}", role.replace('@', "-")))
         .ok()
         .stdout
@@ -206,18 +210,25 @@ fn token(fleet: &Fleet, role: &str) -> String {
         .to_owned()
 }
 
-fn address_of(fleet: &Fleet, node: &str) -> String {
+fn address_of(fleet: &TestFleet, node: &str) -> String {
     fleet.url(node).trim_start_matches("https://").to_owned()
 }
 
 /// Sends a registry request, with the token as the Basic authentication password.
-fn ask(fleet: &Fleet, node: &str, token: &str, method: &str, path: &str, body: &str) -> (u16, String) {
+fn registry_request(
+    fleet: &TestFleet,
+    node: &str,
+    token: &str,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> (u16, String) {
     let credentials = ["--user".to_owned(), format!("any:{token}")];
     fleet.curl_as(&credentials, node, method, path, body).expect("these tests need curl")
 }
 
 /// Pushes an image of one blob to `default/till`, and returns the blob's digest.
-fn put_image(fleet: &Fleet, hub: &str, token: &str, tag: &str, blob: &str) -> Digest {
+fn put_image(fleet: &TestFleet, hub: &str, token: &str, tag: &str, blob: &str) -> Digest {
     let digest = Digest::of(blob.as_bytes());
     let config = json!({"mediaType": "text/plain", "digest": digest, "size": blob.len()});
     let manifest = json!({"schemaVersion": 2, "mediaType": driftless::content::oci::MANIFEST, "config": config, "layers": []});
@@ -225,7 +236,8 @@ fn put_image(fleet: &Fleet, hub: &str, token: &str, tag: &str, blob: &str) -> Di
         ("POST", format!("blobs/uploads/?digest={digest}"), blob.to_owned()),
         ("PUT", format!("manifests/{tag}"), manifest.to_string()),
     ] {
-        let (status, answer) = ask(fleet, hub, token, method, &format!("/v2/default/till/{path}"), &body);
+        let (status, answer) =
+            registry_request(fleet, hub, token, method, &format!("/v2/default/till/{path}"), &body);
         assert_eq!(status, 201, "{answer}");
     }
     digest
@@ -243,7 +255,7 @@ fn has_conformance() -> bool {
 }
 
 /// Runs the OCI distribution conformance suite against a node.
-fn conformance(fleet: &Fleet, node: &str, token: &str, settings: &[(&str, &str)]) {
+fn conformance(fleet: &TestFleet, node: &str, token: &str, settings: &[(&str, &str)]) {
     let mut command = Command::new("conformance");
     command.current_dir(fleet.path("")).env("SSL_CERT_FILE", fleet.path(HUB).join("identity/root.pem"));
     command
@@ -253,7 +265,7 @@ fn conformance(fleet: &Fleet, node: &str, token: &str, settings: &[(&str, &str)]
     command.envs([("OCI_REPO1", "default/one"), ("OCI_REPO2", "default/two")]).envs(settings.iter().copied());
     // Without pushes, the suite crashes while writing its reports after the summary, so check the summary instead of
     // the exit code.
-    let report = Outcome::of_command(&mut command, "").stdout;
+    let report = CommandResult::of_command(&mut command, "").stdout;
     let (_, summary) = report.rsplit_once("OCI Conformance Result: ").unwrap_or_else(|| panic!("{report}"));
     eprintln!("{summary}");
     assert!(summary.starts_with("Pass"), "{report}");

@@ -5,21 +5,21 @@ use super::*;
 const SITE: &str = "store-01";
 
 #[test]
-fn without_a_hub_an_edge_serves_a_new_machine_and_takes_up_what_it_fetched_ahead() {
-    let mut fleet = Fleet::new();
+fn disconnected_edge_serves_a_new_machine_and_activates_prefetched_content() {
+    let mut fleet = TestFleet::new();
     let gate = fleet.path("may-change");
     // The hook simulates a maintenance window that opens later.
     let hook =
         format!("grep -q 'version\": \"1\"' $DRIFTLESS_CONFIG_DIR/config.json || test -e {}", gate.display());
-    fleet.edge_told(HUB, SITE, &["--on-change", &hook]);
+    fleet.edge_with_arguments(HUB, SITE, &["--on-change", &hook]);
     fleet.edge_beside(HUB, SITE, "n2").stop();
     let digests = [1, 2].map(|version| push(&fleet, version, 300_000));
     follow_till(&fleet);
-    holds(&fleet, SITE, "till.1");
-    fleet.shows(HUB, "site/store-01", ".status.content.state", "Complete");
+    wait_for_content(&fleet, SITE, "till.1");
+    fleet.wait_for_field(HUB, "site/store-01", ".status.content.state", "Complete");
     until("the site runs the first version", || listed(&fleet, SITE, "till.1", "need") == "Runs");
     move_channel(&fleet, 2);
-    holds(&fleet, SITE, "till.2");
+    wait_for_content(&fleet, SITE, "till.2");
     fleet.node(HUB).stop();
     fleet.node(SITE).kill();
     fleet.node(SITE).restart();
@@ -36,8 +36,8 @@ fn without_a_hub_an_edge_serves_a_new_machine_and_takes_up_what_it_fetched_ahead
 }
 
 #[test]
-fn a_site_waits_for_content_shows_how_far_it_is_and_goes_on_after_a_kill() {
-    let mut fleet = Fleet::new();
+fn site_waits_for_content_reports_progress_and_resumes_after_a_kill() {
+    let mut fleet = TestFleet::new();
     restart_with(&mut fleet, HUB, &["--rate-limit", "100000"]);
     fleet.edge(HUB, SITE);
     let digest = push(&fleet, 1, 800_000);
@@ -68,8 +68,8 @@ fn a_site_waits_for_content_shows_how_far_it_is_and_goes_on_after_a_kill() {
 
 #[test]
 fn a_replaced_version_waits_for_its_content_a_hold_and_a_rollout() {
-    let mut fleet = Fleet::new();
-    fleet.edge_told(HUB, SITE, &["--content-limit", "50kB"]);
+    let mut fleet = TestFleet::new();
+    fleet.edge_with_arguments(HUB, SITE, &["--content-limit", "50kB"]);
     let first = push(&fleet, 1, 10_000);
     follow_till(&fleet);
     until("the site runs the release", || listed(&fleet, SITE, "till.1", "need") == "Runs");
@@ -96,13 +96,13 @@ fn a_replaced_version_waits_for_its_content_a_hold_and_a_rollout() {
         });
     };
     replace(1, &[60_000]).ok();
-    fleet.shows(HUB, "site/store-01", ".status.content.state", "NoRoom");
+    fleet.wait_for_field(HUB, "site/store-01", ".status.content.state", "NoRoom");
     let config = std::fs::read_to_string(fleet.rendered(SITE).join("config.json")).unwrap();
     assert!(config.contains(&first.to_string()) && fetched(&fleet, SITE, first) == Some(first), "{config}");
 
     // An additional artifact changes neither spec.digest nor, therefore, the configuration.
     run(&fleet, HUB, r#"patch site/store-01 -p {"spec":{"hold":{"reason":"stocktaking"}}}"#).ok();
-    fleet.shows(SITE, "site/store-01", ".spec.hold.reason", "stocktaking");
+    fleet.wait_for_field(SITE, "site/store-01", ".spec.hold.reason", "stocktaking");
     replace(1, &[10_000, 500]).ok();
     holds_as(&[("Runs", 10_000), ("Desired", 10_500)]);
     run(&fleet, HUB, r#"patch site/store-01 -p {"spec":{"hold":null}}"#).ok();
@@ -116,8 +116,8 @@ fn a_replaced_version_waits_for_its_content_a_hold_and_a_rollout() {
 }
 
 #[test]
-fn a_rollout_needs_two_copies_and_its_next_wave_fetches_ahead() {
-    let mut fleet = Fleet::of_two_regions();
+fn rollout_needs_two_copies_and_next_wave_prefetches() {
+    let mut fleet = TestFleet::of_two_regions();
     let sites = ["store-01", "store-02", "store-03"];
     sites.iter().for_each(|site| _ = fleet.edge(HUB, site));
     profile(&fleet, json!([]), &[]).ok();
@@ -163,8 +163,8 @@ fn a_rollout_needs_two_copies_and_its_next_wave_fetches_ahead() {
 }
 
 #[test]
-fn content_comes_before_the_maintenance_window_and_keeps_to_a_window_of_its_own() {
-    let mut fleet = Fleet::new();
+fn content_is_fetched_before_the_maintenance_window_and_within_its_own_window() {
+    let mut fleet = TestFleet::new();
     fleet.edge(HUB, SITE);
     let digests = [1, 2, 3].map(|version| push(&fleet, version, 1_000));
     follow_till(&fleet);
@@ -174,9 +174,9 @@ fn content_comes_before_the_maintenance_window_and_keeps_to_a_window_of_its_own(
         [(driftless::daemon::clock::now_ms() / 86_400_000 % 7) as usize];
     let closed = format!("{day}.0300-0400");
     run(&fleet, HUB, &format!("label site/store-01 driftless.dev/window={closed}")).ok();
-    fleet.shows(SITE, "site/store-01", r".metadata.labels.driftless\.dev/window", &closed);
+    fleet.wait_for_field(SITE, "site/store-01", r".metadata.labels.driftless\.dev/window", &closed);
     move_channel(&fleet, 2);
-    holds(&fleet, SITE, "till.2");
+    wait_for_content(&fleet, SITE, "till.2");
 
     run(&fleet, HUB, "catalog pin till.3 --reason ahead").ok();
     until("the pinned release waits", || {
@@ -185,15 +185,15 @@ fn content_comes_before_the_maintenance_window_and_keeps_to_a_window_of_its_own(
     assert!(version_at(&fleet, SITE) == Some(1) && !blob_file(&fleet, SITE, digests[2]).exists());
     run(&fleet, HUB, "label site/store-01 driftless.dev/fetch-window=soon").refused(1, &["no window"]);
     run(&fleet, HUB, "label site/store-01 driftless.dev/fetch-window=always").ok();
-    holds(&fleet, SITE, "till.3");
+    wait_for_content(&fleet, SITE, "till.3");
     run(&fleet, HUB, "catalog unpin till.3").ok();
     until("it is a spare", || listed(&fleet, SITE, "till.3", "need") == "Spare");
 }
 
 #[test]
-fn at_the_limit_old_content_goes_and_configuration_still_arrives() {
-    let mut fleet = Fleet::new();
-    fleet.edge_told(HUB, SITE, &["--content-limit", "350kB"]);
+fn old_content_is_evicted_at_the_limit_and_configuration_still_arrives() {
+    let mut fleet = TestFleet::new();
+    fleet.edge_with_arguments(HUB, SITE, &["--content-limit", "350kB"]);
     let digests = [1, 2, 3, 4].map(|version| push(&fleet, version, 100_000));
     push(&fleet, 5, 200_000);
     follow_till(&fleet);
@@ -204,7 +204,7 @@ fn at_the_limit_old_content_goes_and_configuration_still_arrives() {
         });
     }
     move_channel(&fleet, 5);
-    fleet.shows(HUB, "site/store-01", ".status.content.state", "NoRoom");
+    fleet.wait_for_field(HUB, "site/store-01", ".status.content.state", "NoRoom");
     assert!(run(&fleet, HUB, "get sites -o wide").ok().stdout.contains("NoRoomForContent"));
     assert_eq!(digests.map(|digest| blob_file(&fleet, SITE, digest).exists()), [false, true, true, true]);
 
@@ -221,12 +221,12 @@ fn at_the_limit_old_content_goes_and_configuration_still_arrives() {
 }
 
 #[test]
-fn a_damaged_blob_reaches_no_client_and_comes_back_from_a_peer() {
-    let mut fleet = Fleet::of_two_regions();
-    fleet.edge_told(HUB, SITE, &["--scrub-within", "1s"]);
+fn corrupt_blob_is_never_served_and_is_repaired_from_a_peer() {
+    let mut fleet = TestFleet::of_two_regions();
+    fleet.edge_with_arguments(HUB, SITE, &["--scrub-within", "1s"]);
     let digest = push(&fleet, 1, 600_000);
     follow_till(&fleet);
-    ["hub-us", SITE].iter().for_each(|node| holds(&fleet, node, "till.1"));
+    ["hub-us", SITE].iter().for_each(|node| wait_for_content(&fleet, node, "till.1"));
     for node in [HUB, SITE] {
         let file = blob_file(&fleet, node, digest);
         let mut bytes = std::fs::read(&file).unwrap();
@@ -243,10 +243,10 @@ fn a_damaged_blob_reaches_no_client_and_comes_back_from_a_peer() {
 }
 
 #[test]
-fn a_digest_opens_nothing_of_another_namespace() {
-    let mut fleet = Fleet::new();
+fn digest_gives_no_access_to_another_namespace() {
+    let mut fleet = TestFleet::new();
     let token = fleet.token(&["-n", "acme", "--role", "edge", "--site", SITE]);
-    fleet.newcomer(SITE, &token);
+    fleet.edge_without_waiting(SITE, &token);
     let digest = push(&fleet, 1, 1_000);
     let resources = json!({"apiVersion": "v1", "kind": "List", "items": [
         {"apiVersion": "driftless.dev/v1", "kind": "Release", "metadata": {"name": "till.1", "namespace": "acme"},

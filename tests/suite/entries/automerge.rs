@@ -6,12 +6,12 @@ use std::process::Command;
 use driftless_core::testing::skipped;
 use serde_json::{Value, json};
 
-use crate::rig::{Fleet, Outcome, PROFILE};
+use crate::rig::{CommandResult, PROFILE, TestFleet};
 
 #[test]
 #[ignore = "second tier: needs Node.js and the npm package of Automerge"]
 fn javascript_shows_the_values_and_the_history_of_an_exported_resource() {
-    let fleet = Fleet::of_two_regions();
+    let fleet = TestFleet::of_two_regions();
     let patch = |hub: &str, reason: &str, values: Value| {
         let patch = json!({"spec": {"values": values}}).to_string();
         fleet.cli(hub, &["patch", "profile/store-base", "-p", &patch, "--reason", reason]).ok();
@@ -22,12 +22,12 @@ fn javascript_shows_the_values_and_the_history_of_an_exported_resource() {
         "first",
         json!({"sign": "Grüß Gott 🛒", "lanes": [1, "two", {"open": true}], "tax": 0.19}),
     );
-    fleet.agree(&["hub-eu", "hub-us"]);
+    fleet.wait_converged(&["hub-eu", "hub-us"]);
     fleet.cut("hub-us");
     patch("hub-eu", "in Europe", json!({"sign": "Grüß Sie 🛒", "tills": -4}));
     patch("hub-us", "in America", json!({"sign": "Howdy", "lanes": [1, {"open": false}], "tax": null}));
     fleet.heal("hub-us");
-    fleet.agree(&["hub-eu", "hub-us"]);
+    fleet.wait_converged(&["hub-eu", "hub-us"]);
 
     let export = |hub: &str| {
         let file = fleet.path(&format!("{hub}.automerge"));
@@ -63,7 +63,7 @@ fn javascript_shows_the_values_and_the_history_of_an_exported_resource() {
 #[test]
 #[ignore = "second tier: needs Node.js and the npm package of Automerge"]
 fn javascript_shows_the_values_and_the_history_of_an_exported_entry() {
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     let milk = "shop/stock/milk";
     for (value, reason) in
@@ -89,5 +89,5 @@ fn open(file: &Path) -> Option<Value> {
     }
     let mut node = Command::new("node");
     node.arg(tests.join("automerge/open.cjs")).arg(file).env("NODE_PATH", modules);
-    Some(Outcome::of_command(&mut node, "").ok().json())
+    Some(CommandResult::of_command(&mut node, "").ok().json())
 }

@@ -5,25 +5,25 @@ use std::process::{Child, Command};
 use driftless_core::testing::skipped;
 use serde_json::json;
 
-use super::Program;
-use crate::rig::{Fleet, Outcome, driftless, until, without_settings};
+use super::TokenClient;
+use crate::rig::{CommandResult, TestFleet, driftless, until, without_settings};
 
 #[test]
-fn the_python_till_sells_at_its_edge_and_the_office_adds_up_at_the_hub() {
+fn python_example_writes_sales_at_the_edge_and_sums_them_at_the_hub() {
     if let Err(error) = Command::new("python3").arg("--version").output() {
         return skipped("python3", &error.to_string());
     }
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     let (till, office) = (
-        Program::at(&fleet, "store-01", "operator@default"),
-        Program::at(&fleet, "hub-eu", "viewer@default"),
+        TokenClient::at(&fleet, "store-01", "operator@default"),
+        TokenClient::at(&fleet, "hub-eu", "viewer@default"),
     );
-    let run = |program: &Program, arguments: &[&str]| {
+    let run = |program: &TokenClient, arguments: &[&str]| {
         let mut python = Command::new("python3");
         python.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../node/examples/till.py"));
         python.args([&program.url, "default/store-01"]).args(arguments);
-        Outcome::of_command(python.env("ROOT_PEM", &program.root).env("TOKEN", &program.token), "")
+        CommandResult::of_command(python.env("ROOT_PEM", &program.root).env("TOKEN", &program.token), "")
     };
     fleet.cli("hub-eu", &["entries", "put", "store-01", "shop/stock/milk", r#"{"count": 10}"#]).ok();
     assert_eq!(run(&till, &["sell", "r1", "milk", "129"]).ok().stdout, "booked\n");
@@ -31,7 +31,7 @@ fn the_python_till_sells_at_its_edge_and_the_office_adds_up_at_the_hub() {
     assert_eq!(run(&till, &["sell", "r1", "milk", "129"]).ok().stdout, "already booked\n");
     run(&till, &["sell", "r2", "milk", "99"]).ok();
     run(&office, &["sell", "r3", "milk", "1"]).refused(1, &["does not let it write"]);
-    run(&Program::at(&fleet, "hub-eu", "operator"), &["sell", "r3", "milk", "1000"]).ok();
+    run(&TokenClient::at(&fleet, "hub-eu", "operator"), &["sell", "r3", "milk", "1000"]).ok();
     fleet.heal("store-01");
     until("the office has all sales", || run(&office, &["turnover"]).ok().stdout == "1228\n");
     let stock = fleet.cli("hub-eu", &["entries", "get", "site/store-01", "shop/stock/milk"]).ok().json();
@@ -40,9 +40,9 @@ fn the_python_till_sells_at_its_edge_and_the_office_adds_up_at_the_hub() {
 
 #[test]
 fn follow_continues_after_a_restart_and_text_cannot_forge_lines() {
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
-    let entries = |fleet: &Fleet, arguments: &[&str]| {
+    let entries = |fleet: &TestFleet, arguments: &[&str]| {
         fleet.cli("store-01", &[&["entries"], arguments].concat()).ok().stdout
     };
     entries(

@@ -3,8 +3,8 @@
 use driftless_core::testing::random::Random;
 use serde_json::json;
 
-use super::{Program, column};
-use crate::rig::{Fleet, has_curl, until};
+use super::{TokenClient, column};
+use crate::rig::{TestFleet, has_curl, until};
 
 const ENTRIES: &str = "/v1/entries/default/store-01";
 
@@ -13,9 +13,9 @@ fn a_new_edge_serves_nothing_before_it_has_the_whole_backlog() {
     if !has_curl() {
         return;
     }
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
-    let office = Program::at(&fleet, "hub-eu", "operator");
+    let office = TokenClient::at(&fleet, "hub-eu", "operator");
     // The backlog takes many frames, even when they are compressed.
     let mut random = Random::new(1);
     for key in 0..12 {
@@ -25,7 +25,7 @@ fn a_new_edge_serves_nothing_before_it_has_the_whole_backlog() {
             Some(json!({"a": noise(), "b": noise(), "c": noise()})),
         );
     }
-    let till = Program::at(&fleet, "store-01", "operator");
+    let till = TokenClient::at(&fleet, "store-01", "operator");
     let last = format!("GET {ENTRIES}/shop/photos/11");
     let mut status = 503;
     until("the edge serves entries", || {
@@ -36,14 +36,14 @@ fn a_new_edge_serves_nothing_before_it_has_the_whole_backlog() {
 }
 
 #[test]
-fn an_edge_without_a_hub_serves_entries_only_once_it_has_had_them_and_resumes_after_a_restart() {
+fn disconnected_edge_serves_entries_only_after_a_first_sync_and_resumes_after_a_restart() {
     if !has_curl() {
         return;
     }
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     let (office, till) =
-        (Program::at(&fleet, "hub-eu", "operator"), Program::at(&fleet, "store-01", "operator"));
+        (TokenClient::at(&fleet, "hub-eu", "operator"), TokenClient::at(&fleet, "store-01", "operator"));
     office.ok(&format!("PUT {ENTRIES}/shop/prices/milk"), Some(json!(129)));
     fleet.cut("store-01");
     till.refused(&format!("GET {ENTRIES}/shop/prices/milk"), None, 503, "allowIncomplete");
@@ -54,7 +54,7 @@ fn an_edge_without_a_hub_serves_entries_only_once_it_has_had_them_and_resumes_af
     fleet.node("hub-eu").kill();
     fleet.node("store-01").kill();
     fleet.node("store-01").restart();
-    let till = Program { url: fleet.url("store-01"), ..till };
+    let till = TokenClient { url: fleet.url("store-01"), ..till };
     assert_eq!(till.ok(&format!("GET {ENTRIES}/shop/prices/milk"), None)["value"], 129);
     let written = till.ok(&format!("PUT {ENTRIES}/shop/prices/tea?waitForPeer=50ms"), Some(json!(249)));
     assert_eq!(written, json!({"replicated": false}));
@@ -63,7 +63,7 @@ fn an_edge_without_a_hub_serves_entries_only_once_it_has_had_them_and_resumes_af
     fleet.node("store-01").kill();
     fleet.node("hub-eu").restart();
     fleet.node("store-01").restart();
-    let office = Program { url: fleet.url("hub-eu"), ..office };
+    let office = TokenClient { url: fleet.url("hub-eu"), ..office };
     until("the hub has the last write", || {
         column(&office.ok(&format!("GET {ENTRIES}"), None)["entries"], "value") == json!([129, 249])
     });
@@ -71,7 +71,7 @@ fn an_edge_without_a_hub_serves_entries_only_once_it_has_had_them_and_resumes_af
 
 #[test]
 fn an_edge_that_found_no_entries_receives_later_ones_after_a_restart() {
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     assert_eq!(fleet.json("store-01", &["entries", "list", "store-01"]), json!({"entries": []}));
     fleet.node("store-01").kill();
@@ -84,8 +84,8 @@ fn an_edge_that_found_no_entries_receives_later_ones_after_a_restart() {
 }
 
 #[test]
-fn entries_reach_the_hub_from_the_node_of_a_site_that_has_given_up_its_uplink() {
-    let mut fleet = Fleet::new();
+fn entries_reach_the_hub_from_a_site_node_without_its_own_uplink() {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     fleet.edge_beside("hub-eu", "store-01", "n2");
     let mut standing_by = None;

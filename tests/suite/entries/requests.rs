@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::{Program, column};
-use crate::rig::{Fleet, has_curl};
+use super::{TokenClient, column};
+use crate::rig::{TestFleet, has_curl};
 
 const ENTRIES: &str = "/v1/entries/default/store-01";
 const TRANSACT: &str = "POST /v1/transactions/default/store-01";
@@ -15,17 +15,17 @@ fn a_program_uses_entries_transactions_logs_and_the_feed_of_its_edge() {
     if !has_curl() {
         return;
     }
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
-    let till = Program::at(&fleet, "store-01", "operator@default");
+    let till = TokenClient::at(&fleet, "store-01", "operator@default");
     single_entries(&till);
     pages(&till);
     transactions(&till);
     refused_transactions(&till);
-    cursors(&till, &Program::at(&fleet, "hub-eu", "viewer"));
+    cursors(&till, &TokenClient::at(&fleet, "hub-eu", "viewer"));
 }
 
-fn single_entries(till: &Program) {
+fn single_entries(till: &TokenClient) {
     let milk = |method: &str| format!("{method} {ENTRIES}/shop/stock/milk");
     let value = json!({"name": "Milk", "count": 10, "note": "cold"});
     till.refused(&milk("GET"), None, 404, "shop/stock/milk does not exist");
@@ -53,7 +53,7 @@ fn single_entries(till: &Program) {
     till.refused(&flat("DELETE"), None, 404, "tills/17");
 }
 
-fn pages(till: &Program) {
+fn pages(till: &TokenClient) {
     let put = |key| json!({"op": "put", "key": format!("office/{key}"), "value": 1});
     till.ok(TRANSACT, operations(["a/1", "b/1", "b/2/x", "b/3", "c/1"].map(put)));
     let first = till.ok(&format!("GET {ENTRIES}?prefix=office/b/&limit=2"), None);
@@ -63,7 +63,7 @@ fn pages(till: &Program) {
     assert_eq!(last, json!({"entries": [{"key": "office/b/3", "value": 1}]}));
 }
 
-fn transactions(till: &Program) {
+fn transactions(till: &TokenClient) {
     let version = till.ok(&format!("GET {ENTRIES}/shop/stock/milk"), None)["version"].take();
     let sale = |receipt: u32| {
         operations([
@@ -85,7 +85,7 @@ fn transactions(till: &Program) {
     );
 }
 
-fn refused_transactions(till: &Program) {
+fn refused_transactions(till: &TokenClient) {
     let put = |key: &str| json!({"op": "put", "key": key, "value": 1});
     till.refused(TRANSACT, operations([]), 400, "empty");
     till.refused(TRANSACT, operations([put("shop/a/1"), put("office/a/1")]), 400, "one space");
@@ -103,7 +103,7 @@ fn refused_transactions(till: &Program) {
     till.refused(&format!("POST {SALES}"), Some(json!("x".repeat(40_000))), 413, "bytes");
 }
 
-fn cursors(till: &Program, office: &Program) {
+fn cursors(till: &TokenClient, office: &TokenClient) {
     let feed = till.ok(FEED, None);
     assert_eq!(feed["commits"].as_array().unwrap().len(), 3);
     assert_eq!(feed["commits"][1]["changes"][0]["fields"], json!([{"field": "note", "op": "remove"}]));
@@ -128,7 +128,7 @@ fn cursors(till: &Program, office: &Program) {
 
 #[test]
 fn entries_are_refused_across_sites_and_for_unknown_sites() {
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     fleet.edge("hub-eu", "store-02");
     fleet.cli("hub-eu", &["entries", "put", "store-02", "shop/stock/milk", "7"]).ok();

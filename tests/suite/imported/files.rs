@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use driftless_core::testing::shared_data;
 use serde_json::Value;
 
-use crate::rig::Fleet;
+use crate::rig::TestFleet;
 
 /// Number of retail stores imported from the table. The whole table takes minutes in a debug build.
 const STORES: usize = 2_000;
@@ -18,7 +18,7 @@ fn a_helm_repository_becomes_a_catalog() {
     // Count independently of the importer: each release of the single chart has exactly one such line.
     let releases = index.lines().filter(|line| line.trim_start().starts_with("digest:")).count();
     assert!(releases > 50, "{releases}");
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let file = data.join("catalog/sealed-secrets-index.yaml.zst").display().to_string();
     let said = fleet.cli("hub-eu", &["import", &file, "--reason", "first"]).ok().stdout;
     assert!(said.contains(&format!("{releases} releases created")), "{said}");
@@ -37,7 +37,7 @@ fn a_helm_repository_becomes_a_catalog() {
 #[test]
 fn nodes_of_a_cluster_become_machines_of_a_site() {
     let Some(data) = shared_data() else { return };
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     let file =
         data.join("inventory/alibaba-openb_node_list_gpu_node.k8s-nodes.yaml.zst").display().to_string();
@@ -46,7 +46,7 @@ fn nodes_of_a_cluster_become_machines_of_a_site() {
     assert!(nodes > 1_000, "{nodes}");
     let said = fleet.cli("store-01", &["import", &file, "--site", "store-01"]).ok().stdout;
     assert!(said.contains(&format!("{nodes} machines created")), "{said}");
-    fleet.agree(&["hub-eu", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "store-01"]);
     // The edge itself reports one more machine, the one that it runs on.
     assert_eq!(count(&fleet, "machines"), nodes + 1);
     // Only a site's own nodes may write its machines.
@@ -60,7 +60,7 @@ fn a_table_of_stores_becomes_sites_with_labels() {
     let Some(data) = shared_data() else { return };
     let table = unpacked(&data, "inventory/sites-starbucks.csv.zst");
     let part: String = table.split_inclusive('\n').take(STORES + 1).collect();
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let file = fleet.file("stores.csv", &part);
     let said =
         fleet.cli("hub-eu", &["import", &file, "--prefix", "sbux", "--label", "class=store"]).ok().stdout;
@@ -86,7 +86,7 @@ fn unpacked(data: &std::path::Path, name: &str) -> String {
     std::io::read_to_string(decoder).unwrap()
 }
 
-fn count(fleet: &Fleet, kind: &str) -> usize {
+fn count(fleet: &TestFleet, kind: &str) -> usize {
     fleet.json("hub-eu", &["get", kind])["items"].as_array().unwrap().len()
 }
 
@@ -94,6 +94,6 @@ fn version(release: &Value) -> &str {
     release["spec"]["version"].as_str().unwrap()
 }
 
-fn position(fleet: &Fleet) -> Value {
+fn position(fleet: &TestFleet) -> Value {
     fleet.json("hub-eu", &["status"])["position"].clone()
 }

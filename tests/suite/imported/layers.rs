@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
-use driftless::cli::import::{HieraOptions, Options, Report, run};
+use driftless::cli::import::{HieraOptions, ImportOptions, ImportReport, run};
 use driftless_core::json::canonical::same_value;
 use driftless_core::resolve::{Inputs, ObjectInput, SiteInput, resolve};
 use driftless_core::schema::validate;
 use driftless_core::testing::{shared_data, skipped};
 use serde_json::{Map, Value, json};
 
-use crate::rig::Outcome;
+use crate::rig::CommandResult;
 
 #[test]
-fn every_key_of_every_node_of_a_real_repository_is_what_puppet_gives() {
+fn real_hiera_repository_resolves_as_in_puppet() {
     let Some(data) = shared_data() else { return };
     let control = unpacked(&data, "profiles/lsst-control-hieradata.tar.zst");
     let table = data.join("inventory/lsst-nodes.csv");
@@ -66,7 +66,7 @@ fn every_key_of_every_node_of_a_real_repository_is_what_puppet_gives() {
 
 #[test]
 #[ignore = "second tier: needs puppet"]
-fn scalars_keys_and_texts_are_what_puppet_gives() {
+fn scalars_keys_and_strings_resolve_as_in_puppet() {
     let scalars = "no|oFf|YES|y|n|nULL|~|0.15|1.10|1.|.5|-.5|1e3|1.0e+3|1.0e3|0644|0o17|08|0|00|-0|+12|0x1F|-0b101|1_000|1,000|1,5|\
                    1__0|1_|1,000.5|12:30|1:02:03|-1:30|12:60|1:30.5|10.0.0.1|1.2.3|.|+|2026-13-01|80:80|8080:80|'0644'|!!str 12|=";
     let mut common: String =
@@ -103,7 +103,7 @@ last: |
     let (imported, report) = import(&tree.path().join("hiera.yaml"), &tree.path().join("nodes.csv"), "data");
     assert_eq!(report.problems, []);
     let Some(answers) =
-        puppet(&json!([question(tree.path(), &[json!({"name": "web-1", "facts": {"role": "shop"}})])]))
+        puppet(&json!([puppet_query(tree.path(), &[json!({"name": "web-1", "facts": {"role": "shop"}})])]))
     else {
         return;
     };
@@ -114,7 +114,7 @@ last: |
 }
 
 #[test]
-fn a_file_or_a_key_beyond_the_size_of_a_resource_arrives_whole() {
+fn file_or_key_larger_than_a_resource_is_imported_completely() {
     let many = |start: &str, range: std::ops::Range<u32>| -> Map<String, Value> {
         range
             .map(|at| {
@@ -145,7 +145,7 @@ fn a_file_or_a_key_beyond_the_size_of_a_resource_arrives_whole() {
 
 #[test]
 #[ignore = "second tier: needs puppet"]
-fn every_group_variable_of_kubespray_is_what_ansible_gives() {
+fn kubespray_group_variables_resolve_as_in_ansible() {
     let Some(data) = shared_data() else { return };
     let sample = unpacked(&data, "profiles/kubespray-inventory-sample.tar.zst");
     let groups = sample.path().join("inventory/sample/group_vars");
@@ -180,9 +180,9 @@ fn every_group_variable_of_kubespray_is_what_ansible_gives() {
 }
 
 /// The resources produced by an import, by kind and name.
-struct Imported(BTreeMap<(String, String), Value>);
+struct ImportedResources(BTreeMap<(String, String), Value>);
 
-impl Imported {
+impl ImportedResources {
     fn of<'i>(&'i self, kind: &'i str) -> impl Iterator<Item = (&'i String, &'i Value)> {
         let of_kind = self.0.iter().filter(move |((found, _), _)| found == kind);
         of_kind.map(|((_, name), resource)| (name, resource))
@@ -214,9 +214,9 @@ impl Imported {
     }
 }
 
-fn import(hierarchy: &Path, table: &Path, data: &str) -> (Imported, Report) {
+fn import(hierarchy: &Path, table: &Path, data: &str) -> (ImportedResources, ImportReport) {
     let hiera = HieraOptions { nodes: Some(table.display().to_string()), data: data.to_owned() };
-    let options = Options { namespace: "acme".to_owned(), hiera, ..Options::default() };
+    let options = ImportOptions { namespace: "acme".to_owned(), hiera, ..ImportOptions::default() };
     let mut imported = BTreeMap::new();
     let report = run(&hierarchy.display().to_string(), None, &options, &mut |resource| {
         let text = |pointer| resource.pointer(pointer).and_then(Value::as_str).unwrap().to_owned();
@@ -225,7 +225,7 @@ fn import(hierarchy: &Path, table: &Path, data: &str) -> (Imported, Report) {
         assert_eq!(validate(&kind, &resource), Ok(()), "{kind} {name} would be refused by a node");
         imported.insert((kind, name), resource);
     });
-    (Imported(imported), report.unwrap())
+    (ImportedResources(imported), report.unwrap())
 }
 
 /// Returns Puppet's lookup results for each tree and node; see `puppet.rb`.
@@ -245,10 +245,10 @@ fn ruby(arguments: &[&str], input: &str) -> Option<Value> {
         skipped("puppet", "it is the judge of Hiera");
         return None;
     }
-    Some(Outcome::of_command(Command::new("ruby").args(arguments), input).ok().json())
+    Some(CommandResult::of_command(Command::new("ruby").args(arguments), input).ok().json())
 }
 
-fn question(tree: &Path, nodes: &[Value]) -> Value {
+fn puppet_query(tree: &Path, nodes: &[Value]) -> Value {
     json!({"hierarchy": tree.join("hiera.yaml"), "data": tree.join("data"), "nodes": nodes})
 }
 

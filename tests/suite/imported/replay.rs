@@ -4,21 +4,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use driftless_core::event::record::Record;
-use driftless_core::event::record::group::Group;
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::record::group::EventGroup;
 use driftless_core::ids::Author;
 use driftless_core::replica::Replica;
 use driftless_core::store::MemoryStore;
 use driftless_core::testing::{author, carry, enrolled, key, open, shared_data};
-use driftless_recordings::Trace;
+use driftless_recordings::RepositoryTrace;
 
 /// Number of records delivered together in each of the two orders: small frames, or one large batch.
-const TOGETHER: [usize; 2] = [17, 4_096];
+const BATCH_SIZES: [usize; 2] = [17, 4_096];
 
 #[test]
-fn a_real_history_of_many_writers_is_the_same_everywhere_in_any_order_of_delivery() {
+fn real_multi_writer_history_converges_in_any_delivery_order() {
     let Some(data) = shared_data() else { return };
-    let trace = Trace::read(&data.join("traces"), "lsst-control").unwrap();
+    let trace = RepositoryTrace::read(&data.join("traces"), "lsst-control").unwrap();
     assert!(trace.writers > 20 && trace.events.len() > 4_000, "{} of {}", trace.events.len(), trace.writers);
     let names: Vec<String> = (1..=trace.writers).map(|number| format!("hub-{number}")).collect();
     let hubs: Vec<(&str, u16)> = names.iter().map(String::as_str).zip(1..).collect();
@@ -29,10 +29,10 @@ fn a_real_history_of_many_writers_is_the_same_everywhere_in_any_order_of_deliver
         .iter()
         .map(|event| {
             let key = key(keys[&event.header().chain.author]);
-            Record::Group(Group::sign(&key, vec![Arc::clone(event)])).encode().into()
+            LogRecord::Group(EventGroup::sign(&key, vec![Arc::clone(event)])).encode().into()
         })
         .collect();
-    let replicas: Vec<Replica<MemoryStore>> = TOGETHER
+    let replicas: Vec<Replica<MemoryStore>> = BATCH_SIZES
         .into_iter()
         .zip(1..)
         .map(|(together, seed)| {

@@ -19,15 +19,15 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::server::{Answer, Ask, Next, Server};
-use super::shown;
+use super::normalise;
+use super::server::{ConformanceRequest, ConformanceResponse, ConformanceServer, WatchPoll};
 
 /// Path prefix of the API's namespaced resources.
 const RESOURCES: &str = "/apis/driftless.dev/v1/namespaces";
 
 /// A conformance case: a sequence of requests that run in their own namespace.
 #[derive(Debug, Clone)]
-pub(super) struct Case {
+pub(super) struct ConformanceCase {
     pub(super) title: String,
     /// Row in `docs/API.md` that documents this case's intended difference from Kubernetes.
     pub(super) differs: Option<String>,
@@ -40,7 +40,7 @@ pub(super) fn folder() -> PathBuf {
 }
 
 /// Reads all cases, in the order of files and lines.
-pub(super) fn read() -> Vec<Case> {
+pub(super) fn read() -> Vec<ConformanceCase> {
     let files = std::fs::read_dir(folder().join("cases")).unwrap();
     let mut files: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
     files.sort();
@@ -50,12 +50,12 @@ pub(super) fn read() -> Vec<Case> {
             let parse = |line: &str| serde_json::from_str::<Value>(line);
             let case = parse(line).unwrap_or_else(|error| panic!("{}: {error}: {line}", file.display()));
             match case["each"].as_array() {
-                None => cases.push(Case::of(&case)),
+                None => cases.push(ConformanceCase::of(&case)),
                 Some(words) => cases.extend(words.iter().map(|word| {
                     let word = word.as_str().unwrap();
                     let (word, name) = word.split_once(' ').unwrap_or((word, "a"));
                     let line = line.replace("{each}", word).replace("{a}", name);
-                    Case::of(&parse(&line).unwrap())
+                    ConformanceCase::of(&parse(&line).unwrap())
                 })),
             }
         }
@@ -63,7 +63,7 @@ pub(super) fn read() -> Vec<Case> {
     cases
 }
 
-impl Case {
+impl ConformanceCase {
     fn of(value: &Value) -> Self {
         let steps = value["steps"].as_array().unwrap_or_else(|| panic!("no steps: {value}"));
         Self {
@@ -83,14 +83,14 @@ impl Case {
     /// A watch waits for the recorded number of events, and then for any others until it goes quiet.
     pub(super) async fn run(
         &self,
-        server: &Server,
+        server: &ConformanceServer,
         namespace: &str,
         recorded: Option<&[Value]>,
         quiet: Duration,
     ) -> Vec<Value> {
         let objects = std::fs::read_to_string(folder().join("objects.json")).unwrap();
         let objects: Value = serde_json::from_str(&objects).unwrap();
-        let mut run = Run { server, objects, known: vec![("{ns}".into(), namespace.into())] };
+        let mut run = CaseRun { server, objects, placeholders: vec![("{ns}".into(), namespace.into())] };
         let mut answers = vec![];
         for (number, step) in self.steps.iter().enumerate() {
             let line = step[0].as_str().unwrap();
@@ -100,8 +100,8 @@ impl Case {
                 }
                 None => {
                     let answer = run.step(step).await;
-                    run.learn(number + 1, &answer);
-                    shown::answer(&answer)
+                    run.capture_placeholders(number + 1, &answer);
+                    normalise::response(&answer)
                 }
             };
             let shown = shown.to_string().replace(namespace, "{ns}");
@@ -112,19 +112,19 @@ impl Case {
 }
 
 /// State of one case while it runs against a server.
-struct Run<'a> {
-    server: &'a Server,
+struct CaseRun<'a> {
+    server: &'a ConformanceServer,
     objects: Value,
     /// Placeholders such as `{ns}` and `{rv2}`, with their values.
-    known: Vec<(String, String)>,
+    placeholders: Vec<(String, String)>,
 }
 
-impl Run<'_> {
-    async fn step(&self, step: &[Value]) -> Answer {
-        self.server.answer(&self.ask(step)).await
+impl CaseRun<'_> {
+    async fn step(&self, step: &[Value]) -> ConformanceResponse {
+        self.server.send(&self.request(step)).await
     }
 
-    fn ask(&self, step: &[Value]) -> Ask {
+    fn request(&self, step: &[Value]) -> ConformanceRequest {
         let (method, path) = step[0].as_str().unwrap().split_once(' ').unwrap();
         let body = step.get(1).filter(|body| !body.is_null()).map(|body| self.body(body));
         let mut headers = vec![("accept".to_owned(), "application/json".to_owned())];
@@ -136,7 +136,7 @@ impl Run<'_> {
             headers.retain(|(known, _)| !known.eq_ignore_ascii_case(name));
             headers.extend(value.as_str().map(|value| (name.clone(), self.fill(value))));
         }
-        Ask { method: method.to_owned(), path: self.path(path), headers, body }
+        ConformanceRequest { method: method.to_owned(), path: self.path(path), headers, body }
     }
 
     fn path(&self, path: &str) -> String {
@@ -161,23 +161,23 @@ impl Run<'_> {
     }
 
     fn fill(&self, text: &str) -> String {
-        self.known.iter().fold(text.to_owned(), |text, (word, value)| text.replace(word, value))
+        self.placeholders.iter().fold(text.to_owned(), |text, (word, value)| text.replace(word, value))
     }
 
-    fn learn(&mut self, number: usize, answer: &Answer) {
+    fn capture_placeholders(&mut self, number: usize, answer: &ConformanceResponse) {
         let document = answer.json();
         for (word, field) in
             [("rv", "resourceVersion"), ("uid", "uid"), ("name", "name"), ("continue", "continue")]
         {
             if let Some(value) = document["metadata"][field].as_str() {
-                self.known.push((format!("{{{word}{number}}}"), value.to_owned()));
+                self.placeholders.push((format!("{{{word}{number}}}"), value.to_owned()));
             }
         }
     }
 
     async fn watch(&self, path: &str, writes: &[Value], recorded: Option<&Value>, quiet: Duration) -> Value {
         let sign = if path.contains('?') { '&' } else { '?' };
-        let ask = self.ask(&[json!(format!("GET {path}{sign}watch=true"))]);
+        let ask = self.request(&[json!(format!("GET {path}{sign}watch=true"))]);
         let mut watch = self.server.watch(&ask).await;
         for write in writes {
             let write = write.as_array().unwrap();
@@ -190,9 +190,9 @@ impl Run<'_> {
         let ends = loop {
             let is_due = has_to_end || expected.is_some_and(|count| events.len() < count);
             match watch.next(if is_due { quiet * 10 } else { quiet }).await {
-                Next::Event(event) => events.extend(shown::event(&event)),
-                Next::Quiet => break false,
-                Next::End => break true,
+                WatchPoll::Event(event) => events.extend(normalise::event(&event)),
+                WatchPoll::Quiet => break false,
+                WatchPoll::End => break true,
             }
         };
         let mut shown = Map::new();

@@ -16,8 +16,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 use super::cases::folder;
-use super::server::{Ask, Server};
-use crate::rig::{Fleet, PROFILE, pass};
+use super::server::{ConformanceRequest, ConformanceServer};
+use crate::rig::{PROFILE, TestFleet, sleep_for};
 
 /// Writes per client between two faults. `DRIFTLESS_WRITES` overrides it.
 const WRITES: u64 = 100;
@@ -26,15 +26,15 @@ const NAMES: u64 = 60;
 const PROFILES: &str = "/apis/driftless.dev/v1/namespaces/default/profiles";
 /// Number of times that the test polls whether informers have caught up. It must outlast the clients' reconnect
 /// back-off.
-const LOOKS: u32 = 60;
-const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
+const POLLS_MAX: u32 = 60;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Idle period to observe, longer than a connected site's heartbeat interval.
 const IDLE: Duration = Duration::from_secs(12);
 
 #[test]
 #[ignore = "second tier: needs Kubernetes clients"]
-fn informers_hold_what_a_list_shows() {
-    let mut fleet = Fleet::of_two_regions();
+fn informer_caches_match_a_list() {
+    let mut fleet = TestFleet::of_two_regions();
     let mut programs = programs(&fleet);
     if programs.is_empty() {
         return;
@@ -51,24 +51,24 @@ fn informers_hold_what_a_list_shows() {
     fleet.node("hub-eu").kill();
     written += write(&runtime, &fleet, &["hub-us"], 1);
     fleet.node("hub-eu").restart();
-    balancer.lead_to(&fleet.url("hub-eu"));
+    balancer.fail_over_to(&fleet.url("hub-eu"));
     written += write(&runtime, &fleet, &["hub-eu", "hub-us"], 2);
-    balancer.lead_to(&fleet.url("hub-us"));
+    balancer.fail_over_to(&fleet.url("hub-us"));
     written += write(&runtime, &fleet, &["hub-eu", "hub-us"], 3);
     fleet.node("hub-us").stop();
     fleet.node("hub-us").restart();
-    balancer.lead_to(&fleet.url("hub-us"));
+    balancer.fail_over_to(&fleet.url("hub-us"));
     written += write(&runtime, &fleet, &["hub-eu"], 4);
-    fleet.agree(&["hub-eu", "hub-us"]);
+    fleet.wait_converged(&["hub-eu", "hub-us"]);
 
-    let hub = Server::of(&fleet.path("hub-us").join("admin.kubeconfig"));
+    let hub = ConformanceServer::of(&fleet.path("hub-us").join("admin.kubeconfig"));
     let mut different = vec![];
-    for _ in 0..LOOKS {
+    for _ in 0..POLLS_MAX {
         different = informers.iter_mut().flat_map(|informers| informers.different(&runtime, &hub)).collect();
         if different.is_empty() {
             break;
         }
-        pass(BETWEEN_LOOKS);
+        sleep_for(POLL_INTERVAL);
     }
     assert!(
         different.is_empty(),
@@ -79,7 +79,7 @@ fn informers_hold_what_a_list_shows() {
     // The site's status may still change a few times while its edge reconnects.
     let becomes_quiet = (0..5).any(|_| {
         let before: Vec<Value> = informers.iter_mut().map(Informers::events).collect();
-        pass(IDLE);
+        sleep_for(IDLE);
         let after: Vec<Value> = informers.iter_mut().map(Informers::events).collect();
         eprintln!("{written} writes; events: {}", json!(after));
         before == after
@@ -88,7 +88,7 @@ fn informers_hold_what_a_list_shows() {
 }
 
 /// Returns the informer programs that can run on this machine, by name.
-fn programs(fleet: &Fleet) -> Vec<(&'static str, Command)> {
+fn programs(fleet: &TestFleet) -> Vec<(&'static str, Command)> {
     let folder = folder().join("informers");
     let mut found = vec![];
     let built = fleet.path("client-go");
@@ -142,7 +142,7 @@ impl Informers {
     }
 
     /// Returns the current contents of the informers' caches.
-    fn held(&mut self) -> Value {
+    fn caches(&mut self) -> Value {
         writeln!(self.questions).unwrap();
         let mut line = String::new();
         self.answers.read_line(&mut line).unwrap();
@@ -151,29 +151,29 @@ impl Informers {
 
     /// Returns the number of events that each informer has received.
     fn events(&mut self) -> Value {
-        let held = self.held();
+        let cached = self.caches();
         let counts =
-            held.as_object().unwrap().iter().map(|(name, held)| (name.clone(), held["events"].clone()));
+            cached.as_object().unwrap().iter().map(|(name, cached)| (name.clone(), cached["events"].clone()));
         Value::Object(counts.collect())
     }
 
     /// Returns the differences between each informer's cache and a list with the same selector.
-    fn different(&mut self, runtime: &Runtime, hub: &Server) -> Vec<String> {
+    fn different(&mut self, runtime: &Runtime, hub: &ConformanceServer) -> Vec<String> {
         let mut different = vec![];
-        for (name, held) in self.held().as_object().unwrap() {
+        for (name, cached) in self.caches().as_object().unwrap() {
             let plural = name.split(' ').next().unwrap();
             let selector = name.split(' ').find(|word| word.contains('=')).unwrap_or_default();
             let path = format!("/apis/driftless.dev/v1/namespaces/default/{plural}?labelSelector={selector}");
-            let list = runtime.block_on(hub.answer(&ask("GET", &path, None))).json();
+            let list = runtime.block_on(hub.send(&request("GET", &path, None))).json();
             let listed = list["items"].as_array().unwrap().iter();
             let listed =
                 listed.map(|item| (item["metadata"]["name"].as_str().unwrap().to_owned(), item.clone()));
             let listed = Value::Object(listed.collect());
-            if listed != held["objects"] {
+            if listed != cached["objects"] {
                 different.push(format!(
                     "{}, {name}: {}",
                     self.name,
-                    first_difference(&listed, &held["objects"])
+                    first_difference(&listed, &cached["objects"])
                 ));
             }
         }
@@ -189,16 +189,16 @@ impl Drop for Informers {
     }
 }
 
-fn first_difference(listed: &Value, held: &Value) -> String {
-    let [listed, held] = [listed, held].map(|objects| objects.as_object().unwrap());
-    let different = listed.iter().find(|(name, object)| held.get(*name) != Some(*object));
+fn first_difference(listed: &Value, cached: &Value) -> String {
+    let [listed, cached] = [listed, cached].map(|objects| objects.as_object().unwrap());
+    let different = listed.iter().find(|(name, object)| cached.get(*name) != Some(*object));
     match different {
         Some((name, object)) => {
-            let held = held.get(name).map_or_else(|| "nothing".to_owned(), Value::to_string);
-            format!("{name}\n    listed {object}\n    held   {held}")
+            let cached = cached.get(name).map_or_else(|| "nothing".to_owned(), Value::to_string);
+            format!("{name}\n    listed {object}\n    held   {cached}")
         }
         None => {
-            format!("{:?} are held, but not listed", held.keys().find(|name| !listed.contains_key(*name)))
+            format!("{:?} are held, but not listed", cached.keys().find(|name| !listed.contains_key(*name)))
         }
     }
 }
@@ -231,12 +231,12 @@ impl Balancer {
         Self { address, hub }
     }
 
-    fn lead_to(&self, url: &str) {
+    fn fail_over_to(&self, url: &str) {
         self.hub.send(address_of(url)).unwrap();
     }
 
     /// Writes the kubeconfig of a hub with the balancer's address.
-    fn kubeconfig(&self, fleet: &Fleet, hub: &str) -> std::path::PathBuf {
+    fn kubeconfig(&self, fleet: &TestFleet, hub: &str) -> std::path::PathBuf {
         let text = std::fs::read_to_string(fleet.path(hub).join("admin.kubeconfig")).unwrap();
         let text = text.replace(&fleet.url(hub), &format!("https://{}", self.address));
         assert!(text.contains(&self.address.to_string()), "the kubeconfig names another address");
@@ -249,10 +249,10 @@ fn address_of(url: &str) -> SocketAddr {
 }
 
 /// Runs three concurrent writers at each of these hubs. Returns the number of writes that succeeded.
-fn write(runtime: &Runtime, fleet: &Fleet, hubs: &[&str], turn: u64) -> usize {
+fn write(runtime: &Runtime, fleet: &TestFleet, hubs: &[&str], turn: u64) -> usize {
     let count = std::env::var("DRIFTLESS_WRITES").map_or(WRITES, |count| count.parse().unwrap());
     let clients = hubs.iter().flat_map(|hub| {
-        let hub = Server::of(&fleet.path(hub).join("admin.kubeconfig"));
+        let hub = ConformanceServer::of(&fleet.path(hub).join("admin.kubeconfig"));
         [0, 1, 2].map(|_| hub.clone())
     });
     let clients = clients.enumerate().map(|(client, hub)| {
@@ -260,7 +260,7 @@ fn write(runtime: &Runtime, fleet: &Fleet, hubs: &[&str], turn: u64) -> usize {
             let mut written = 0;
             for number in 0..count {
                 let dice = blake3::hash(format!("{turn} {client} {number}").as_bytes());
-                let answer = hub.answer(&random_write(dice.as_bytes())).await;
+                let answer = hub.send(&random_write(dice.as_bytes())).await;
                 written += usize::from(answer.code.is_success());
             }
             written
@@ -271,7 +271,7 @@ fn write(runtime: &Runtime, fleet: &Fleet, hubs: &[&str], turn: u64) -> usize {
 }
 
 /// Returns a random request that creates, changes, labels or deletes a profile. It may race with other clients.
-fn random_write(dice: &[u8; 32]) -> Ask {
+fn random_write(dice: &[u8; 32]) -> ConformanceRequest {
     let name = format!("p-{}", u64::from(dice[0]) % NAMES);
     let path = format!("{PROFILES}/{name}");
     let tier = if dice[1].is_multiple_of(2) { "one" } else { "two" };
@@ -282,17 +282,17 @@ fn random_write(dice: &[u8; 32]) -> Ask {
                 "metadata": {"name": name, "labels": {"tier": tier}},
                 "spec": {"priority": dice[3], "selector": {"matchLabels": {"class": "store"}}, "values": {"n": dice[4]}},
             });
-            ask("POST", PROFILES, Some(body))
+            request("POST", PROFILES, Some(body))
         }
-        3 | 4 => ask("PATCH", &path, Some(json!({"metadata": {"labels": {"tier": tier}}}))),
-        5 | 6 => ask("PATCH", &path, Some(json!({"spec": {"values": {"n": dice[4]}}}))),
-        _ => ask("DELETE", &path, None),
+        3 | 4 => request("PATCH", &path, Some(json!({"metadata": {"labels": {"tier": tier}}}))),
+        5 | 6 => request("PATCH", &path, Some(json!({"spec": {"values": {"n": dice[4]}}}))),
+        _ => request("DELETE", &path, None),
     }
 }
 
-fn ask(method: &str, path: &str, body: Option<Value>) -> Ask {
+fn request(method: &str, path: &str, body: Option<Value>) -> ConformanceRequest {
     let media_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-    Ask {
+    ConformanceRequest {
         method: method.into(),
         path: path.into(),
         headers: vec![("content-type".into(), media_type.into())],

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::Answers;
-use super::cases::Case;
+use super::CaseResponses;
+use super::cases::ConformanceCase;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/API.md");
 /// The heading above the table.
 const HEADING: &str = "## Differences from Kubernetes";
 
 /// A row of the table: what differs, and how each server responds.
-struct Row {
+struct IntendedDifference {
     what: String,
     kubernetes: String,
     driftless: String,
@@ -26,7 +26,11 @@ pub(super) struct Unexpected {
 }
 
 /// Returns the differences from the recording that no row documents, and the rows that match no actual difference.
-pub(super) fn unexpected(cases: &[Case], recorded: &Answers, answers: &Answers) -> Vec<Unexpected> {
+pub(super) fn unexpected(
+    cases: &[ConformanceCase],
+    recorded: &CaseResponses,
+    answers: &CaseResponses,
+) -> Vec<Unexpected> {
     let rows = rows();
     let mut used = BTreeSet::new();
     let mut unexpected = vec![];
@@ -36,7 +40,7 @@ pub(super) fn unexpected(cases: &[Case], recorded: &Answers, answers: &Answers) 
             used.insert(what.clone());
             row.unwrap_or_else(|| panic!("{}: docs/API.md has no row {what:?}", case.title))
         });
-        if let Some(text) = judge(case, row, recorded.get(&case.title), &answers[&case.title]) {
+        if let Some(text) = check_case(case, row, recorded.get(&case.title), &answers[&case.title]) {
             unexpected.push(Unexpected { title: case.title.clone(), text });
         }
     }
@@ -49,7 +53,12 @@ pub(super) fn unexpected(cases: &[Case], recorded: &Answers, answers: &Answers) 
 }
 
 /// Returns a description of what is wrong with a case's responses, if anything.
-fn judge(case: &Case, row: Option<&Row>, expected: Option<&Vec<Value>>, got: &[Value]) -> Option<String> {
+fn check_case(
+    case: &ConformanceCase,
+    row: Option<&IntendedDifference>,
+    expected: Option<&Vec<Value>>,
+    got: &[Value],
+) -> Option<String> {
     let Some(expected) = expected else {
         return Some(format!("{}: not in the recording", case.title));
     };
@@ -59,7 +68,7 @@ fn judge(case: &Case, row: Option<&Row>, expected: Option<&Vec<Value>>, got: &[V
         (None, None) => None,
         (None, Some(row)) => Some(format!("{}: does not differ, but has the row {:?}", case.title, row.what)),
         (Some(step), Some(row))
-            if says(&row.kubernetes, &expected[step]) && says(&row.driftless, &got[step]) =>
+            if matches_code(&row.kubernetes, &expected[step]) && matches_code(&row.driftless, &got[step]) =>
         {
             None
         }
@@ -68,14 +77,14 @@ fn judge(case: &Case, row: Option<&Row>, expected: Option<&Vec<Value>>, got: &[V
 }
 
 /// Returns whether a table cell that begins with a status code matches the response's code.
-fn says(cell: &str, answer: &Value) -> bool {
+fn matches_code(cell: &str, answer: &Value) -> bool {
     match cell.split(|c: char| !c.is_ascii_digit()).next().and_then(|code| code.parse::<u64>().ok()) {
         Some(code) => answer["code"] == code,
         None => true,
     }
 }
 
-fn difference(case: &Case, step: usize, expected: &Value, got: &Value) -> String {
+fn difference(case: &ConformanceCase, step: usize, expected: &Value, got: &Value) -> String {
     let request = case.request(step);
     let [expected, got] = [(expected, got), (got, expected)].map(|(one, other)| without_equal(one, other));
     format!("{}, step {}: {request}\n    Kubernetes {expected}\n    Driftless  {got}", case.title, step + 1)
@@ -97,7 +106,7 @@ fn without_equal(one: &Value, other: &Value) -> Value {
     }
 }
 
-fn rows() -> Vec<Row> {
+fn rows() -> Vec<IntendedDifference> {
     let text = std::fs::read_to_string(PAGE).unwrap();
     let section = text.split(HEADING).nth(1).unwrap_or_else(|| panic!("docs/API.md has no {HEADING:?}"));
     let section = section.split("\n## ").next().unwrap();
@@ -106,7 +115,7 @@ fn rows() -> Vec<Row> {
         let cells: Vec<&str> = line.trim_matches('|').split(" | ").map(str::trim).collect();
         let [what, kubernetes, driftless, reason] = cells[..] else { panic!("not four cells: {line}") };
         assert!(!reason.is_empty(), "no reason: {line}");
-        Row { what: what.into(), kubernetes: kubernetes.into(), driftless: driftless.into() }
+        IntendedDifference { what: what.into(), kubernetes: kubernetes.into(), driftless: driftless.into() }
     });
     rows.collect()
 }

@@ -1,6 +1,6 @@
 //! A site is decommissioned while a region is partitioned, and a new site then reuses its name.
 
-use crate::rig::{Fleet, MACHINE, PROFILE, until};
+use crate::rig::{MACHINE, PROFILE, TestFleet, until};
 
 const LATE: &str = "
 apiVersion: driftless.dev/v1
@@ -10,12 +10,12 @@ spec: {reason: the lease was renewed, permanent: true, values: {pos: {replicas: 
 ";
 
 #[test]
-fn a_closed_store_goes_everywhere_and_its_name_is_free() {
-    let mut fleet = Fleet::of_two_regions();
+fn decommissioned_site_is_removed_everywhere_and_its_name_is_reusable() {
+    let mut fleet = TestFleet::of_two_regions();
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.edge("hub-us", "store-01");
     fleet.apply("store-01", MACHINE).ok();
-    fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
+    fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
     let close = ["site", "decommission", "store-01", "--reason", "lease ended"];
     until("a store that is there is not closed by mistake", || {
         fleet.cli("hub-us", &close).refused(1, &[]).stderr.contains("heard a moment ago")
@@ -29,7 +29,7 @@ fn a_closed_store_goes_everywhere_and_its_name_is_free() {
     assert!(closed.starts_with("default/store-01 decommissioned; "), "{closed}");
     fleet.cli("hub-eu", &close).refused(1, &["nothing to decommission"]);
     fleet.heal("hub-us");
-    fleet.agree(&["hub-eu", "hub-us"]);
+    fleet.wait_converged(&["hub-eu", "hub-us"]);
     for hub in ["hub-eu", "hub-us"] {
         for kind in ["sites", "members", "machines", "overrides"] {
             let listed = fleet.json(hub, &["get", kind]);
@@ -46,7 +46,7 @@ fn a_closed_store_goes_everywhere_and_its_name_is_free() {
     until("the store knows that it was closed", || {
         fleet.json("store-01", &["peers"]).to_string().contains("the site was decommissioned")
     });
-    fleet.shows("store-01", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
+    fleet.wait_for_field("store-01", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
     let file = fleet.path("home.bundle").display().to_string();
     fleet.cli("store-01", &["bundle", "export", "--full", "-o", &file]).ok();
     fleet.cli("hub-us", &["bundle", "import", &file]).refused(1, &["revoked"]);
@@ -56,14 +56,14 @@ fn a_closed_store_goes_everywhere_and_its_name_is_free() {
     let token = fleet.token(&["--role", "edge", "--site", "store-01", "--label", "class=store"]);
     fleet.replace("store-01", &token);
     fleet.apply("store-01", &MACHINE.replace("'4'", "'8'")).ok();
-    fleet.shows("hub-us", "machine/store-01.till-1", ".spec.capacity.cpu", "8");
-    fleet.shows("hub-us", "site/store-01", ".metadata.labels.class", "store");
-    fleet.agree(&["hub-eu", "hub-us", "store-01"]);
+    fleet.wait_for_field("hub-us", "machine/store-01.till-1", ".spec.capacity.cpu", "8");
+    fleet.wait_for_field("hub-us", "site/store-01", ".metadata.labels.class", "store");
+    fleet.wait_converged(&["hub-eu", "hub-us", "store-01"]);
     fleet.cli("store-01", &["get", "override/store-01.late"]).refused(1, &["not found"]);
     ["hub-eu", "hub-us"].into_iter().for_each(|hub| fleet.node(hub).kill());
     ["hub-eu", "hub-us"].into_iter().for_each(|hub| {
         fleet.cli(hub, &["fsck"]).ok();
         fleet.node(hub).restart();
     });
-    fleet.agree(&["hub-eu", "hub-us"]);
+    fleet.wait_converged(&["hub-eu", "hub-us"]);
 }

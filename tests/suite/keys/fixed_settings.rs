@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
-use crate::rig::{Fleet, driftless, failed_start, without_settings};
+use crate::rig::{TestFleet, driftless, failed_start, without_settings};
 
 #[test]
-fn a_join_that_contradicts_its_token_is_refused_and_spends_no_use() {
-    let fleet = Fleet::new();
+fn join_contradicting_its_token_is_rejected_without_consuming_a_use() {
+    let fleet = TestFleet::new();
     let for_hub = format!("@{}", fleet.token(&["--role", "hub"]).display());
     let for_edge = format!("@{}", fleet.token(&["--role", "edge", "--site", "pier", "-n", "port"]).display());
     let start = |dir: &str, arguments: &[&str]| failed_start(&fleet.path(dir), arguments);
@@ -38,7 +38,7 @@ fn a_join_that_contradicts_its_token_is_refused_and_spends_no_use() {
     ] {
         start(dir, &[role, flag, "other"]).refused(1, &[flag, "\"other\"", &format!("{fixed:?}")]);
     }
-    let foreign = Fleet::new();
+    let foreign = TestFleet::new();
     let foreign = format!("@{}", foreign.token(&["--role", "edge", "--site", "pier"]).display());
     start("pier", &["edge", "--join", &foreign]).refused(1, &["another fleet"]);
     assert!(start("pier", &["edge", "--join", &for_hub]).ok().stderr.contains("--join is ignored"));
@@ -51,7 +51,7 @@ fn a_join_that_contradicts_its_token_is_refused_and_spends_no_use() {
 
 #[test]
 fn settings_without_an_effect_are_logged() {
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let token = format!("@{}", fleet.token(&["--role", "edge", "--site", "pier"]).display());
     let mut edge = Command::new(driftless());
     without_settings(&mut edge);

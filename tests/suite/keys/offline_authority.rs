@@ -3,14 +3,14 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
-use crate::rig::{Fleet, MACHINE, Outcome, PROFILE, copy_dir, driftless, failed_start, until};
+use crate::rig::{CommandResult, MACHINE, PROFILE, TestFleet, copy_dir, driftless, failed_start, until};
 
 #[test]
 fn keys_are_revoked_and_hubs_enrolled_while_the_authority_stays_offline() {
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
     fleet.apply("store-01", MACHINE).ok();
-    fleet.shows("hub-us", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
+    fleet.wait_for_field("hub-us", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
     let key = fleet.path("authority.key").display().to_string();
     fleet.cli("hub-eu", &["authority", "export", &key, "--remove"]).ok();
     fleet.node("hub-eu").stop();
@@ -38,8 +38,8 @@ fn keys_are_revoked_and_hubs_enrolled_while_the_authority_stays_offline() {
         let taken = fleet.cli(hub, &["authority", "accept", &answer]).ok().stdout;
         assert!(taken.starts_with("0 signed events taken, 1 known"), "{taken}");
     }
-    fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
-    let other = Fleet::new();
+    fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
+    let other = TestFleet::new();
     other.cli("hub-eu", &["authority", "accept", &answer]).refused(1, &["is of fleet"]);
     let foreign = other.path("authority.key").display().to_string();
     other.cli("hub-eu", &["authority", "export", &foreign]).ok();
@@ -57,15 +57,15 @@ fn keys_are_revoked_and_hubs_enrolled_while_the_authority_stays_offline() {
     fleet.cli("hub-eu", &["authority", "accept", &answer]).ok();
     fleet.hub("hub-asia", "asia");
     fleet.apply("hub-asia", PROFILE).ok();
-    fleet.shows("hub-us", "profile/store-base", ".spec.priority", "100");
+    fleet.wait_for_field("hub-us", "profile/store-base", ".spec.priority", "100");
 }
 
 #[test]
-fn a_former_key_waits_for_the_authority_and_the_node_goes_on() {
-    let mut fleet = Fleet::new();
+fn retiring_a_former_key_waits_for_the_authority_while_the_node_keeps_running() {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     fleet.apply("store-01", MACHINE).ok();
-    fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
+    fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
     let key = fleet.path("authority.key").display().to_string();
     fleet.cli("hub-eu", &["authority", "export", &key, "--remove"]).ok();
     fleet.node("hub-eu").stop();
@@ -86,17 +86,17 @@ fn a_former_key_waits_for_the_authority_and_the_node_goes_on() {
     }
     fleet.node("store-01").restart();
     fleet.set_cpu("8");
-    fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "8");
+    fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "8");
     let token = fleet.token(&["--role", "edge", "--site", "store-01"]);
     fleet.cli("store-01", &["rekey", "--join", &format!("@{}", token.display())]).ok();
     fleet.node("store-01").stop();
     fleet.node("store-01").restart();
-    fleet.shows("store-01", "member/store-01.n1", ".spec.node", "n1");
+    fleet.wait_for_field("store-01", "member/store-01.n1", ".spec.node", "n1");
     until("the node writes with its new key", || {
         let change = r#"{"spec":{"capacity":{"cpu":"16"}}}"#;
         fleet.cli("store-01", &["patch", "machine", "store-01.till-1", "-p", change]).code == 0
     });
-    fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "16");
+    fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "16");
 
     let [request, answer] = ["request", "answer"].map(|name| fleet.path(name).display().to_string());
     // The list has the lost key and its predecessor.
@@ -106,11 +106,11 @@ fn a_former_key_waits_for_the_authority_and_the_node_goes_on() {
             && fleet.cli("hub-eu", &["authority", "accept", &answer]).code == 0
             && fleet.json("hub-eu", &["get", "revocations"])["items"].as_array().unwrap().len() == 2
     });
-    fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "16");
-    fleet.agree(&["hub-eu", "store-01"]);
+    fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "16");
+    fleet.wait_converged(&["hub-eu", "store-01"]);
 }
 
 /// Runs the CLI without a data directory, a kubeconfig or a node.
-fn offline(arguments: &[&str], input: &str) -> Outcome {
-    Outcome::of_command(Command::new(driftless()).args(arguments), input)
+fn offline(arguments: &[&str], input: &str) -> CommandResult {
+    CommandResult::of_command(Command::new(driftless()).args(arguments), input)
 }

@@ -2,17 +2,17 @@
 
 use std::process::Command;
 
-use crate::rig::{Fleet, MACHINE, Outcome, PROFILE, copy_dir, driftless, until};
+use crate::rig::{CommandResult, MACHINE, PROFILE, TestFleet, copy_dir, driftless, until};
 
 #[test]
-fn an_edge_gets_a_new_key_and_nothing_that_it_wrote_is_lost() {
+fn edge_key_rotation_loses_no_writes() {
     if !crate::rig::has_curl() {
         return;
     }
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-us", "store-01");
     fleet.apply("store-01", MACHINE).ok();
-    fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
+    fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
     let old = key_of(&fleet, "store-01");
     copy_dir(&fleet.path("store-01").join("identity"), &fleet.path("copied/identity"));
     fleet.cli("store-01", &["rekey"]).refused(1, &["token create --role edge --site store-01"]);
@@ -28,15 +28,15 @@ fn an_edge_gets_a_new_key_and_nothing_that_it_wrote_is_lost() {
     fleet.node("store-01").stop();
     fleet.node("store-01").restart();
     for hub in ["hub-eu", "hub-us"] {
-        fleet.shows(hub, "machine/store-01.till-1", ".spec.capacity.cpu", "16");
+        fleet.wait_for_field(hub, "machine/store-01.till-1", ".spec.capacity.cpu", "16");
     }
     until("the old key is revoked", || is_revoked(&fleet, "hub-us", &old));
     assert_ne!(key_of(&fleet, "store-01"), old);
     fleet.set_cpu("32");
     for hub in ["hub-eu", "hub-us"] {
-        fleet.shows(hub, "machine/store-01.till-1", ".spec.capacity.cpu", "32");
+        fleet.wait_for_field(hub, "machine/store-01.till-1", ".spec.capacity.cpu", "32");
     }
-    fleet.agree(&["hub-eu", "hub-us", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "hub-us", "store-01"]);
     // A copy of the old keys gives no access.
     let copied = fleet.path("copied/identity");
     let credentials =
@@ -46,21 +46,21 @@ fn an_edge_gets_a_new_key_and_nothing_that_it_wrote_is_lost() {
 }
 
 #[test]
-fn a_hub_gets_a_new_key_and_credentials_of_the_old_one_stay_good_unless_it_was_stolen() {
+fn hub_key_rotation_keeps_old_credentials_valid_unless_the_key_was_stolen() {
     if !crate::rig::has_curl() {
         return;
     }
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();
-    fleet.shows("store-01", "profile/store-base", ".spec.priority", "100");
+    fleet.wait_for_field("store-01", "profile/store-base", ".spec.priority", "100");
     let token = fleet.cli("hub-eu", &["token", "create", "--user", "ci", "--role", "admin"]).ok().stdout;
     let token = token.trim();
     let mia = fleet.cli("hub-eu", &["kubeconfig", "--user", "mia", "--role", "viewer"]).ok().stdout;
     let mia = fleet.file("mia.kubeconfig", &mia.replace(&fleet.url("hub-eu"), &fleet.url("hub-us")));
     let as_mia = || {
         let mut command = Command::new(driftless());
-        Outcome::of_command(command.args(["--kubeconfig", &mia, "auth", "whoami"]), "")
+        CommandResult::of_command(command.args(["--kubeconfig", &mia, "auth", "whoami"]), "")
     };
     as_mia().ok();
 
@@ -70,7 +70,7 @@ fn a_hub_gets_a_new_key_and_credentials_of_the_old_one_stay_good_unless_it_was_s
     assert_eq!(fleet.curl_with(token, "hub-us", "GET", "/v1/whoami", "").0, 200);
     set_priority(&fleet, "200");
     for node in ["hub-us", "store-01"] {
-        fleet.shows(node, "profile/store-base", ".spec.priority", "200");
+        fleet.wait_for_field(node, "profile/store-base", ".spec.priority", "200");
     }
     fleet.edge("hub-eu", "store-02");
 
@@ -84,13 +84,13 @@ fn a_hub_gets_a_new_key_and_credentials_of_the_old_one_stay_good_unless_it_was_s
     assert_eq!(fleet.curl_with(token, "hub-us", "GET", "/v1/whoami", "").0, 401);
     set_priority(&fleet, "300");
     for node in ["hub-us", "store-01", "store-02"] {
-        fleet.shows(node, "profile/store-base", ".spec.priority", "300");
+        fleet.wait_for_field(node, "profile/store-base", ".spec.priority", "300");
     }
 }
 
 #[test]
 fn a_hub_without_the_authority_needs_a_token_of_the_hub_that_has_it() {
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     let old = key_of(&fleet, "hub-us");
     fleet
         .cli("hub-us", &["rekey"])
@@ -101,12 +101,12 @@ fn a_hub_without_the_authority_needs_a_token_of_the_hub_that_has_it() {
     fleet.node("hub-us").restart();
     until("the old key is revoked", || is_revoked(&fleet, "hub-eu", &old));
     fleet.apply("hub-us", PROFILE).ok();
-    fleet.shows("hub-eu", "profile/store-base", ".spec.priority", "100");
-    fleet.agree(&["hub-eu", "hub-us"]);
+    fleet.wait_for_field("hub-eu", "profile/store-base", ".spec.priority", "100");
+    fleet.wait_converged(&["hub-eu", "hub-us"]);
 }
 
 /// Rotates the key of `hub-eu` and restarts it. Returns the old key.
-fn rekey_hub(fleet: &mut Fleet, arguments: &[&str]) -> String {
+fn rekey_hub(fleet: &mut TestFleet, arguments: &[&str]) -> String {
     let old = key_of(fleet, "hub-eu");
     fleet.cli("hub-eu", arguments).ok();
     fleet.node("hub-eu").stop();
@@ -115,17 +115,17 @@ fn rekey_hub(fleet: &mut Fleet, arguments: &[&str]) -> String {
     old
 }
 
-fn is_revoked(fleet: &Fleet, at: &str, key: &str) -> bool {
+fn is_revoked(fleet: &TestFleet, at: &str, key: &str) -> bool {
     let revocations = fleet.json(at, &["get", "revocations"]);
     revocations["items"].as_array().unwrap().iter().any(|revocation| revocation["spec"]["key"] == key)
 }
 
 /// Returns the key in a node's data directory.
-fn key_of(fleet: &Fleet, node: &str) -> String {
+fn key_of(fleet: &TestFleet, node: &str) -> String {
     driftless::identity::NodeIdentity::load(&fleet.path(node)).unwrap().author().to_string()
 }
 
-fn set_priority(fleet: &Fleet, priority: &str) {
+fn set_priority(fleet: &TestFleet, priority: &str) {
     let change = format!(r#"{{"spec":{{"priority":{priority}}}}}"#);
     fleet.cli("hub-eu", &["patch", "profile/store-base", "-p", &change]).ok();
 }

@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 
 use driftless_sync::sim::random::Random;
 
-use crate::rig::{Fleet, MACHINE, PROFILE, until};
+use crate::rig::{MACHINE, PROFILE, TestFleet, until};
 
 /// Returns a fleet with a hub and two enrolled sites, with all links cut.
-fn cut_off() -> Fleet {
-    let mut fleet = Fleet::new();
+fn cut_off() -> TestFleet {
+    let mut fleet = TestFleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
     for store in ["store-01", "store-02"] {
         fleet.edge("hub-eu", store);
-        fleet.shows(store, "profile/store-base", ".spec.priority", "100");
+        fleet.wait_for_field(store, "profile/store-base", ".spec.priority", "100");
     }
     ["hub-eu", "store-01", "store-02"].into_iter().for_each(|node| fleet.cut(node));
     fleet
 }
 
 /// Exports a bundle at one node, and returns the file's path.
-fn export(fleet: &Fleet, from: &str, to: &str, file: &str) -> String {
+fn export(fleet: &TestFleet, from: &str, to: &str, file: &str) -> String {
     let path = fleet.path(file).display().to_string();
     let mut arguments = vec!["bundle", "export", "-o", &path];
     if from == "hub-eu" {
@@ -30,7 +30,7 @@ fn export(fleet: &Fleet, from: &str, to: &str, file: &str) -> String {
 }
 
 /// Transfers bundles in both directions between a site and the hub.
-fn exchange(fleet: &Fleet, store: &str) {
+fn exchange(fleet: &TestFleet, store: &str) {
     for (from, to) in [(store, "hub-eu"), ("hub-eu", store)] {
         let file = export(fleet, from, to, "exchanged.bundle");
         fleet.cli(to, &["bundle", "import", &file]).ok();
@@ -71,7 +71,7 @@ fn bundles_alone_keep_two_sites_converged() {
             exchange(&fleet, store);
             !fleet.differ(&["hub-eu", store])
         });
-        fleet.shows(store, "profile/store-base", ".spec.values.number", "23");
+        fleet.wait_for_field(store, "profile/store-base", ".spec.values.number", "23");
         let resolved = fleet.json(store, &["resolve", &format!("site/{store}")]);
         assert_eq!(resolved["values"]["number"], 23, "{resolved}");
         let machines = |node: &str| {
@@ -89,7 +89,7 @@ fn bundles_alone_keep_two_sites_converged() {
 }
 
 #[test]
-fn writes_that_arrive_by_hand_and_then_over_a_link_are_there_once() {
+fn writes_received_by_bundle_and_then_by_link_are_stored_once() {
     let mut fleet = cut_off();
     let machines: Vec<String> =
         (0..500).map(|number| machine(&format!("store-01.m{number}"), number)).collect();
@@ -113,7 +113,7 @@ fn writes_that_arrive_by_hand_and_then_over_a_link_are_there_once() {
     // Restore the link.
     fleet.heal("hub-eu");
     fleet.heal("store-01");
-    fleet.agree(&["hub-eu", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "store-01"]);
     let listed = fleet.json("hub-eu", &["get", "machines"]);
     let names =
         listed["items"].as_array().unwrap().iter().map(|item| item["metadata"]["name"].as_str().unwrap());
@@ -123,7 +123,7 @@ fn writes_that_arrive_by_hand_and_then_over_a_link_are_there_once() {
 }
 
 #[test]
-fn a_file_that_is_not_right_says_so_and_does_no_harm() {
+fn invalid_or_misdirected_bundle_is_reported_and_harmless() {
     let mut fleet = cut_off();
     fleet.cli("hub-eu", &["patch", "profile", "store-base", "-p", r#"{"spec":{"values":{"a":1}}}"#]).ok();
     let file = export(&fleet, "hub-eu", "store-01", "good.bundle");
@@ -147,7 +147,7 @@ fn a_file_that_is_not_right_says_so_and_does_no_harm() {
         other.stderr
     );
     // Another fleet refuses the bundle.
-    let foreign = Fleet::new();
+    let foreign = TestFleet::new();
     foreign
         .cli("hub-eu", &["bundle", "import", &file])
         .refused(1, &["is of the fleet", "the node took none of its events"]);
@@ -155,7 +155,7 @@ fn a_file_that_is_not_right_says_so_and_does_no_harm() {
     let command = fleet.cli_with("store-01", &["bundle", "inspect", "-"], "");
     command.refused(1, &["cut off"]);
     fleet.cli("store-01", &["bundle", "import", &file]).ok();
-    fleet.shows("store-01", "profile/store-base", ".spec.values.a", "1");
+    fleet.wait_for_field("store-01", "profile/store-base", ".spec.values.a", "1");
     fleet.cli("hub-eu", &["bundle", "export"]).refused(1, &["name it"]);
     fleet.cli("hub-eu", &["bundle", "export", "--site", "nowhere"]).refused(1, &["not found"]);
     fleet.cli("store-01", &["bundle", "export", "--site", "store-02"]).refused(1, &["at a hub"]);
@@ -169,5 +169,5 @@ fn a_file_that_is_not_right_says_so_and_does_no_harm() {
     let full = fleet.path("full.bundle").display().to_string();
     fleet.cli("hub-eu", &["bundle", "export", "--site", "store-01", "--full", "-o", &full]).ok();
     fleet.cli("store-01", &["bundle", "import", &full]).ok();
-    fleet.shows("store-01", "profile/store-base", ".spec.values.a", "1");
+    fleet.wait_for_field("store-01", "profile/store-base", ".spec.values.a", "1");
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use driftless_core::testing::random::{Random, seeds};
 use serde_json::Value;
 
-use crate::rig::{Fleet, PROFILE, pass, time_until, until};
+use crate::rig::{PROFILE, TestFleet, sleep_for, time_until, until};
 
 const REPLICAS: &str = ".spec.values.pos.replicas";
 /// Default number of edges, and of kills of their hub. `DRIFTLESS_EDGES` and `DRIFTLESS_KILLS` override them.
 const EDGES: (usize, usize) = (4, 1);
 
-fn states(fleet: &Fleet, node: &str) -> Vec<(String, String, u64)> {
+fn states(fleet: &TestFleet, node: &str) -> Vec<(String, String, u64)> {
     let peers = fleet.json(node, &["peers"]);
     let text = |peer: &Value, field: &str| peer[field].as_str().unwrap().to_owned();
     let row = |peer: &Value| (text(peer, "name"), text(peer, "state"), peer["lagEvents"].as_u64().unwrap());
@@ -19,28 +19,28 @@ fn states(fleet: &Fleet, node: &str) -> Vec<(String, String, u64)> {
 }
 
 /// Returns whether a node has exactly one session, with this peer, and both are in sync.
-fn is_level(fleet: &Fleet, node: &str, peer: &str) -> bool {
+fn is_in_sync_only_with(fleet: &TestFleet, node: &str, peer: &str) -> bool {
     let states = states(fleet, node);
     states.len() == 1
         && states.iter().all(|(name, state, lag)| name == peer && state == "InSync" && *lag == 0)
 }
 
-fn uplink(fleet: &Fleet, edge: &str) -> Option<String> {
+fn uplink(fleet: &TestFleet, edge: &str) -> Option<String> {
     let live = states(fleet, edge).into_iter().find(|(_, state, _)| state == "InSync");
     live.map(|(name, ..)| name)
 }
 
 /// `DRIFTLESS_EDGES=50 DRIFTLESS_KILLS=10` measures a larger fleet. Pings are one second apart.
 #[test]
-fn all_sites_are_in_sync_seconds_after_their_hub_was_killed_and_started() {
+fn all_sites_resync_within_seconds_after_their_hub_is_killed_and_restarted() {
     let number = |name: &str, usual| std::env::var(name).map_or(usual, |text| text.parse().unwrap());
     let edges = number("DRIFTLESS_EDGES", EDGES.0);
     let kills = number("DRIFTLESS_KILLS", EDGES.1);
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     for edge in 0..edges {
-        fleet.edge_told("hub-eu", &format!("store-{edge:02}"), &["--ping-every", "1s"]);
+        fleet.edge_with_arguments("hub-eu", &format!("store-{edge:02}"), &["--ping-every", "1s"]);
     }
-    let all_in_sync = |fleet: &Fleet| {
+    let all_in_sync = |fleet: &TestFleet| {
         let states = states(fleet, "hub-eu");
         states.len() == edges && states.iter().all(|(_, state, lag)| state == "InSync" && *lag == 0)
     };
@@ -49,7 +49,7 @@ fn all_sites_are_in_sync_seconds_after_their_hub_was_killed_and_started() {
         .map(|kill| {
             // After a short session an edge backs off before redialling, because the hub might be crash-looping.
             if kill > 0 {
-                pass(Duration::from_secs(11));
+                sleep_for(Duration::from_secs(11));
             }
             fleet.node("hub-eu").kill();
             fleet.node("hub-eu").restart();
@@ -66,10 +66,10 @@ fn all_sites_are_in_sync_seconds_after_their_hub_was_killed_and_started() {
 }
 
 #[test]
-fn an_edge_with_given_hubs_comes_home_after_a_cut() {
-    let mut fleet = Fleet::of_two_regions();
+fn edge_with_configured_hubs_returns_to_its_region_after_a_cut() {
+    let mut fleet = TestFleet::of_two_regions();
     let hubs = ["hub-eu", "hub-us"].map(|hub| fleet.node(hub).quic.clone());
-    fleet.edge_told("hub-eu", "store-01", &["--hub", &hubs[0], "--hub", &hubs[1]]);
+    fleet.edge_with_arguments("hub-eu", "store-01", &["--hub", &hubs[0], "--hub", &hubs[1]]);
     until("it begins with the first", || uplink(&fleet, "store-01").as_deref() == Some("hub-eu"));
     fleet.cut("hub-eu");
     until("it goes to the second", || uplink(&fleet, "store-01").as_deref() == Some("hub-us"));
@@ -78,38 +78,38 @@ fn an_edge_with_given_hubs_comes_home_after_a_cut() {
 }
 
 #[test]
-fn a_stopped_hub_lags_and_a_killed_one_is_no_copy() {
-    let mut fleet = Fleet::of_two_regions();
+fn stopped_hub_lags_and_killed_hub_is_not_reported_as_a_copy() {
+    let mut fleet = TestFleet::of_two_regions();
     fleet.apply("hub-eu", PROFILE).ok();
-    fleet.agree(&["hub-eu", "hub-us"]);
+    fleet.wait_converged(&["hub-eu", "hub-us"]);
     fleet.node("hub-us").stop();
     fleet.cli("hub-eu", &["label", "profile/store-base", "news=1"]).ok();
-    let lag = |fleet: &Fleet| {
+    let lag = |fleet: &TestFleet| {
         let peers = fleet.json("hub-eu", &["peers"]);
         (peers["peers"][0]["lagEvents"].as_u64().unwrap(), peers["peers"][0]["lagSeconds"].as_f64().unwrap())
     };
     until("the lag grows", || lag(&fleet).0 == 1 && lag(&fleet).1 > 1.0);
     fleet.node("hub-us").restart();
-    until("it has caught up", || is_level(&fleet, "hub-eu", "hub-us"));
+    until("it has caught up", || is_in_sync_only_with(&fleet, "hub-eu", "hub-us"));
     fleet.node("hub-us").kill();
     fleet.node("hub-us").restart();
     // The dead session ends without a false report of a cloned node.
     until("one session is left", || {
         assert_eq!(conditions(&fleet, "hub-eu"), serde_json::json!([]));
-        is_level(&fleet, "hub-eu", "hub-us")
+        is_in_sync_only_with(&fleet, "hub-eu", "hub-us")
     });
 }
 
 /// Runs some of the cases of the engine's model (`engine::tests::lifecycle`) with real nodes.
 #[test]
-fn a_fleet_of_processes_is_well_after_whatever_happened_to_it() {
+fn fleet_of_processes_recovers_from_random_faults() {
     const NODES: [&str; 3] = ["hub-eu", "hub-us", "store-01"];
     for seed in seeds(1) {
         let mut random = Random::new(seed);
-        let mut fleet = Fleet::of_two_regions();
+        let mut fleet = TestFleet::of_two_regions();
         fleet.edge("hub-eu", "store-01");
         fleet.apply("hub-eu", PROFILE).ok();
-        fleet.agree(&NODES);
+        fleet.wait_converged(&NODES);
         let mut runs = NODES.map(|_| true);
         for step in 0..random.within(5..10) {
             let at = random.below(NODES.len() as u64) as usize;
@@ -134,8 +134,8 @@ fn a_fleet_of_processes_is_well_after_whatever_happened_to_it() {
             }
             fleet.heal(node);
         }
-        fleet.agree(&NODES);
-        fleet.shows("store-01", "profile/store-base", REPLICAS, "2");
+        fleet.wait_converged(&NODES);
+        fleet.wait_for_field("store-01", "profile/store-base", REPLICAS, "2");
         until(&format!("nothing is left to report; DRIFTLESS_SEED={seed}"), || {
             NODES.iter().all(|node| {
                 let is_whole = conditions(&fleet, node) == serde_json::json!([]);
@@ -149,7 +149,7 @@ fn a_fleet_of_processes_is_well_after_whatever_happened_to_it() {
 }
 
 /// Returns a node's conditions except `NotDurable`, which it correctly reports if temporary files are on tmpfs.
-fn conditions(fleet: &Fleet, node: &str) -> Value {
+fn conditions(fleet: &TestFleet, node: &str) -> Value {
     let status = fleet.json(node, &["status"]);
     status["conditions"]
         .as_array()

@@ -7,24 +7,24 @@ use std::collections::BTreeMap;
 
 use driftless_core::testing::skipped;
 
-use crate::rig::{Cable, Fleet, LOCAL_OVERRIDE, MACHINE, PROFILE, Place, until};
+use crate::rig::{LOCAL_OVERRIDE, MACHINE, PROFILE, TestFleet, TestHost, VethPair, until};
 
 const NODES: [&str; 2] = ["hub-eu", "store-01"];
 
 #[test]
 #[ignore = "second tier: needs root"]
-fn both_sides_of_an_unplugged_cable_go_on_and_are_the_same_when_it_is_back() {
-    let cable = match Cable::lay() {
+fn both_sides_keep_working_while_the_link_is_down_and_converge_afterwards() {
+    let cable = match VethPair::create() {
         Ok(cable) => cable,
         Err(why) => return skipped("netns", &why),
     };
-    let places: BTreeMap<&str, Place> = NODES.into_iter().zip(cable.ends()).collect();
+    let places: BTreeMap<&str, TestHost> = NODES.into_iter().zip(cable.ends()).collect();
     // Declared after the veth pair, so that the fleet's processes end before their namespaces are removed.
-    let mut fleet = Fleet::at(places);
+    let mut fleet = TestFleet::on_hosts(places);
     fleet.edge("hub-eu", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.allow_local_override("hub-eu");
-    fleet.shows("store-01", "profile/store-base", ".spec.priority", "100");
+    fleet.wait_for_field("store-01", "profile/store-base", ".spec.priority", "100");
 
     cable.unplug();
     fleet
@@ -37,10 +37,10 @@ fn both_sides_of_an_unplugged_cable_go_on_and_are_the_same_when_it_is_back() {
     fleet.apply("store-01", LOCAL_OVERRIDE).ok();
     fleet.cli("hub-eu", &["get", "machine/store-01.till-1"]).refused(1, &["NotFound"]);
     assert_eq!(profile(&fleet, "store-01")["from-hub"], serde_json::Value::Null);
-    assert!(!hold_the_same(&fleet), "writes behind an unplugged cable are on both sides");
+    assert!(!digests_match(&fleet), "writes behind an unplugged cable are on both sides");
 
     cable.plug();
-    until("both sides have the same digests", || hold_the_same(&fleet));
+    until("both sides have the same digests", || digests_match(&fleet));
     for node in NODES {
         fleet.cli(node, &["get", "machine/store-01.till-1", "override/store-01.local"]).ok();
         assert_eq!(profile(&fleet, node)["from-hub"], 1, "{node}");
@@ -49,7 +49,7 @@ fn both_sides_of_an_unplugged_cable_go_on_and_are_the_same_when_it_is_back() {
 
 /// Returns whether the hub's digests match the edge's for all of the edge's scopes. Each node is queried from its own
 /// namespace.
-fn hold_the_same(fleet: &Fleet) -> bool {
+fn digests_match(fleet: &TestFleet) -> bool {
     let [hub, edge] = NODES.map(|node| fleet.cli(node, &["get", "--raw", "/v1/digest"]).ok().json());
     let scopes = edge["scopes"].as_object().unwrap();
     let expected = ["fleet", "profiles/default", "sites/default/store-01"];
@@ -57,6 +57,6 @@ fn hold_the_same(fleet: &Fleet) -> bool {
     scopes.iter().all(|(scope, digest)| hub["scopes"][scope] == *digest)
 }
 
-fn profile(fleet: &Fleet, node: &str) -> serde_json::Value {
+fn profile(fleet: &TestFleet, node: &str) -> serde_json::Value {
     fleet.json(node, &["get", "profile/store-base"])["spec"]["values"].clone()
 }

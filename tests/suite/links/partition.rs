@@ -2,12 +2,12 @@
 
 use serde_json::Value;
 
-use crate::rig::{Fleet, LOCAL_OVERRIDE, MACHINE, PROFILE, until};
+use crate::rig::{LOCAL_OVERRIDE, MACHINE, PROFILE, TestFleet, until};
 
 const ALL: [&str; 3] = ["hub-eu", "hub-us", "store-01"];
 
 #[test]
-fn writes_on_both_sides_of_a_cut_are_there_after_it() {
+fn writes_on_both_sides_of_a_partition_survive_it() {
     let fleet = cut_off();
     the_hubs_write(&fleet);
     the_edge_writes(&fleet);
@@ -17,7 +17,7 @@ fn writes_on_both_sides_of_a_cut_are_there_after_it() {
     for node in ALL {
         fleet.heal(node);
     }
-    fleet.agree(&ALL);
+    fleet.wait_converged(&ALL);
     // The peers no longer show a reason for the cut.
     let peers = fleet.json("hub-eu", &["peers"]);
     let other = peers["peers"].as_array().unwrap().iter().find(|peer| peer["name"] == "hub-us").unwrap();
@@ -29,16 +29,16 @@ fn writes_on_both_sides_of_a_cut_are_there_after_it() {
 
 #[test]
 fn a_frozen_hub_catches_up() {
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-us", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();
-    fleet.shows("store-01", "profile/store-base", ".spec.priority", "100");
+    fleet.wait_for_field("store-01", "profile/store-base", ".spec.priority", "100");
     fleet.node("hub-eu").signal("STOP");
     patch(&fleet, "hub-us", r#"{"spec":{"values":{"from-us":1}}}"#);
-    fleet.shows("store-01", "profile/store-base", ".spec.values.from-us", "1");
+    fleet.wait_for_field("store-01", "profile/store-base", ".spec.values.from-us", "1");
     fleet.node("hub-eu").signal("CONT");
     patch(&fleet, "hub-eu", r#"{"spec":{"values":{"from-eu":1}}}"#);
-    fleet.agree(&ALL);
+    fleet.wait_converged(&ALL);
     for node in ALL {
         let values = &fleet.json(node, &["get", "profile/store-base"])["spec"]["values"];
         assert_eq!((&values["from-us"], &values["from-eu"]), (&1.into(), &1.into()), "{node}");
@@ -46,13 +46,13 @@ fn a_frozen_hub_catches_up() {
 }
 
 /// Returns two hubs and an edge that share one profile, with all links cut.
-fn cut_off() -> Fleet {
-    let mut fleet = Fleet::of_two_regions();
+fn cut_off() -> TestFleet {
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.allow_local_override("hub-eu");
     for node in ALL {
-        fleet.shows(node, "profile/store-base", ".spec.priority", "100");
+        fleet.wait_for_field(node, "profile/store-base", ".spec.priority", "100");
     }
     for node in ALL {
         fleet.cut(node);
@@ -60,7 +60,7 @@ fn cut_off() -> Fleet {
     fleet
 }
 
-fn the_hubs_write(fleet: &Fleet) {
+fn the_hubs_write(fleet: &TestFleet) {
     patch(fleet, "hub-eu", r#"{"spec":{"values":{"from-eu":1}}}"#);
     patch(fleet, "hub-us", r#"{"spec":{"values":{"from-us":1}}}"#);
     patch(fleet, "hub-eu", r#"{"spec":{"values":{"pos":{"replicas":3}}}}"#);
@@ -70,12 +70,12 @@ fn the_hubs_write(fleet: &Fleet) {
     patch(fleet, "hub-us", r#"{"spec":{"values":{"pos":{"limits":{"memory":512}}}}}"#);
 }
 
-fn the_edge_writes(fleet: &Fleet) {
+fn the_edge_writes(fleet: &TestFleet) {
     fleet.apply("store-01", MACHINE).ok();
     fleet.apply("store-01", LOCAL_OVERRIDE).ok();
 }
 
-fn nothing_is_lost(fleet: &Fleet) {
+fn nothing_is_lost(fleet: &TestFleet) {
     for node in ALL {
         let values = &fleet.json(node, &["get", "profile/store-base"])["spec"]["values"];
         assert_eq!(values["from-eu"], 1, "{node}: {values}");
@@ -85,7 +85,7 @@ fn nothing_is_lost(fleet: &Fleet) {
     }
 }
 
-fn the_same_field_has_one_winner_and_the_loser_is_listed(fleet: &Fleet) {
+fn the_same_field_has_one_winner_and_the_loser_is_listed(fleet: &TestFleet) {
     let path = "/spec/values/pos/replicas";
     let seen: Vec<(Value, Value)> = ALL
         .iter()
@@ -116,6 +116,6 @@ fn the_same_field_has_one_winner_and_the_loser_is_listed(fleet: &Fleet) {
     });
 }
 
-fn patch(fleet: &Fleet, node: &str, change: &str) {
+fn patch(fleet: &TestFleet, node: &str, change: &str) {
     fleet.cli(node, &["patch", "profile", "store-base", "-p", change]).ok();
 }

@@ -4,26 +4,26 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::rig::{Fleet, now, time_until, until};
+use crate::rig::{TestFleet, now, time_until, until};
 
 const SITE: &str = "site/store-01";
 
 /// Returns a hub's report of the site's presence.
-fn presence(fleet: &Fleet, hub: &str) -> Value {
+fn presence(fleet: &TestFleet, hub: &str) -> Value {
     fleet.json(hub, &["get", SITE])["status"]["presence"].clone()
 }
 
-fn says(fleet: &Fleet, hub: &str, phase: &str, heard_by: &str) -> bool {
+fn has_presence(fleet: &TestFleet, hub: &str, phase: &str, heard_by: &str) -> bool {
     let presence = presence(fleet, hub);
     presence["phase"] == phase && presence["hub"] == heard_by
 }
 
 #[test]
 fn a_site_is_fresh_at_every_hub_and_unreachable_seconds_after_it_is_killed() {
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-us", "store-01");
     for hub in ["hub-us", "hub-eu"] {
-        until("the site is fresh at both hubs", || says(&fleet, hub, "Fresh", "hub-us"));
+        until("the site is fresh at both hubs", || has_presence(&fleet, hub, "Fresh", "hub-us"));
         until("status counts it", || fleet.json(hub, &["status"])["sites"]["phases"]["Fresh"] == 1);
         let table = fleet.cli(hub, &["get", "sites", "-o", "wide"]).ok().stdout;
         assert!(
@@ -36,7 +36,8 @@ fn a_site_is_fresh_at_every_hub_and_unreachable_seconds_after_it_is_killed() {
     assert_eq!(presence(&fleet, "hub-us")["lastSeen"], Value::Null, "it is heard all the time");
     fleet.node("store-01").kill();
     let took = time_until("no hub hears the site any more", || {
-        says(&fleet, "hub-us", "Unreachable", "hub-us") && says(&fleet, "hub-eu", "Unreachable", "hub-us")
+        has_presence(&fleet, "hub-us", "Unreachable", "hub-us")
+            && has_presence(&fleet, "hub-eu", "Unreachable", "hub-us")
     });
     assert!(took <= Duration::from_secs(15), "{took:?}");
     for hub in ["hub-us", "hub-eu"] {
@@ -47,13 +48,13 @@ fn a_site_is_fresh_at_every_hub_and_unreachable_seconds_after_it_is_killed() {
     }
     fleet.node("store-01").restart();
     until("it is back at both hubs", || {
-        ["hub-us", "hub-eu"].iter().all(|hub| says(&fleet, hub, "Fresh", "hub-us"))
+        ["hub-us", "hub-eu"].iter().all(|hub| has_presence(&fleet, hub, "Fresh", "hub-us"))
     });
 }
 
 #[test]
-fn a_site_that_was_in_sync_is_not_once_there_is_news() {
-    let mut fleet = Fleet::of_two_regions();
+fn synced_site_is_out_of_sync_after_a_new_change() {
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-us", "store-01");
     let waits = ["wait", SITE, "--for=condition=Synced", "--timeout"];
     for hub in ["hub-us", "hub-eu"] {
@@ -68,10 +69,10 @@ fn a_site_that_was_in_sync_is_not_once_there_is_news() {
 }
 
 #[test]
-fn reports_at_a_hub_that_is_cut_off_get_no_younger() {
-    let mut fleet = Fleet::of_two_regions();
+fn presence_at_a_partitioned_hub_is_not_refreshed() {
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
-    until("the site is fresh at both hubs", || says(&fleet, "hub-us", "Fresh", "hub-eu"));
+    until("the site is fresh at both hubs", || has_presence(&fleet, "hub-us", "Fresh", "hub-eu"));
     fleet.cut("hub-us");
     fleet.cut("hub-us");
     until("the hub that is cut off says how old its knowledge is", || {
@@ -92,13 +93,13 @@ fn reports_at_a_hub_that_is_cut_off_get_no_younger() {
     assert!(peers.contains("LAST-HEARD") && peers.contains("CutByOperator"), "{peers}");
     fleet.heal("hub-us");
     until("the hubs speak again", || {
-        presence(&fleet, "hub-us")["asOf"].is_null() && says(&fleet, "hub-us", "Fresh", "hub-eu")
+        presence(&fleet, "hub-us")["asOf"].is_null() && has_presence(&fleet, "hub-us", "Fresh", "hub-eu")
     });
 }
 
 #[test]
-fn an_edge_answers_for_itself_and_a_site_that_was_never_heard_is_unknown() {
-    let mut fleet = Fleet::of_two_regions();
+fn edge_reports_its_own_presence_and_a_never_seen_site_is_unknown() {
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-us", "store-01");
     assert_eq!(presence(&fleet, "store-01")["phase"], "Fresh");
     fleet.cut("store-01");

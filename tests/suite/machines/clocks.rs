@@ -6,14 +6,14 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::rig::{Fleet, MACHINE, Outcome, PROFILE, Place, time_until, until};
+use crate::rig::{CommandResult, MACHINE, PROFILE, TestFleet, TestHost, time_until, until};
 
 const DAY_MS: u64 = 86_400_000;
 
 /// A fake clock shared by some nodes, set as an offset from real time.
-struct Clock(TempDir);
+struct FaketimeClock(TempDir);
 
-impl Clock {
+impl FaketimeClock {
     fn new(difference: &str) -> Self {
         let clock = Self(tempfile::tempdir().unwrap());
         clock.set(difference);
@@ -25,8 +25,8 @@ impl Clock {
         std::fs::rename(self.0.path().join("next"), self.0.path().join("now")).unwrap();
     }
 
-    fn place(&self) -> Option<Place> {
-        Place::with_clock(&self.0.path().join("now"))
+    fn host(&self) -> Option<TestHost> {
+        TestHost::with_clock(&self.0.path().join("now"))
     }
 }
 
@@ -34,40 +34,42 @@ fn real_ms() -> u64 {
     driftless::daemon::clock::now_ms()
 }
 
-fn set_replicas(fleet: &Fleet, replicas: u64) {
+fn set_replicas(fleet: &TestFleet, replicas: u64) {
     let patch = format!("{{spec: {{values: {{pos: {{replicas: {replicas}}}}}}}}}");
     fleet.cli("hub-eu", &["patch", "profile/store-base", "-p", &patch]).ok();
 }
 
 /// Returns whether a node's rendered configuration has this number of replicas.
-fn runs(fleet: &Fleet, node: &str, replicas: u64) -> bool {
+fn runs(fleet: &TestFleet, node: &str, replicas: u64) -> bool {
     let text = std::fs::read_to_string(fleet.rendered(node).join("config.json")).unwrap_or_default();
     serde_json::from_str::<Value>(&text).is_ok_and(|config| config["values"]["pos"]["replicas"] == replicas)
 }
 
 /// Creates a kubeconfig for the edge `store-01` with an access token that is valid for `lasts`.
-fn program(fleet: &Fleet, name: &str, lasts: &str) -> String {
+fn token_kubeconfig(fleet: &TestFleet, name: &str, lasts: &str) -> String {
     let token = fleet.token(&["--user", name, "--role", "viewer", "--ttl", lasts]);
     let config = fleet.cli("store-01", &["kubeconfig", "--token", &format!("@{}", token.display())]).ok();
     config.stdout
 }
 
 #[test]
-fn a_site_serves_its_people_through_400_days_without_a_hub_and_is_in_sync_soon_after() {
-    let clock = Clock::new("+0");
-    let Some(place) = clock.place() else { return };
-    let mut fleet = Fleet::at(["hub-eu", "store-01", "store-01.n2"].map(|node| (node, place.clone())).into());
+fn site_serves_its_users_for_400_days_without_a_hub_and_then_resyncs() {
+    let clock = FaketimeClock::new("+0");
+    let Some(place) = clock.host() else { return };
+    let mut fleet =
+        TestFleet::on_hosts(["hub-eu", "store-01", "store-01.n2"].map(|node| (node, place.clone())).into());
     fleet.edge("hub-eu", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.allow_local_override("hub-eu");
     fleet.edge_beside("hub-eu", "store-01", "n2");
     let [good, ended, revoked] = [("good", "30d"), ("ended", "1s"), ("revoked", "30d")]
-        .map(|(name, lasts)| program(&fleet, name, lasts));
+        .map(|(name, lasts)| token_kubeconfig(&fleet, name, lasts));
     let first_url = fleet.url("store-01");
-    let reads = |fleet: &Fleet, config: &str| {
+    let reads = |fleet: &TestFleet, config: &str| {
         // The API port changes with each start.
         let config = fleet.file("program", &config.replace(&first_url, &fleet.url("store-01")));
-        Outcome::of_command(place.command().args(["--kubeconfig", &config, "get", "profiles"]), "").code == 0
+        CommandResult::of_command(place.command().args(["--kubeconfig", &config, "get", "profiles"]), "").code
+            == 0
     };
     fleet.cli("hub-eu", &["access", "revoke", "revoked"]).ok();
     until("two credentials end", || !reads(&fleet, &ended) && !reads(&fleet, &revoked));
@@ -82,7 +84,7 @@ fn a_site_serves_its_people_through_400_days_without_a_hub_and_is_in_sync_soon_a
     for node in ["store-01", "store-01.n2"] {
         until("the site misses its hub", || fleet.cli(node, &["status"]).ok().stdout.contains("NoHub"));
     }
-    crate::rig::pass(Duration::from_millis(1_500));
+    crate::rig::sleep_for(Duration::from_millis(1_500));
     for (days, mode) in [("+91d", "cash"), ("+200d", "cards"), ("+400d", "both")] {
         clock.set(days);
         for node in ["store-01", "store-01.n2"].into_iter().filter(|_| days != "+91d") {
@@ -96,7 +98,7 @@ fn a_site_serves_its_people_through_400_days_without_a_hub_and_is_in_sync_soon_a
                 &["override", "set", "store-01.local", &change, "--permanent", "--reason", "queue"],
             )
             .ok();
-        fleet.shows("store-01.n2", "override/store-01.local", ".spec.values.pos.mode", mode);
+        fleet.wait_for_field("store-01.n2", "override/store-01.local", ".spec.values.pos.mode", mode);
         assert!(reads(&fleet, &good) && !reads(&fleet, &ended) && !reads(&fleet, &revoked), "{days}");
     }
     if Command::new("kubectl").arg("version").arg("--client").output().is_ok() {
@@ -105,7 +107,7 @@ fn a_site_serves_its_people_through_400_days_without_a_hub_and_is_in_sync_soon_a
         let mut kubectl = Command::new("kubectl");
         kubectl.arg("--kubeconfig").arg(fleet.path("store-01/admin.kubeconfig"));
         kubectl.arg("--cache-dir").arg(fleet.path("cache")).args(["get", "profiles"]);
-        assert!(Outcome::of_command(&mut kubectl, "").ok().stdout.contains("store-base"));
+        assert!(CommandResult::of_command(&mut kubectl, "").ok().stdout.contains("store-base"));
     }
     fleet.node("hub-eu").restart();
     until("the hub has renewed its own certificates", || fleet.cli("hub-eu", &["get", "sites"]).code == 0);
@@ -113,29 +115,29 @@ fn a_site_serves_its_people_through_400_days_without_a_hub_and_is_in_sync_soon_a
     let took = time_until("the site follows again", || runs(&fleet, "store-01", 7));
     eprintln!("in sync {took:?} after the hub was back");
     assert!(took < Duration::from_secs(20), "{took:?}");
-    fleet.shows("hub-eu", "override/store-01.local", ".spec.values.pos.mode", "both");
+    fleet.wait_for_field("hub-eu", "override/store-01.local", ".spec.values.pos.mode", "both");
     until("the token has ended with the absence", || !reads(&fleet, &good));
     until("the second node follows", || runs(&fleet, "store-01.n2", 7));
     fleet.cli("store-01.n2", &["get", "profiles"]).ok();
 }
 
 #[test]
-fn a_machine_joins_in_1970_and_in_2099_and_dates_its_events_by_the_hub() {
+fn machine_with_clock_in_1970_or_2099_joins_and_timestamps_events_by_the_hub() {
     let today = real_ms() / DAY_MS;
     for days in [format!("-{}d", today - 1), format!("+{}d", 47_120 - today)] {
-        let clock = Clock::new(&days);
-        let Some(place) = clock.place() else { return };
-        let mut fleet = Fleet::at([("store-01", place)].into());
+        let clock = FaketimeClock::new(&days);
+        let Some(place) = clock.host() else { return };
+        let mut fleet = TestFleet::on_hosts([("store-01", place)].into());
         fleet.apply("hub-eu", PROFILE).ok();
         let token = fleet.token(&["--role", "edge", "--site", "store-01", "--label", "class=store"]);
-        fleet.newcomer("store-01", &token);
+        fleet.edge_without_waiting("store-01", &token);
         until("the site runs its profile", || runs(&fleet, "store-01", 2));
         // The CLI runs with the real time here.
-        let at_site = |fleet: &Fleet, words: &[&str], input: &str| {
-            Outcome::of(&fleet.path("store-01"), words, input).ok()
+        let at_site = |fleet: &TestFleet, words: &[&str], input: &str| {
+            CommandResult::of(&fleet.path("store-01"), words, input).ok()
         };
-        let is_dated = |fleet: &Fleet, cpu: &str| {
-            fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", cpu);
+        let is_dated = |fleet: &TestFleet, cpu: &str| {
+            fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", cpu);
             let history = fleet.json("hub-eu", &["history", "machine/store-01.till-1"]);
             let last = history["entries"].as_array().unwrap().last().unwrap();
             assert!(last["timeMs"].as_u64().unwrap().abs_diff(real_ms()) < 120_000, "{days}: {last}");
@@ -158,10 +160,10 @@ fn a_machine_joins_in_1970_and_in_2099_and_dates_its_events_by_the_hub() {
 }
 
 #[test]
-fn a_machine_without_a_battery_returns_after_its_certificate_has_ended() {
-    let (of_hub, of_edge) = (Clock::new("+0"), Clock::new("+0"));
-    let (Some(hub), Some(edge)) = (of_hub.place(), of_edge.place()) else { return };
-    let mut fleet = Fleet::at([("hub-eu", hub), ("store-01", edge)].into());
+fn machine_without_clock_battery_reconnects_after_its_certificate_expired() {
+    let (of_hub, of_edge) = (FaketimeClock::new("+0"), FaketimeClock::new("+0"));
+    let (Some(hub), Some(edge)) = (of_hub.host(), of_edge.host()) else { return };
+    let mut fleet = TestFleet::on_hosts([("hub-eu", hub), ("store-01", edge)].into());
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.edge("hub-eu", "store-01").kill();
     fleet.node("hub-eu").stop();
@@ -177,11 +179,11 @@ fn a_machine_without_a_battery_returns_after_its_certificate_has_ended() {
 
 #[test]
 fn a_hub_with_a_wrong_clock_does_not_join() {
-    let clock = Clock::new("+3000d");
-    let Some(place) = clock.place() else { return };
-    let fleet = Fleet::new();
+    let clock = FaketimeClock::new("+3000d");
+    let Some(place) = clock.host() else { return };
+    let fleet = TestFleet::new();
     let token = format!("@{}", fleet.token(&["--role", "hub"]).display());
     let words =
         ["hub", "--name", "hub-us", "--listen", "127.0.0.1:0", "--api", "127.0.0.1:0", "--join", &token];
-    Outcome::at(&place, &fleet.path("hub-us"), &words, "").refused(1, &["set the clock"]);
+    CommandResult::at(&place, &fleet.path("hub-us"), &words, "").refused(1, &["set the clock"]);
 }

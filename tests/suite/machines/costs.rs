@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
-use driftless::cli::client::{Ask, Client};
+use driftless::cli::client::{ClientRequest, NodeClient};
 use driftless::identity::read_kubeconfig;
 use driftless_core::testing::skipped;
 use serde_json::json;
 
-use crate::rig::{Fleet, until};
+use crate::rig::{TestFleet, until};
 
 const PROFILE: &str = "/apis/driftless.dev/v1/namespaces/default/profiles/base";
 const REQUESTS: u64 = 200;
 
 #[test]
-fn a_patch_costs_one_write_and_one_sync_and_a_get_wakes_no_other_thread() {
-    let mut fleet = Fleet::new();
+fn patch_costs_one_write_and_one_fsync_and_get_wakes_no_other_thread() {
+    let mut fleet = TestFleet::new();
     let site = |number| {
         let labels = json!({"class": if number < 20 { "store" } else { "tower" }});
         json!({"apiVersion": "driftless.dev/v1", "kind": "Site", "metadata": {"name": format!("s{number}"), "labels": labels}})
@@ -27,24 +27,33 @@ fn a_patch_costs_one_write_and_one_sync_and_a_get_wakes_no_other_thread() {
     fleet.apply("hub-eu", &all).ok();
     let hub = fleet.node("hub-eu").process_id();
     let client =
-        Client::new(&read_kubeconfig(&fleet.path("hub-eu").join("admin.kubeconfig"), None).unwrap()).unwrap();
+        NodeClient::new(&read_kubeconfig(&fleet.path("hub-eu").join("admin.kubeconfig"), None).unwrap())
+            .unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let patches = |first: u64| {
         for value in first..first + REQUESTS {
             let patch = json!({"spec": {"values": {"a": value}}});
-            let ask = Ask::send_as("PATCH".parse().unwrap(), PROFILE, "application/merge-patch+json", &patch);
+            let ask = ClientRequest::send_as(
+                "PATCH".parse().unwrap(),
+                PROFILE,
+                "application/merge-patch+json",
+                &patch,
+            );
             assert_eq!(runtime.block_on(client.json(ask)).unwrap()["status"]["matched"], 20);
         }
     };
-    let gets = || (0..REQUESTS).for_each(|_| drop(runtime.block_on(client.json(Ask::get(PROFILE))).unwrap()));
+    let gets = || {
+        (0..REQUESTS).for_each(|_| drop(runtime.block_on(client.json(ClientRequest::get(PROFILE))).unwrap()))
+    };
     let each = |count: u64| count as f64 / REQUESTS as f64;
 
-    let before = (woken(hub), written(hub));
+    let before = (wake_ups(hub), written(hub));
     patches(1);
-    let (woken_by_patch, bytes) = (each(woken(hub).saturating_sub(before.0)), each(written(hub) - before.1));
-    let before = woken(hub);
+    let (woken_by_patch, bytes) =
+        (each(wake_ups(hub).saturating_sub(before.0)), each(written(hub) - before.1));
+    let before = wake_ups(hub);
     gets();
-    let woken_by_get = each(woken(hub).saturating_sub(before));
+    let woken_by_get = each(wake_ups(hub).saturating_sub(before));
     eprintln!(
         "a PATCH: {woken_by_patch} threads woken, {bytes} bytes written; a GET: {woken_by_get} threads woken"
     );
@@ -60,7 +69,7 @@ fn a_patch_costs_one_write_and_one_sync_and_a_get_wakes_no_other_thread() {
 }
 
 /// Returns the number of times that a process's threads have slept and been woken.
-fn woken(process: u32) -> u64 {
+fn wake_ups(process: u32) -> u64 {
     let threads = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();
     // An exiting thread takes its count with it, so idle pool threads can only lower the sum.
     let statuses =
@@ -78,7 +87,7 @@ fn number(text: &str, name: &str) -> u64 {
 }
 
 /// Counts the system calls of a process during some work, by name.
-fn system_calls(fleet: &Fleet, process: u32, work: impl FnOnce()) -> Option<BTreeMap<String, u64>> {
+fn system_calls(fleet: &TestFleet, process: u32, work: impl FnOnce()) -> Option<BTreeMap<String, u64>> {
     let counts = fleet.path("counts");
     let mut strace = Command::new("strace");
     strace.args(["-f", "-qq", "-c", "-o"]).arg(&counts).args(["-p", &process.to_string()]);

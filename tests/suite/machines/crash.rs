@@ -11,7 +11,7 @@ use driftless_core::testing::skipped;
 use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
-use crate::rig::{Fleet, Node, Outcome, Place, pass, start_and_kill, until};
+use crate::rig::{CommandResult, TestFleet, TestHost, TestNode, sleep_for, start_and_kill, until};
 
 /// Default number of kills per run; `DRIFTLESS_KILLS` overrides it. Half hit a hub while clients write, sometimes
 /// during a flush of the shared log to segments. The other half hit a node that is recovering from the previous kill.
@@ -30,7 +30,7 @@ const KILL_WITHIN_MS: u64 = 120;
 fn a_hub_killed_while_it_writes_keeps_every_acknowledged_write() {
     let kills = kills(KILLS);
     let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]);
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     let mut written = BTreeMap::new();
     for kill in 0..kills.div_ceil(2) {
         if kill == kills / 4 {
@@ -64,7 +64,7 @@ fn a_hub_killed_while_it_writes_keeps_every_acknowledged_write() {
 #[test]
 fn a_node_killed_while_it_starts_for_the_first_time_starts_again() {
     let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &[8; 32]);
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     for kill in 0..kills(FIRST_KILLS).div_ceil(2) {
         let mut after = || Duration::from_millis(random.next_u64() % START_WITHIN_MS);
         let name = format!("first-{kill}");
@@ -72,7 +72,7 @@ fn a_node_killed_while_it_starts_for_the_first_time_starts_again() {
         let arguments = ["hub", "--name", &name, "--region", "eu", "--store", engine];
         start_and_kill(&fleet.path(&name), &arguments, after());
         let arguments = arguments.map(str::to_owned).to_vec();
-        let mut hub = Node::start(&name, fleet.path(&name), Place::default(), arguments);
+        let mut hub = TestNode::start(&name, fleet.path(&name), TestHost::default(), arguments);
         assert!(write(&fleet.path(&name), "first", 1));
         hub.stop();
 
@@ -90,7 +90,7 @@ fn kills(second_tier: u64) -> u64 {
 }
 
 /// Starts writers and kills the hub after a delay. Returns each writer's last acknowledged value.
-fn write_until_killed(fleet: &mut Fleet, round: u64, after: Duration) -> BTreeMap<String, u64> {
+fn write_until_killed(fleet: &mut TestFleet, round: u64, after: Duration) -> BTreeMap<String, u64> {
     let data_dir = fleet.path("hub-eu");
     let killed = AtomicBool::new(false);
     let acknowledged = Mutex::new(BTreeMap::new());
@@ -114,11 +114,11 @@ fn write_until_killed(fleet: &mut Fleet, round: u64, after: Duration) -> BTreeMa
         // An operator compacts the store repeatedly in the meantime.
         scope.spawn(|| {
             while !killed.load(Ordering::SeqCst) {
-                let _ended_by_the_kill = Outcome::of(&data_dir, &["compact"], "");
+                let _ended_by_the_kill = CommandResult::of(&data_dir, &["compact"], "");
             }
         });
         until("a first write of the round is acknowledged", || count.load(Ordering::SeqCst) > 0);
-        pass(after);
+        sleep_for(after);
         fleet.node("hub-eu").kill();
         killed.store(true, Ordering::SeqCst);
     });
@@ -131,10 +131,10 @@ fn write(data_dir: &Path, name: &str, value: u64) -> bool {
         "{{apiVersion: driftless.dev/v1, kind: Profile, metadata: {{name: {name}}}, \
          spec: {{priority: 1, selector: {{matchAll: true}}, values: {{counter: {value}}}}}}}"
     );
-    Outcome::of(data_dir, &["apply", "-f", "-"], &manifest).code == 0
+    CommandResult::of(data_dir, &["apply", "-f", "-"], &manifest).code == 0
 }
 
-fn values(fleet: &Fleet) -> BTreeMap<String, u64> {
+fn values(fleet: &TestFleet) -> BTreeMap<String, u64> {
     let listed = fleet.json("hub-eu", &["get", "profiles"]);
     let profiles = listed["items"].as_array().unwrap().iter();
     profiles
@@ -147,12 +147,12 @@ fn values(fleet: &Fleet) -> BTreeMap<String, u64> {
 
 #[test]
 #[ignore = "second tier: needs strace"]
-fn the_disk_is_synced_before_a_write_is_acknowledged() {
+fn write_is_fsynced_before_it_is_acknowledged() {
     if Command::new("strace").arg("--version").stdout(Stdio::null()).status().is_err() {
         return skipped("strace", "it is not there");
     }
     for engine in ["sled", "redb"] {
-        let mut fleet = Fleet::new();
+        let mut fleet = TestFleet::new();
         fleet.node("hub-eu").stop();
         fleet.cli("hub-eu", &["migrate-store", "--to", engine]).ok();
         fleet.node("hub-eu").restart();
@@ -175,7 +175,7 @@ fn assert_synced_between(calls: &[String], log: &str) {
 }
 
 /// Returns a hub's system calls for each of five consecutive writes, or the reason why tracing is not possible.
-fn traced_writes(fleet: &mut Fleet) -> Result<Vec<Vec<String>>, String> {
+fn traced_writes(fleet: &mut TestFleet) -> Result<Vec<Vec<String>>, String> {
     let hub = fleet.node("hub-eu").process_id();
     let trace = fleet.path("trace");
     let calls = "--trace=pwrite64,fdatasync,write,writev,sendto,sendmsg";

@@ -6,12 +6,12 @@ use std::process::Command;
 
 use driftless_core::testing::skipped;
 
-use crate::rig::{Fleet, MACHINE, Node, Outcome, PROFILE, Place, failed_start, until};
+use crate::rig::{CommandResult, MACHINE, PROFILE, TestFleet, TestHost, TestNode, failed_start, until};
 
 /// A small mounted file system, unmounted on drop.
-struct Disk(PathBuf);
+struct SmallDisk(PathBuf);
 
-impl Disk {
+impl SmallDisk {
     /// Mounts a file system of `mebibytes` MiB, or returns the reason why that is not possible.
     fn mount(dir: &Path, mebibytes: u32) -> Result<Self, String> {
         std::fs::create_dir_all(dir).map_err(|error| error.to_string())?;
@@ -38,12 +38,12 @@ impl Disk {
         file.set_len(file.metadata().unwrap().len() - bytes).unwrap();
     }
 
-    fn make_room(&self) {
+    fn free_all(&self) {
         std::fs::remove_file(self.0.join("something-else")).unwrap();
     }
 }
 
-impl Drop for Disk {
+impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Unmount lazily, because an exiting process may still have files open there.
         let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
@@ -52,13 +52,13 @@ impl Drop for Disk {
 
 #[test]
 #[ignore = "second tier: needs root"]
-fn a_full_disk_makes_an_edge_read_only_until_there_is_room() {
+fn full_disk_makes_an_edge_read_only_until_space_is_freed() {
     ["sled", "redb"].into_iter().for_each(fill_the_disk_of_an_edge);
 }
 
 fn fill_the_disk_of_an_edge(engine: &str) {
-    let mut fleet = Fleet::new();
-    let disk = match Disk::mount(&fleet.path("store-01"), 64) {
+    let mut fleet = TestFleet::new();
+    let disk = match SmallDisk::mount(&fleet.path("store-01"), 64) {
         Ok(disk) => disk,
         Err(why) => return skipped("mount", &why),
     };
@@ -66,7 +66,7 @@ fn fill_the_disk_of_an_edge(engine: &str) {
     fleet.cli("store-01", &["migrate-store", "--to", engine]).ok();
     fleet.node("store-01").restart();
     fleet.apply("store-01", MACHINE).ok();
-    fleet.agree(&["hub-eu", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "store-01"]);
 
     disk.fill();
     let refused = fleet.apply("store-01", &machine("while-full"));
@@ -94,10 +94,10 @@ fn fill_the_disk_of_an_edge(engine: &str) {
     assert!(conditions(&fleet).contains("DiskFull"));
     assert_ne!(fleet.apply("store-01", &machine("while-full")).code, 0);
 
-    disk.make_room();
+    disk.free_all();
     until("the edge takes writes again", || fleet.apply("store-01", &machine("afterwards")).code == 0);
     assert!(!conditions(&fleet).contains("DiskFull"));
-    fleet.agree(&["hub-eu", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "store-01"]);
     fleet.cli("hub-eu", &["get", "machine/store-01.afterwards"]).ok();
     fleet.cli("hub-eu", &["get", "machine/store-01.while-full"]).refused(1, &["NotFound"]);
     // The node must end before its disk is unmounted.
@@ -107,21 +107,21 @@ fn fill_the_disk_of_an_edge(engine: &str) {
 #[test]
 #[ignore = "second tier: needs root"]
 fn the_hub_that_founded_a_fleet_starts_on_a_full_disk() {
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let dir = fleet.path("founder");
-    let disk = match Disk::mount(&dir, 64) {
+    let disk = match SmallDisk::mount(&dir, 64) {
         Ok(disk) => disk,
         Err(why) => return skipped("mount", &why),
     };
     let arguments = ["hub", "--name", "founder", "--region", "eu"].map(str::to_owned).to_vec();
-    let mut hub = Node::start("founder", dir.clone(), Place::default(), arguments);
-    Outcome::of(&dir, &["apply", "-f", "-"], PROFILE).ok();
+    let mut hub = TestNode::start("founder", dir.clone(), TestHost::default(), arguments);
+    CommandResult::of(&dir, &["apply", "-f", "-"], PROFILE).ok();
     hub.stop();
     disk.fill();
     disk.leave(4 << 20);
     hub.restart();
-    Outcome::of(&dir, &["get", "profiles"], "").ok();
-    assert_ne!(Outcome::of(&dir, &["apply", "-f", "-"], MACHINE).code, 0);
+    CommandResult::of(&dir, &["get", "profiles"], "").ok();
+    assert_ne!(CommandResult::of(&dir, &["apply", "-f", "-"], MACHINE).code, 0);
     hub.stop();
 }
 
@@ -131,7 +131,7 @@ fn machine(name: &str) -> String {
     )
 }
 
-fn conditions(fleet: &Fleet) -> String {
-    let status: Outcome = fleet.cli("store-01", &["status", "-o", "json"]).ok();
+fn conditions(fleet: &TestFleet) -> String {
+    let status: CommandResult = fleet.cli("store-01", &["status", "-o", "json"]).ok();
     status.json()["conditions"].to_string()
 }

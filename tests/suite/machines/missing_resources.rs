@@ -14,8 +14,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio_rustls::client::TlsStream;
 
 use crate::rig::{
-    DEADLINE, Fleet, Outcome, PROFILE, Place, answer_of, as_operator, connect, driftless, start_unheard,
-    until,
+    CommandResult, DEADLINE, PROFILE, TestFleet, TestHost, as_operator, connect, driftless, read_response,
+    start_without_waiting, until,
 };
 
 /// The hub's open file limit. Clients try to keep `CONNECTIONS` connections open, which exceeds it.
@@ -25,8 +25,8 @@ const CONNECTIONS: usize = 300;
 const SERVICE: u32 = 65_534;
 
 #[test]
-fn connections_leave_the_store_its_files() {
-    let fleet = Fleet::at(BTreeMap::from([("hub-eu", Place::with_files(FILES_MAX))]));
+fn connections_cannot_exhaust_the_stores_file_descriptors() {
+    let fleet = TestFleet::on_hosts(BTreeMap::from([("hub-eu", TestHost::with_files(FILES_MAX))]));
     let api: SocketAddr = fleet.url("hub-eu").trim_start_matches("https://").parse().unwrap();
     let identity = fleet.path("hub-eu/identity");
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -34,10 +34,10 @@ fn connections_leave_the_store_its_files() {
         let mut served = as_operator(&identity, api).await.unwrap();
         write_site(&mut served, "before").await;
         // The hub closes unauthenticated connections when an operator connects.
-        let mut strangers = vec![];
+        let mut unauthenticated = vec![];
         for host in 1..=CONNECTIONS {
             let from = SocketAddr::from(([127, 0, 1, u8::try_from(host % 100).unwrap()], 0));
-            strangers.extend(connect(api, from).await);
+            unauthenticated.extend(connect(api, from).await);
         }
         write_site(&mut as_operator(&identity, api).await.unwrap(), "among-strangers").await;
         write_site(&mut served, "still-served").await;
@@ -71,7 +71,7 @@ async fn write_site(stream: &mut TlsStream<tokio::net::TcpStream>, name: &str) {
         site.len()
     );
     stream.write_all(post.as_bytes()).await.unwrap();
-    let answer = answer_of(stream).await;
+    let answer = read_response(stream).await;
     assert!(answer.starts_with("HTTP/1.1 201"), "{name}: {answer}");
 }
 
@@ -81,13 +81,13 @@ fn a_node_whose_log_cannot_be_written_serves() {
     for (name, log) in [("full", Stdio::from(File::create("/dev/full").unwrap())), ("unread", Stdio::piped())]
     {
         let data_dir = dir.path().join(name);
-        let mut hub = start_unheard(&data_dir, &["hub", "--name", name, "--region", "eu"], log);
+        let mut hub = start_without_waiting(&data_dir, &["hub", "--name", name, "--region", "eu"], log);
         // Close the read end of the log pipe.
         drop(hub.stderr.take());
         until("the hub serves, or has ended", || {
-            hub.try_wait().unwrap().is_some() || Outcome::of(&data_dir, &["status"], "").code == 0
+            hub.try_wait().unwrap().is_some() || CommandResult::of(&data_dir, &["status"], "").code == 0
         });
-        let written = Outcome::of(&data_dir, &["apply", "-f", "-"], PROFILE);
+        let written = CommandResult::of(&data_dir, &["apply", "-f", "-"], PROFILE);
         let ended = hub.try_wait().unwrap();
         hub.kill().unwrap();
         hub.wait().unwrap();
@@ -97,8 +97,8 @@ fn a_node_whose_log_cannot_be_written_serves() {
 }
 
 #[test]
-fn files_that_root_maintains_stay_with_the_service_user() {
-    let mut fleet = Fleet::new();
+fn maintenance_by_root_preserves_service_user_ownership() {
+    let mut fleet = TestFleet::new();
     let data_dir = fleet.path("hub-eu");
     fleet.apply("hub-eu", PROFILE).ok();
     fleet
@@ -110,10 +110,10 @@ fn files_that_root_maintains_stay_with_the_service_user() {
     if data_dir.metadata().unwrap().uid() != 0 {
         return skipped("root", "the test gives files to another user");
     }
-    give(&data_dir);
+    chown_to_service(&data_dir);
     let restored = fleet.path("restored");
     std::fs::create_dir(&restored).unwrap();
-    give(&restored);
+    chown_to_service(&restored);
     let snapshot = fleet.path("snapshot").display().to_string();
     let key = fleet.path("key").display().to_string();
     let cases: [(&Path, &[&str]); 9] = [
@@ -128,7 +128,7 @@ fn files_that_root_maintains_stay_with_the_service_user() {
         (&restored, &["snapshot", "restore", &snapshot]),
     ];
     for (dir, command) in cases {
-        Outcome::of(dir, command, "").ok();
+        CommandResult::of(dir, command, "").ok();
         assert_eq!(not_of_service(dir), Vec::<PathBuf>::new(), "after {command:?}");
     }
     interrupt_rekey(&data_dir, &token);
@@ -143,16 +143,16 @@ fn interrupt_rekey(data_dir: &Path, token: &Path) {
     rekey.arg("rekey").arg("--data-dir").arg(data_dir).arg("--join").arg(format!("@{}", token.display()));
     let mut rekey = rekey.stderr(Stdio::null()).spawn().unwrap();
     until("there is a new key", || data_dir.join("rekey/identity/node.key").exists());
-    Outcome::of_command(Command::new("kill").args(["-INT", &rekey.id().to_string()]), "").ok();
+    CommandResult::of_command(Command::new("kill").args(["-INT", &rekey.id().to_string()]), "").ok();
     // Only when run as root does the command handle the signal. A shell reports 130 either way.
     let status = rekey.wait().unwrap();
     assert_eq!(status.code().or(status.signal().map(|signal| 128 + signal)), Some(130));
 }
 
-fn serves_as_service(fleet: &Fleet, data_dir: &Path) {
+fn serves_as_service(fleet: &TestFleet, data_dir: &Path) {
     let mut hub = as_service(fleet, data_dir).stderr(Stdio::null()).spawn().unwrap();
     until("the hub serves, or has ended", || {
-        hub.try_wait().unwrap().is_some() || Outcome::of(data_dir, &["status"], "").code == 0
+        hub.try_wait().unwrap().is_some() || CommandResult::of(data_dir, &["status"], "").code == 0
     });
     let ended = hub.try_wait().unwrap();
     drop(hub.stdin.take());
@@ -160,14 +160,14 @@ fn serves_as_service(fleet: &Fleet, data_dir: &Path) {
     assert_eq!(ended, None, "the service user's hub does not start");
 }
 
-fn an_unreadable_identity_is_named(fleet: &Fleet, data_dir: &Path) {
+fn an_unreadable_identity_is_named(fleet: &TestFleet, data_dir: &Path) {
     chown(data_dir.join("identity"), Some(0), Some(0)).unwrap();
-    let refused = Outcome::of_command(&mut as_service(fleet, data_dir), "");
+    let refused = CommandResult::of_command(&mut as_service(fleet, data_dir), "");
     refused.refused(1, &["identity", "Permission denied"]);
 }
 
 /// Returns the command that starts the hub as the service user. It uses a copy of the binary that this user may read.
-fn as_service(fleet: &Fleet, data_dir: &Path) -> Command {
+fn as_service(fleet: &TestFleet, data_dir: &Path) -> Command {
     let binary = fleet.path("driftless");
     if !binary.exists() {
         std::fs::copy(driftless(), &binary).unwrap();
@@ -188,7 +188,7 @@ fn as_service(fleet: &Fleet, data_dir: &Path) -> Command {
 }
 
 /// Recursively chowns a directory to the service user.
-fn give(dir: &Path) {
+fn chown_to_service(dir: &Path) {
     all(dir).iter().for_each(|path| chown(path, Some(SERVICE), Some(SERVICE)).unwrap());
 }
 

@@ -6,20 +6,20 @@ use std::path::Path;
 use std::sync::Arc;
 
 use driftless::identity::NodeIdentity;
-use driftless_core::event::record::Record;
-use driftless_core::event::record::group::Group;
-use driftless_core::event::{ChainId, Event, Header, Operation, SCHEMA_VERSION};
-use driftless_core::ids::Boot;
-use driftless_core::log::{Entry, Log};
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::record::group::EventGroup;
+use driftless_core::event::{ChainId, Event, Header, RegisterOperation, SCHEMA_VERSION};
+use driftless_core::ids::WriterEpoch;
+use driftless_core::log::{EventLog, LogEntry};
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{Config, Replica};
-use driftless_core::store::{Batch, DiskOptions, DiskStore, Order, Store as _};
+use driftless_core::replica::{Replica, ReplicaConfig};
+use driftless_core::store::{DiskOptions, DiskStore, ScanOrder, Store as _, WriteBatch};
 
-use crate::rig::{Fleet, PROFILE, copy_dir, until};
+use crate::rig::{PROFILE, TestFleet, copy_dir, until};
 
 #[test]
 fn a_disk_rolled_back_to_yesterday_gets_its_history_back() {
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     machine(&fleet, "store-01", "monday");
     agree(&fleet);
@@ -49,8 +49,8 @@ fn a_disk_rolled_back_to_yesterday_gets_its_history_back() {
 }
 
 #[test]
-fn events_that_a_disk_lost_are_found_and_fetched() {
-    let mut fleet = Fleet::new();
+fn events_lost_from_disk_are_detected_and_refetched() {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     for day in 0..12 {
         machine(&fleet, "store-01", &format!("day-{day}"));
@@ -59,7 +59,7 @@ fn events_that_a_disk_lost_are_found_and_fetched() {
     fleet.node("store-01").stop();
     let whole = fleet.cli("store-01", &["fsck"]).ok().stdout;
     assert!(whole.contains("the store is whole"), "{whole}");
-    lose_a_run(&fleet.path("store-01"));
+    delete_a_segment(&fleet.path("store-01"));
     let damaged = fleet.cli("store-01", &["fsck"]);
     assert_eq!(damaged.code, 1, "{}", damaged.stdout);
     assert!(
@@ -85,22 +85,22 @@ fn events_that_a_disk_lost_are_found_and_fetched() {
 }
 
 /// Deletes one log segment from the store, as if it had never been written.
-fn lose_a_run(data_dir: &Path) {
+fn delete_a_segment(data_dir: &Path) {
     let mut store = DiskStore::open(&data_dir.join("store"), DiskOptions::default()).unwrap();
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     let mut note = |key: &[u8], _: &[u8]| {
         batch.delete(key);
         ControlFlow::Break(())
     };
-    store.scan(b"rsites/", b"rsites0", Order::Ascending, &mut note).unwrap();
+    store.scan(b"rsites/", b"rsites0", ScanOrder::Ascending, &mut note).unwrap();
     assert_eq!(batch.len(), 1);
     store.apply(batch).unwrap();
     store.flush().unwrap();
 }
 
 #[test]
-fn a_data_directory_on_two_machines_loses_nothing_and_is_seen() {
-    let mut fleet = Fleet::new();
+fn cloned_data_directory_is_detected_and_loses_no_writes() {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     machine(&fleet, "store-01", "before");
     agree(&fleet);
@@ -112,7 +112,7 @@ fn a_data_directory_on_two_machines_loses_nothing_and_is_seen() {
     machine(&fleet, "store-01", "first");
     machine(&fleet, "copy", "second");
     fleet.node("hub-eu").restart();
-    fleet.agree(&["hub-eu", "store-01", "copy"]);
+    fleet.wait_converged(&["hub-eu", "store-01", "copy"]);
     for node in ["hub-eu", "store-01", "copy"] {
         for name in ["before", "first", "second"] {
             fleet.cli(node, &["get", &format!("machine/store-01.{name}")]).ok();
@@ -122,13 +122,13 @@ fn a_data_directory_on_two_machines_loses_nothing_and_is_seen() {
 }
 
 #[test]
-fn forged_events_of_a_tampered_edge_go_nowhere_and_are_named() {
-    let mut fleet = Fleet::of_two_regions();
+fn forged_events_of_a_tampered_edge_are_rejected_and_reported() {
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
     fleet.edge("hub-eu", "store-02");
     fleet.apply("hub-eu", PROFILE).ok();
     let honest = ["hub-eu", "hub-us", "store-02"];
-    fleet.agree(&["hub-eu", "hub-us", "store-01", "store-02"]);
+    fleet.wait_converged(&["hub-eu", "hub-us", "store-01", "store-02"]);
     fleet.node("store-01").stop();
     forge(&fleet.path("store-01"));
     fleet.node("store-01").restart();
@@ -137,8 +137,8 @@ fn forged_events_of_a_tampered_edge_go_nowhere_and_are_named() {
     fleet
         .cli("hub-eu", &["patch", "profile", "store-base", "-p", r#"{"spec":{"values":{"honest":true}}}"#])
         .ok();
-    fleet.agree(&honest);
-    fleet.shows("store-01", "profile/store-base", ".spec.values.honest", "true");
+    fleet.wait_converged(&honest);
+    fleet.wait_for_field("store-01", "profile/store-base", ".spec.values.honest", "true");
     for node in [&honest[..], &["store-01"]].concat() {
         let values = &fleet.json(node, &["get", "profile/store-base"])["spec"]["values"];
         assert_eq!((&values["pos"]["replicas"], &values["honest"]), (&2.into(), &true.into()), "{node}");
@@ -148,7 +148,7 @@ fn forged_events_of_a_tampered_edge_go_nowhere_and_are_named() {
         assert!(!history.contains("mallory"), "{node}: {history}");
     }
     machine(&fleet, "store-01", "still-works");
-    fleet.shows("hub-us", "machine/store-01.still-works", ".metadata.name", "store-01.still-works");
+    fleet.wait_for_field("hub-us", "machine/store-01.still-works", ".metadata.name", "store-01.still-works");
 }
 
 /// Signs a profile change with an edge's key and appends it to the edge's own log, bypassing the node's checks.
@@ -156,7 +156,7 @@ fn forge(data_dir: &Path) {
     let identity = NodeIdentity::load(data_dir).unwrap();
     let key = identity.key.signing_key().clone();
     let store = DiskStore::open(&data_dir.join("store"), DiskOptions::default()).unwrap();
-    let config = Config { fleet: identity.fleet, key: key.clone(), boot: Boot([1; 16]) };
+    let config = ReplicaConfig { fleet: identity.fleet, key: key.clone(), boot: WriterEpoch([1; 16]) };
     let replica = Replica::open(store, config).unwrap();
     let document = Document::new(Kind::Profile, "default", "store-base").unwrap();
     let seen = replica.history(&document).unwrap();
@@ -165,7 +165,7 @@ fn forge(data_dir: &Path) {
         fleet: identity.fleet,
         document,
         incarnation: 1,
-        chain: ChainId { author: replica.author(), boot: Boot([2; 16]) },
+        chain: ChainId { author: replica.author(), boot: WriterEpoch([2; 16]) },
         author_seq: 1,
         previous: None,
         succeeds: None,
@@ -176,26 +176,26 @@ fn forge(data_dir: &Path) {
         reason: String::new(),
         extensions: BTreeMap::new(),
     };
-    let put = Operation::Put { path: "/spec/values/pos/replicas".into(), value: "99".into() };
+    let put = RegisterOperation::Put { path: "/spec/values/pos/replicas".into(), value: "99".into() };
     let scope = header.document.scope();
     let position = replica.position();
     let settled = replica.scopes().map(|scope| (scope.clone(), position)).collect();
     drop(replica);
-    let group = Group::sign(&key, vec![Arc::new(Event::new(header, vec![put]))]);
+    let group = EventGroup::sign(&key, vec![Arc::new(Event::new(header, vec![put]))]);
     let mut store = None;
     // A process that another test is spawning may briefly inherit the store's lock.
     until("the store can be opened again", || {
         store = DiskStore::open(&data_dir.join("store"), DiskOptions::default()).ok();
         store.is_some()
     });
-    let mut log = Log::open(store.unwrap(), &settled, position).unwrap();
-    let entry = Entry::new(log.assign(1), 1, Record::Group(group).encode().into());
+    let mut log = EventLog::open(store.unwrap(), &settled, position).unwrap();
+    let entry = LogEntry::new(log.assign(1), 1, LogRecord::Group(group).encode().into());
     log.stage(scope, entry.unwrap());
     log.commit().unwrap();
 }
 
 /// Returns whether a node reports that it rejected the forged event, with the right author.
-fn refused(fleet: &Fleet, node: &str) -> bool {
+fn refused(fleet: &TestFleet, node: &str) -> bool {
     let refused = fleet.json(node, &["audit", "refused"]);
     let rows = refused["items"].as_array().unwrap();
     rows.iter().any(|row| {
@@ -204,27 +204,27 @@ fn refused(fleet: &Fleet, node: &str) -> bool {
     })
 }
 
-fn machine(fleet: &Fleet, node: &str, name: &str) {
+fn machine(fleet: &TestFleet, node: &str, name: &str) {
     let manifest = format!(
         "{{apiVersion: driftless.dev/v1, kind: Machine, metadata: {{name: store-01.{name}}}, spec: {{}}}}"
     );
     fleet.apply(node, &manifest).ok();
 }
 
-fn agree(fleet: &Fleet) {
-    fleet.agree(&["hub-eu", "store-01"]);
+fn agree(fleet: &TestFleet) {
+    fleet.wait_converged(&["hub-eu", "store-01"]);
 }
 
-fn conditions(fleet: &Fleet, node: &str) -> String {
+fn conditions(fleet: &TestFleet, node: &str) -> String {
     // A condition may appear between the two requests, but none disappears.
-    let told = fleet.json(node, &["status"])["conditions"].to_string();
+    let from_status = fleet.json(node, &["status"])["conditions"].to_string();
     let shown = fleet.cli(node, &["status"]).ok().stdout;
     assert!(
-        told == "[]"
+        from_status == "[]"
             || ["OwnHistoryRecovered", "SameKeyTwice", "EventsMissing"]
                 .iter()
                 .any(|name| shown.contains(name)),
         "{shown}"
     );
-    told
+    from_status
 }

@@ -26,7 +26,7 @@ use driftless_core::store::StoreEngine;
 use driftless_core::testing::random::Random;
 use driftless_core::testing::skipped;
 
-use self::disk::{BLOCK_BYTES, Disk, Image, Recorded, Request};
+use self::disk::{BLOCK_BYTES, DiskRequest, FuseDisk, Image, Recorded};
 
 /// Environment variable that selects the role of [`subprocess`].
 const ROLE: &str = "DRIFTLESS_POWER_LOSS_ROLE";
@@ -81,7 +81,7 @@ fn cut_power_in_own_namespace(engine: StoreEngine) {
 
 fn cut_power(engine: StoreEngine) {
     let dir = tempfile::tempdir().unwrap();
-    let machine = Machine::new(dir.path());
+    let machine = PowerLossMachine::new(dir.path());
     let (mut random_left, mut worst_left) =
         (setting("DRIFTLESS_RANDOM_CUTS", 4), setting("DRIFTLESS_WORST_CUTS", 4));
     let (mut seed, mut harmful) = (setting("DRIFTLESS_SEED", 0), 0);
@@ -95,7 +95,8 @@ fn cut_power(engine: StoreEngine) {
             moments.insert(random.below(recording.len() as u64) as usize);
         }
         let failures = machine.replay(&recording, &moments, seed, &mut random);
-        let flushes = recording.iter().filter(|recorded| matches!(recorded.request, Request::Flush)).count();
+        let flushes =
+            recording.iter().filter(|recorded| matches!(recorded.request, DiskRequest::Flush)).count();
         eprintln!(
             "{engine} on {}, seed {seed}: {random_cuts} random and {worst_cuts} worst moments of {} requests with \
              {flushes} flushes, each with and without lost blocks: {failures} harmful",
@@ -118,11 +119,11 @@ fn worst_moments(recording: &[Recorded]) -> impl Iterator<Item = usize> {
     let (mut has_grown, mut overwritten, mut unflushed) = (false, 0, 0);
     for (moment, recorded) in recording.iter().enumerate() {
         match &recorded.request {
-            Request::Flush => {
+            DiskRequest::Flush => {
                 ranked.push((overwritten, unflushed, moment));
                 (has_grown, overwritten, unflushed) = (false, 0, 0);
             }
-            Request::Write(blocks) => {
+            DiskRequest::Write(blocks) => {
                 unflushed += blocks.len();
                 for (number, _) in blocks.iter().filter(|(_, block)| begins_sled_segment(block)) {
                     let is_new = segment_blocks.insert(*number);
@@ -143,12 +144,12 @@ fn begins_sled_segment(block: &[u8; BLOCK_BYTES]) -> bool {
 }
 
 /// A freshly formatted disk image, and the directory in which it is attached and mounted.
-struct Machine {
+struct PowerLossMachine {
     dir: PathBuf,
     formatted: Image,
 }
 
-impl Machine {
+impl PowerLossMachine {
     fn new(dir: &Path) -> Self {
         let image = dir.join("formatted");
         File::create(&image).unwrap().set_len(DISK_BYTES).unwrap();
@@ -176,7 +177,7 @@ impl Machine {
     fn record(&self, engine: StoreEngine, seed: u64) -> Vec<Recorded> {
         let acknowledged = File::create(self.dir.join("acknowledged")).unwrap();
         let disk =
-            Disk::attach(&self.dir.join("disk"), self.formatted.clone(), acknowledged.try_clone().ok());
+            FuseDisk::attach(&self.dir.join("disk"), self.formatted.clone(), acknowledged.try_clone().ok());
         let written = self.mounted(|home| {
             (0..workload::RUNS).try_for_each(|number| {
                 let stdin = Stdio::from(acknowledged.try_clone().unwrap());
@@ -205,7 +206,7 @@ impl Machine {
                 for kept_per_mille in [1_000, *random.pick(&[100, 500, 900, 980]).unwrap()] {
                     let mut image = flushed.clone();
                     image.write(cached.iter().filter(|_| random.chance(kept_per_mille)).cloned());
-                    let disk = Disk::attach(&self.dir.join("disk"), image, None);
+                    let disk = FuseDisk::attach(&self.dir.join("disk"), image, None);
                     let role = format!("check {seed} {acknowledged}");
                     if let Err(failure) = self.mounted(|home| as_nobody(home, &role, Stdio::null())) {
                         eprintln!(
@@ -217,8 +218,8 @@ impl Machine {
                 }
             }
             match request {
-                Request::Write(blocks) => cached.extend(blocks.iter().cloned()),
-                Request::Flush => flushed.write(cached.drain(..)),
+                DiskRequest::Write(blocks) => cached.extend(blocks.iter().cloned()),
+                DiskRequest::Flush => flushed.write(cached.drain(..)),
             }
         }
         failures

@@ -3,14 +3,14 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use driftless::daemon::Restoration;
-use driftless_sync::bundle::{Part, Parts};
+use driftless_sync::bundle::{BundlePart, BundleReader};
 use serde_json::json;
 
-use crate::rig::{Fleet, MACHINE, Node, PROFILE, Place, failed_start, until};
+use crate::rig::{MACHINE, PROFILE, TestFleet, TestHost, TestNode, failed_start, until};
 
 #[test]
-fn a_hub_is_lost_and_made_again_from_a_snapshot_that_was_taken_under_load() {
-    let mut fleet = Fleet::of_two_regions();
+fn lost_hub_is_restored_from_a_snapshot_taken_under_load() {
+    let mut fleet = TestFleet::of_two_regions();
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.edge("hub-us", "store-01");
     let file = fleet.path("hub.snapshot").display().to_string();
@@ -32,7 +32,7 @@ fn a_hub_is_lost_and_made_again_from_a_snapshot_that_was_taken_under_load() {
     });
     // The other hub and the site receive further changes that the snapshot lacks.
     (written + 1..written + 6).for_each(|number| write(&fleet, number));
-    fleet.agree(&["hub-eu", "hub-us", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "hub-us", "store-01"]);
     let inspected = fleet.json("hub-us", &["snapshot", "inspect", &file]);
     assert_eq!((&inspected["hasKeys"], &inspected["faults"]), (&true.into(), &json!([])));
 
@@ -53,7 +53,7 @@ fn a_hub_is_lost_and_made_again_from_a_snapshot_that_was_taken_under_load() {
         !fleet.json("hub-eu", &["status"])["conditions"].to_string().contains("Restored")
     });
     write(&fleet, written + 100);
-    fleet.agree(&["hub-eu", "hub-us", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "hub-us", "store-01"]);
     for node in ["hub-eu", "hub-us", "store-01"] {
         for number in (1..written + 6).chain([written + 100]) {
             fleet.cli(node, &["get", &format!("profile/p{number}")]).ok();
@@ -61,20 +61,25 @@ fn a_hub_is_lost_and_made_again_from_a_snapshot_that_was_taken_under_load() {
         let log = fleet.node(node).log();
         assert!(!log.contains("signed two events"), "{log}");
     }
-    fleet.shows("store-01", "profile/store-base", ".spec.values.number", &(written + 100).to_string());
+    fleet.wait_for_field(
+        "store-01",
+        "profile/store-base",
+        ".spec.values.number",
+        &(written + 100).to_string(),
+    );
 }
 
 #[test]
 fn a_restored_hub_keeps_its_advertised_addresses_its_engine_and_its_credential_list() {
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let start = |dir: &str, more: &[&str]| {
         let arguments = ["hub"].iter().chain(more).map(|argument| (*argument).to_owned());
-        Node::start(dir, fleet.path(dir), Place::default(), arguments.collect())
+        TestNode::start(dir, fleet.path(dir), TestHost::default(), arguments.collect())
     };
     let advertises = |dir: &str, address: &str| {
-        fleet.shows(dir, "hubstatus/north", ".spec.addresses[0]", address);
+        fleet.wait_for_field(dir, "hubstatus/north", ".spec.addresses[0]", address);
         let token = std::fs::read_to_string(fleet.token_of(dir, &["--role", "hub"])).unwrap();
-        assert_eq!(driftless::identity::Token::parse(&token).unwrap().spec().addresses, [address]);
+        assert_eq!(driftless::identity::JoinToken::parse(&token).unwrap().spec().addresses, [address]);
     };
     let mut hub = start("lost", &["--name", "north", "--store", "redb", "--advertise", "127.0.0.9:7000"]);
     advertises("lost", "127.0.0.9:7000");
@@ -103,11 +108,11 @@ fn a_restored_hub_keeps_its_advertised_addresses_its_engine_and_its_credential_l
     drop(hub);
 
     // A snapshot from an older release has no local state, so its hub may start under any name, as it could then.
-    let mut parts = Parts::default();
+    let mut parts = BundleReader::default();
     parts.push(&std::fs::read(&file).unwrap());
     let mut restoration = Restoration::new(&fleet.path("older"), true).unwrap();
     while let Some(part) = parts.take().unwrap() {
-        if !matches!(&part, Part::Record(record) if record.name == "local-state") {
+        if !matches!(&part, BundlePart::Record(record) if record.name == "local-state") {
             restoration.take(part).unwrap();
         }
     }
@@ -124,43 +129,43 @@ fn a_restored_hub_keeps_its_advertised_addresses_its_engine_and_its_credential_l
 
 #[test]
 fn a_restored_hub_keeps_an_address_that_was_set_after_its_snapshot() {
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     let file = fleet.path("us.snapshot").display().to_string();
-    fleet.agree(&["hub-eu", "hub-us"]);
+    fleet.wait_converged(&["hub-eu", "hub-us"]);
     fleet.cli("hub-us", &["snapshot", "save", &file, "--with-keys"]).ok();
     fleet.node("hub-us").stop();
-    fleet.node("hub-us").tell(&["--advertise", "localhost"]);
+    fleet.node("hub-us").add_arguments(&["--advertise", "localhost"]);
     fleet.node("hub-us").restart();
     let named = fleet.node("hub-us").quic.replace("127.0.0.1", "localhost");
-    fleet.shows("hub-eu", "hubstatus/hub-us", ".spec.addresses[0]", &named);
+    fleet.wait_for_field("hub-eu", "hubstatus/hub-us", ".spec.addresses[0]", &named);
     fleet.node("hub-us").kill();
 
     fleet.cli("new", &["snapshot", "restore", &file]).ok();
-    let restored = Node::start("new", fleet.path("new"), Place::default(), vec!["hub".to_owned()]);
+    let restored = TestNode::start("new", fleet.path("new"), TestHost::default(), vec!["hub".to_owned()]);
     until("the hub has caught up", || restored.log().contains("addresses changed after its snapshot"));
     for hub in ["new", "hub-eu"] {
-        fleet.shows(hub, "hubstatus/hub-us", ".spec.addresses[0]", &named);
+        fleet.wait_for_field(hub, "hubstatus/hub-us", ".spec.addresses[0]", &named);
     }
 }
 
 /// Changes a profile, and creates another.
-fn write(fleet: &Fleet, number: u32) {
+fn write(fleet: &TestFleet, number: u32) {
     let change = format!(r#"{{"spec":{{"values":{{"number":{number}}}}}}}"#);
     fleet.cli("hub-eu", &["patch", "profile", "store-base", "-p", &change]).ok();
     fleet.apply("hub-eu", &PROFILE.replace("store-base", &format!("p{number}"))).ok();
 }
 
 #[test]
-fn a_snapshot_without_keys_is_a_store_for_a_joining_node() {
-    let fleet = Fleet::of_two_regions();
+fn snapshot_without_keys_seeds_the_store_of_a_joining_node() {
+    let fleet = TestFleet::of_two_regions();
     fleet.apply("hub-eu", PROFILE).ok();
-    fleet.agree(&["hub-eu", "hub-us"]);
+    fleet.wait_converged(&["hub-eu", "hub-us"]);
     let file = fleet.path("hub.snapshot").display().to_string();
     fleet.cli("hub-us", &["snapshot", "save", &file]).ok();
     let inspected = fleet.json("hub-us", &["snapshot", "inspect", &file]);
     assert_eq!((&inspected["hasKeys"], &inspected["records"]), (&false.into(), &json!(["local-state"])));
     let dir = fleet.path("again");
-    let at = |arguments: &[&str]| crate::rig::Outcome::of(&dir, arguments, "");
+    let at = |arguments: &[&str]| crate::rig::CommandResult::of(&dir, arguments, "");
     at(&["snapshot", "restore", &file]).ok();
     at(&["snapshot", "restore", &file]).refused(1, &["is not empty"]);
     let token = fleet.token(&["--role", "hub", "--region", "us"]);
@@ -169,7 +174,7 @@ fn a_snapshot_without_keys_is_a_store_for_a_joining_node() {
     assert_eq!(started.code, 0, "{}", started.stderr);
     // Without a token, the node must not create a new fleet on another fleet's store.
     let orphan = fleet.path("orphan");
-    let at = |arguments: &[&str]| crate::rig::Outcome::of(&orphan, arguments, "");
+    let at = |arguments: &[&str]| crate::rig::CommandResult::of(&orphan, arguments, "");
     let restored = at(&["snapshot", "restore", &file]).ok().stderr;
     let events = fleet.json("hub-us", &["snapshot", "inspect", &file])["events"].as_u64().unwrap();
     assert!(restored.contains(&format!("{events} events of")) && events > 3, "{restored}");
@@ -179,7 +184,7 @@ fn a_snapshot_without_keys_is_a_store_for_a_joining_node() {
     let bad = fleet.file("bad.snapshot", "");
     std::fs::write(&bad, &whole[..whole.len() / 2]).unwrap();
     let dir = fleet.path("never");
-    let at = |arguments: &[&str]| crate::rig::Outcome::of(&dir, arguments, "");
+    let at = |arguments: &[&str]| crate::rig::CommandResult::of(&dir, arguments, "");
     at(&["snapshot", "restore", &bad]).refused(1, &["cut off"]);
     assert!(!dir.join("store").exists() && !dir.join("identity").exists());
     // Leftovers of a killed restore do not count as a store, and do not block the next restore.
@@ -192,11 +197,11 @@ fn a_snapshot_without_keys_is_a_store_for_a_joining_node() {
 }
 
 #[test]
-fn the_only_hub_of_a_fleet_waits_for_its_sites_or_for_no_peer() {
-    let mut fleet = Fleet::new();
+fn restored_sole_hub_waits_for_its_sites_unless_restored_alone() {
+    let mut fleet = TestFleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.edge("hub-eu", "store-01");
-    fleet.agree(&["hub-eu", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "store-01"]);
     let file = fleet.path("hub.snapshot").display().to_string();
     // A node exports its private keys only to its own machine.
     let mia = fleet.cli("hub-eu", &["kubeconfig", "--user", "mia", "--role", "admin"]).ok().stdout;
@@ -205,9 +210,9 @@ fn the_only_hub_of_a_fleet_waits_for_its_sites_or_for_no_peer() {
     fleet.cli("hub-eu", &[&["--kubeconfig", &mia][..], &save].concat()).refused(1, &["on its own machine"]);
     fleet.cli("hub-eu", &save).ok();
     fleet.cli("hub-eu", &["patch", "profile", "store-base", "-p", r#"{"spec":{"values":{"late":1}}}"#]).ok();
-    fleet.agree(&["hub-eu", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "store-01"]);
     fleet.node("store-01").stop();
-    let again = |fleet: &mut Fleet, how: &[&str]| {
+    let again = |fleet: &mut TestFleet, how: &[&str]| {
         fleet.node("hub-eu").kill();
         std::fs::remove_dir_all(fleet.path("hub-eu")).unwrap();
         fleet.cli("hub-eu", &[&["snapshot", "restore", &file][..], how].concat()).ok();
@@ -227,8 +232,8 @@ fn the_only_hub_of_a_fleet_waits_for_its_sites_or_for_no_peer() {
         .refused(1, &["restored from a snapshot"]);
     fleet.node("store-01").restart();
     until("the site has given back what the hub had written", || fleet.cli("hub-eu", &change).code == 0);
-    fleet.shows("store-01", "profile/store-base", ".spec.values.more", "2");
-    fleet.shows("hub-eu", "profile/store-base", ".spec.values.late", "1");
+    fleet.wait_for_field("store-01", "profile/store-base", ".spec.values.more", "2");
+    fleet.wait_for_field("hub-eu", "profile/store-base", ".spec.values.late", "1");
     fleet.node("store-01").stop();
     again(&mut fleet, &["--alone"]);
     fleet.cli("hub-eu", &change).ok();
@@ -236,7 +241,7 @@ fn the_only_hub_of_a_fleet_waits_for_its_sites_or_for_no_peer() {
 
 #[test]
 fn an_edge_restarts_with_its_configuration_without_any_peer() {
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.edge("hub-eu", "store-01");
     until("the store runs what it should", || fleet.rendered("store-01").join("config.json").exists());
@@ -260,15 +265,15 @@ fn an_edge_restarts_with_its_configuration_without_any_peer() {
 }
 
 #[test]
-fn a_store_without_any_link_is_made_again_from_a_snapshot_and_a_bundle() {
-    let mut fleet = Fleet::new();
+fn offline_site_is_restored_from_a_snapshot_and_a_bundle() {
+    let mut fleet = TestFleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.edge("hub-eu", "store-01");
-    fleet.shows("store-01", "profile/store-base", ".spec.priority", "100");
+    fleet.wait_for_field("store-01", "profile/store-base", ".spec.priority", "100");
     let snapshot = fleet.path("store.snapshot").display().to_string();
     fleet.cli("store-01", &["snapshot", "save", &snapshot, "--with-keys"]).ok();
     fleet.apply("store-01", MACHINE).ok();
-    fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
+    fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
     fleet.cut("hub-eu");
     fleet.node("store-01").kill();
     std::fs::remove_dir_all(fleet.path("store-01")).unwrap();
@@ -291,5 +296,5 @@ fn a_store_without_any_link_is_made_again_from_a_snapshot_and_a_bundle() {
     });
     fleet.apply("store-01", &changed).ok();
     fleet.heal("hub-eu");
-    fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "8");
+    fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "8");
 }

@@ -1,10 +1,10 @@
 //! Compaction of stores on running and stopped nodes, and migration between storage engines.
 
-use crate::rig::{Fleet, PROFILE, failed_start};
+use crate::rig::{PROFILE, TestFleet, failed_start};
 
 #[test]
-fn compact_makes_a_store_small_and_loses_nothing() {
-    let mut fleet = Fleet::new();
+fn compact_shrinks_a_store_without_data_loss() {
+    let mut fleet = TestFleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
     for round in 0..20 {
         // The filler spans several segments of the store's file, so that the test can see it shrink.
@@ -34,11 +34,11 @@ fn compact_makes_a_store_small_and_loses_nothing() {
 }
 
 #[test]
-fn a_store_moves_to_the_other_engine_and_back() {
-    let mut fleet = Fleet::new();
+fn store_migrates_to_the_other_engine_and_back() {
+    let mut fleet = TestFleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
     // Resource versions differ after each start of a node.
-    let profiles = |fleet: &Fleet| {
+    let profiles = |fleet: &TestFleet| {
         let mut profiles = fleet.json("hub-eu", &["get", "profiles"]);
         profiles["items"][0]["metadata"]["resourceVersion"].take();
         profiles["metadata"].take();

@@ -3,10 +3,10 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use driftless_core::store::{Batch, DiskOptions, DiskStore, Order, Store as _};
+use driftless_core::store::{DiskOptions, DiskStore, ScanOrder, Store as _, WriteBatch};
 use serde_json::Value;
 
-use crate::rig::Fleet;
+use crate::rig::TestFleet;
 
 const WRITTEN: &[u8] = b"what-mia-wrote";
 const FORGED: &[u8] = b"what-eve-wants";
@@ -30,10 +30,11 @@ fn an_untouched_store_passes_on_hub_and_edge() {
 }
 
 #[test]
-fn a_forged_event_and_a_forged_document_are_named_and_the_rest_goes_on() {
+fn forged_event_and_document_are_reported_and_other_resources_are_served() {
     let mut fleet = written();
-    let shown =
-        |fleet: &Fleet| fleet.json("hub-eu", &["get", "profile/of-mia"])["spec"]["values"]["note"].clone();
+    let shown = |fleet: &TestFleet| {
+        fleet.json("hub-eu", &["get", "profile/of-mia"])["spec"]["values"]["note"].clone()
+    };
     fleet.node("hub-eu").stop();
     let store = fleet.path("hub-eu").join("store");
     assert!(forge(&store, b"d") > 0, "what reads show");
@@ -60,17 +61,17 @@ fn a_forged_event_and_a_forged_document_are_named_and_the_rest_goes_on() {
     fleet.cli("hub-eu", &["get", "sites"]).ok();
 }
 
-fn written() -> Fleet {
-    let mut fleet = Fleet::new();
+fn written() -> TestFleet {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     let manifest = "{apiVersion: driftless.dev/v1, kind: Profile, metadata: {name: of-mia}, \
          spec: {priority: 1, selector: {matchAll: true}, values: {note: what-mia-wrote}}}";
     fleet.apply("hub-eu", manifest).ok();
-    fleet.agree(&["hub-eu", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "store-01"]);
     fleet
 }
 
-fn findings(fleet: &Fleet) -> Vec<Value> {
+fn findings(fleet: &TestFleet) -> Vec<Value> {
     let outcome = fleet.cli("hub-eu", &["audit", "verify", "-o", "json"]);
     assert_eq!(outcome.code, 1, "{outcome:?}");
     outcome.json()["found"].as_array().unwrap().clone()
@@ -79,7 +80,7 @@ fn findings(fleet: &Fleet) -> Vec<Value> {
 /// Replaces the text in all records of one kind, and returns their number. The store computes valid checksums for them.
 fn forge(store: &Path, kind: &[u8]) -> usize {
     let mut store = DiskStore::open(store, DiskOptions::default()).unwrap();
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     let end = [kind[0] + 1];
     let mut change = |key: &[u8], value: &[u8]| {
         let mut value = value.to_vec();
@@ -89,7 +90,7 @@ fn forge(store: &Path, kind: &[u8]) -> usize {
         }
         ControlFlow::Continue(())
     };
-    store.scan(kind, &end, Order::Ascending, &mut change).unwrap();
+    store.scan(kind, &end, ScanOrder::Ascending, &mut change).unwrap();
     let changed = batch.len();
     store.apply(batch).unwrap();
     store.flush().unwrap();

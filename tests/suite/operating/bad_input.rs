@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::rig::{Fleet, Outcome, copy_dir, failed_start, start_unheard, until};
+use crate::rig::{CommandResult, TestFleet, copy_dir, failed_start, start_without_waiting, until};
 
 /// Returns a profile with this text as its `spec`.
 fn profile(spec: &str) -> String {
@@ -10,8 +10,8 @@ fn profile(spec: &str) -> String {
 }
 
 #[test]
-fn manifests_that_are_wrong_are_refused_and_change_nothing() {
-    let fleet = Fleet::new();
+fn invalid_manifests_are_rejected_and_change_nothing() {
+    let fleet = TestFleet::new();
     let spec = |more: &str| profile(&format!("{{priority: 1, selector: {{matchAll: true}}, {more}}}"));
     let long = format!("values: {{text: {}}}", "x".repeat(33 * 1_024));
     let large = format!(
@@ -60,8 +60,8 @@ fn manifests_that_are_wrong_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn the_api_answers_with_the_status_that_fits() {
-    let fleet = Fleet::new();
+fn api_errors_have_the_right_status_codes() {
+    let fleet = TestFleet::new();
     let before = position(&fleet);
     let path = "/apis/driftless.dev/v1/namespaces/default/profiles";
     let body = |spec: &str| {
@@ -95,8 +95,8 @@ fn the_api_answers_with_the_status_that_fits() {
 }
 
 #[test]
-fn tokens_that_are_not_good_any_more_are_refused() {
-    let mut fleet = Fleet::new();
+fn expired_or_used_tokens_are_rejected() {
+    let mut fleet = TestFleet::new();
     let expired = fleet.token(&["--role", "edge", "--site", "store-01", "--ttl", "1s"]);
     let revoked = fleet.token(&["--role", "edge", "--site", "store-02"]);
     let id = fleet.json("hub-eu", &["token", "list"]);
@@ -126,8 +126,8 @@ fn tokens_that_are_not_good_any_more_are_refused() {
 
 #[test]
 fn a_peer_of_another_fleet_is_refused() {
-    let mut fleet = Fleet::new();
-    let other = Fleet::new();
+    let mut fleet = TestFleet::new();
+    let other = TestFleet::new();
     let token = other.token(&["--role", "edge", "--site", "store-01"]);
     let hub = fleet.node("hub-eu").quic.clone();
     let arguments = ["edge", "--hub", &hub, "--join", &format!("@{}", token.display())];
@@ -141,8 +141,8 @@ fn a_peer_of_another_fleet_is_refused() {
 }
 
 #[test]
-fn a_daemon_that_cannot_start_says_why() {
-    let mut fleet = Fleet::new();
+fn daemon_reports_why_it_cannot_start() {
+    let mut fleet = TestFleet::new();
     let dir = fleet.path("hub-eu");
     failed_start(&dir, &["hub"]).refused(1, &["in use", "stop it"]);
     let api = fleet.url("hub-eu");
@@ -177,8 +177,8 @@ fn a_daemon_that_cannot_start_says_why() {
 }
 
 #[test]
-fn flipped_bytes_never_panic_and_never_invent() {
-    let mut fleet = Fleet::new();
+fn corrupt_store_causes_no_panic_and_no_wrong_data() {
+    let mut fleet = TestFleet::new();
     for value in 1..=8 {
         let manifest =
             profile(&format!("{{priority: 1, selector: {{matchAll: true}}, values: {{v: {value}}}}}"));
@@ -218,10 +218,10 @@ fn flipped_bytes_never_panic_and_never_invent() {
 /// exited) and the exit code.
 fn read_damaged(data_dir: &Path, log: &Path) -> (Option<serde_json::Value>, Option<i32>) {
     let log = std::fs::File::create(log).unwrap();
-    let mut hub = start_unheard(data_dir, &["hub"], log.into());
+    let mut hub = start_without_waiting(data_dir, &["hub"], log.into());
     let mut served = None;
     until("the damaged hub answers, or has ended", || {
-        let asked = Outcome::of(data_dir, &["get", "profile/wrong", "-o", "json"], "");
+        let asked = CommandResult::of(data_dir, &["get", "profile/wrong", "-o", "json"], "");
         served = match asked.code {
             0 => Some(asked.json()["spec"]["values"]["v"].clone()),
             _ => asked.stderr.contains("not found").then_some(serde_json::Value::Null),
@@ -232,6 +232,6 @@ fn read_damaged(data_dir: &Path, log: &Path) -> (Option<serde_json::Value>, Opti
     (served, hub.wait().unwrap().code())
 }
 
-fn position(fleet: &Fleet) -> serde_json::Value {
+fn position(fleet: &TestFleet) -> serde_json::Value {
     fleet.json("hub-eu", &["status"])["position"].clone()
 }

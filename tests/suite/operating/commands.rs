@@ -1,10 +1,10 @@
 //! Commands shared with kubectl behave as they do there, including their exit codes.
 
-use crate::rig::{Fleet, Outcome, PROFILE, Place};
+use crate::rig::{CommandResult, PROFILE, TestFleet, TestHost};
 
 #[test]
-fn flags_stand_where_people_put_them() {
-    let fleet = Fleet::new();
+fn flags_are_accepted_in_any_position() {
+    let fleet = TestFleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
     let label = |words: &str| {
         let words: Vec<&str> = words.split(' ').collect();
@@ -25,21 +25,21 @@ fn flags_stand_where_people_put_them() {
 fn an_empty_variable_of_the_environment_counts_as_unset() {
     let dir = tempfile::tempdir().unwrap();
     for variable in ["DRIFTLESS_DATA_DIR", "DRIFTLESS_KUBECONFIG", "DRIFTLESS_LOG_FORMAT"] {
-        let mut command = Place::default().command();
+        let mut command = TestHost::default().command();
         command.arg("--data-dir").arg(dir.path()).args(["version", "--client"]).env(variable, "");
-        Outcome::of_command(&mut command, "").ok();
+        CommandResult::of_command(&mut command, "").ok();
     }
 }
 
 #[test]
-fn an_edit_sends_what_was_changed_and_keeps_what_was_refused() {
-    let fleet = Fleet::new();
+fn edit_sends_only_changes_and_keeps_rejected_text() {
+    let fleet = TestFleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
     let edit = |editor: &str| {
-        let mut command = Place::default().command();
+        let mut command = TestHost::default().command();
         command.arg("--data-dir").arg(fleet.path("hub-eu"));
         command.args(["edit", "profile/store-base", "--reason", "INC-42"]).env("KUBE_EDITOR", editor);
-        Outcome::of_command(&mut command, "")
+        CommandResult::of_command(&mut command, "")
     };
     let priority = || fleet.json("hub-eu", &["get", "profile/store-base"])["spec"]["priority"].clone();
 
@@ -64,10 +64,10 @@ fn an_edit_sends_what_was_changed_and_keeps_what_was_refused() {
 
 /// One fsync per manifest would take a minute on a busy disk.
 #[test]
-fn many_manifests_share_flushes_and_are_reported_in_their_order() {
+fn many_manifests_share_fsyncs_and_are_reported_in_order() {
     const SITES: usize = 400;
     const WRONG: usize = 200;
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let site = |number: usize| {
         let region = if number == WRONG { "7" } else { "eu" };
         format!(
@@ -89,23 +89,23 @@ fn many_manifests_share_flushes_and_are_reported_in_their_order() {
     assert!(flushes < SITES as u64 / 4, "{flushes} flushes");
 
     // The command reads unchanged resources in bulk, and only counts them.
-    let before = answers(&fleet);
+    let before = response_count(&fleet);
     let again = fleet.apply("hub-eu", &sites);
-    let answers = answers(&fleet) - before;
+    let answers = response_count(&fleet) - before;
     assert_eq!(again.stdout, "");
     again.refused(1, &["spec.region", "399 of 400 unchanged"]);
     assert!(answers < 8, "{answers} answers");
 }
 
 /// Returns the number of API responses that the first hub has sent.
-fn answers(fleet: &Fleet) -> u64 {
+fn response_count(fleet: &TestFleet) -> u64 {
     let metrics = fleet.cli("hub-eu", &["get", "--raw", "/metrics"]).ok().stdout;
     let counts = metrics.lines().filter_map(|line| line.strip_prefix("driftless_api_answers_total{"));
     counts.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
 }
 
 /// Returns the number of fsyncs of the first hub's store, read from its `acknowledged` file.
-fn flushes(fleet: &Fleet) -> u64 {
+fn flushes(fleet: &TestFleet) -> u64 {
     let mark = std::fs::read(fleet.path("hub-eu/store/generation.1/acknowledged")).unwrap();
     let slots =
         [&mark[..], &mark[mark.len() / 2..]].map(|slot| u64::from_be_bytes(*slot.first_chunk().unwrap()));
@@ -113,8 +113,8 @@ fn flushes(fleet: &Fleet) -> u64 {
 }
 
 #[test]
-fn people_can_ask_what_they_may_do_before_they_do_it() {
-    let mut fleet = Fleet::new();
+fn auth_can_i_reports_permissions() {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     for (node, question, code) in [
         ("hub-eu", "create profiles", 0),
@@ -144,7 +144,7 @@ fn people_can_ask_what_they_may_do_before_they_do_it() {
 
 #[test]
 fn existing_resources_are_shown_beside_an_error_for_missing_ones() {
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
     let shown = fleet.cli("hub-eu", &["get", "profile", "absent", "store-base", "-o", "name"]);
     assert!(shown.stdout.contains("store-base"), "{shown:?}");
@@ -154,14 +154,14 @@ fn existing_resources_are_shown_beside_an_error_for_missing_ones() {
 }
 
 #[test]
-fn no_command_at_all_asks_for_help() {
-    let outcome = Outcome::of_command(&mut Place::default().command(), "").ok();
+fn no_arguments_prints_help() {
+    let outcome = CommandResult::of_command(&mut TestHost::default().command(), "").ok();
     assert!(outcome.stdout.contains("Usage: driftless"), "{outcome:?}");
 }
 
 #[test]
 fn a_table_is_sorted_by_any_field() {
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     for (site, region) in [("store-01", "us"), ("store-02", "eu")] {
         let site = format!(
             "{{apiVersion: driftless.dev/v1, kind: Site, metadata: {{name: {site}}}, spec: {{region: {region}}}}}"
@@ -175,10 +175,10 @@ fn a_table_is_sorted_by_any_field() {
 
 #[test]
 fn a_hub_shows_its_commit_and_the_version_of_each_node() {
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-1");
     let token = fleet.token(&["-n", "lab", "--role", "edge", "--site", "bench-1"]);
-    fleet.newcomer("bench-1", &token);
+    fleet.edge_without_waiting("bench-1", &token);
     let (release, commit) =
         (env!("CARGO_PKG_VERSION"), |build: &serde_json::Value| build["gitCommit"].clone());
     let expected = serde_json::json!([

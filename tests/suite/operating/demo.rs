@@ -7,15 +7,15 @@ use std::sync::mpsc;
 
 use serde_json::Value;
 
-use crate::rig::{DEADLINE, Outcome, driftless, until, without_settings};
+use crate::rig::{CommandResult, DEADLINE, driftless, until, without_settings};
 
 /// Message that the demo prints once all nodes have the samples.
 const UP: &str = "The fleet is up.";
 
 #[test]
-fn a_demo_comes_up_stops_whole_and_resumes() {
+fn demo_starts_stops_all_nodes_and_resumes() {
     let dir = tempfile::tempdir().unwrap();
-    let mut demo = Demo::start(dir.path());
+    let mut demo = DemoProcess::start(dir.path());
     let nodes = listed(dir.path());
     let roles = |role: &str| nodes.iter().filter(|node| node["role"] == role).count();
     assert_eq!((roles("hub"), roles("edge")), (2, 6));
@@ -29,20 +29,21 @@ fn a_demo_comes_up_stops_whole_and_resumes() {
     assert_eq!(sites, 6);
     let hub = data_dir(&nodes, "hub");
     let change = r#"{"spec":{"priority":101}}"#;
-    Outcome::of(Path::new(&hub), &["patch", "profile", "store-base", "-p", change], "").ok();
+    CommandResult::of(Path::new(&hub), &["patch", "profile", "store-base", "-p", change], "").ok();
     let verify = ["verify", "--all", "--within", "60s", "--dir", dir.path().to_str().unwrap()];
-    Outcome::of(Path::new(&hub), &verify, "").ok();
+    CommandResult::of(Path::new(&hub), &verify, "").ok();
     demo.interrupt();
     for node in &nodes {
         assert!(!runs(node), "a node outlived its demo: {node}");
     }
-    let mut demo = Demo::start(dir.path());
+    let mut demo = DemoProcess::start(dir.path());
     let resumed = listed(dir.path());
     let names = |nodes: &[Value]| nodes.iter().map(|node| node["name"].clone()).collect::<Vec<_>>();
     assert_eq!(names(&resumed), names(&nodes));
     for node in &resumed {
         let dir = node["data_dir"].as_str().unwrap();
-        let shown = Outcome::of(Path::new(dir), &["get", "profile/store-base", "-o", "json"], "").ok().json();
+        let shown =
+            CommandResult::of(Path::new(dir), &["get", "profile/store-base", "-o", "json"], "").ok().json();
         assert_eq!(shown["spec"]["priority"], 101, "{node}");
     }
     demo.interrupt();
@@ -52,7 +53,7 @@ fn a_demo_comes_up_stops_whole_and_resumes() {
 #[test]
 fn children_do_not_outlive_a_demo_that_is_killed() {
     let dir = tempfile::tempdir().unwrap();
-    let mut demo = Demo::start_with(dir.path(), &["--regions", "1", "--sites", "1"]);
+    let mut demo = DemoProcess::start_with(dir.path(), &["--regions", "1", "--sites", "1"]);
     let nodes = listed(dir.path());
     assert_eq!(nodes.len(), 2);
     demo.child.kill().unwrap();
@@ -60,11 +61,11 @@ fn children_do_not_outlive_a_demo_that_is_killed() {
     until("the nodes end after their demo was killed", || !nodes.iter().any(runs));
 }
 
-struct Demo {
+struct DemoProcess {
     child: Child,
 }
 
-impl Demo {
+impl DemoProcess {
     fn start(dir: &Path) -> Self {
         Self::start_with(dir, &[])
     }
@@ -98,13 +99,13 @@ impl Demo {
     /// Sends SIGINT, and asserts that the demo exits with 0.
     fn interrupt(&mut self) {
         let id = self.child.id().to_string();
-        Outcome::of_command(Command::new("kill").args(["-INT", &id]), "").ok();
+        CommandResult::of_command(Command::new("kill").args(["-INT", &id]), "").ok();
         until("the demo ends after Ctrl-C", || self.child.try_wait().unwrap().is_some());
         assert!(self.child.wait().unwrap().success());
     }
 }
 
-impl Drop for Demo {
+impl Drop for DemoProcess {
     fn drop(&mut self) {
         // The nodes exit by themselves when the demo does.
         let _ = self.child.kill();
@@ -124,5 +125,5 @@ fn data_dir(nodes: &[Value], role: &str) -> String {
 /// Returns whether a node's process exists.
 fn runs(node: &Value) -> bool {
     let id = node["pid"].as_u64().unwrap().to_string();
-    Outcome::of_command(Command::new("kill").args(["-0", &id]), "").code == 0
+    CommandResult::of_command(Command::new("kill").args(["-0", &id]), "").code == 0
 }

@@ -5,15 +5,15 @@ use std::process::Command;
 
 use driftless_core::testing::skipped;
 
-use crate::rig::{Fleet, LOCAL_OVERRIDE, Outcome, PROFILE, driftless, until};
+use crate::rig::{CommandResult, LOCAL_OVERRIDE, PROFILE, TestFleet, driftless, until};
 
 const HUB: &str = "hub-eu";
 const PERMIT: &str = "driftless.dev/max-sites";
 const STOPPED: [&str; 2] = ["30 of 30 sites", "the namespace allows 12"];
 
 /// Creates a hub with 30 sites that run [`PROFILE`], and a limit of 12 affected sites.
-fn limited() -> Fleet {
-    let fleet = Fleet::new();
+fn limited() -> TestFleet {
+    let fleet = TestFleet::new();
     let rows: String = (1..=30)
         .map(|number| format!("{number},{}\n", ["Ghent", "Leeds"][usize::from(number > 2)]))
         .collect();
@@ -32,13 +32,13 @@ fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-fn last_entry(fleet: &Fleet, name: &str, field: &str) -> String {
+fn last_entry(fleet: &TestFleet, name: &str, field: &str) -> String {
     let history = fleet.json(HUB, &["history", name]);
     history["entries"].as_array().unwrap().last().unwrap()[field].as_str().unwrap().to_owned()
 }
 
 #[test]
-fn each_command_is_stopped_at_the_limit_and_passes_with_the_number() {
+fn each_command_is_blocked_by_the_limit_and_passes_with_max_sites() {
     let fleet = limited();
     let changed = fleet.file("changed.yaml", &PROFILE.replace("replicas: 2", "replicas: 3"));
     let stores = fleet.path("stores.csv").display().to_string();
@@ -65,7 +65,7 @@ fn each_command_is_stopped_at_the_limit_and_passes_with_the_number() {
 }
 
 #[test]
-fn kubectl_and_programs_are_stopped_at_the_limit_and_pass_with_the_number() {
+fn kubectl_and_api_clients_are_blocked_by_the_limit_and_pass_with_max_sites() {
     let fleet = limited();
     if let Err(error) = Command::new("kubectl").args(["version", "--client"]).output() {
         return skipped("kubectl", &error.to_string());
@@ -73,7 +73,10 @@ fn kubectl_and_programs_are_stopped_at_the_limit_and_pass_with_the_number() {
     let kubectl = |line: &str, input: &str, editor: &str| {
         let mut command = Command::new("kubectl");
         command.arg("--kubeconfig").arg(fleet.path("hub-eu/admin.kubeconfig")).env("KUBE_EDITOR", editor);
-        Outcome::of_command(command.arg("--cache-dir").arg(fleet.path("cache")).args(words(line)), input)
+        CommandResult::of_command(
+            command.arg("--cache-dir").arg(fleet.path("cache")).args(words(line)),
+            input,
+        )
     };
     let manifest = |replicas: &str| PROFILE.replace("replicas: 2", &format!("replicas: {replicas}"));
     for (line, input, editor) in [
@@ -135,12 +138,12 @@ fn small_changes_pass_the_limit_and_a_wider_selector_does_not() {
 }
 
 #[test]
-fn a_lifetime_with_a_fraction_limits_local_overrides() {
-    let mut fleet = Fleet::new();
+fn fractional_lifetime_limits_local_overrides() {
+    let mut fleet = TestFleet::new();
     fleet.edge(HUB, "store-01");
     fleet.allow_local_override(HUB);
     fleet.cli(HUB, &["patch", "site/store-01", "-p", "{spec: {localOverride: {maxTTL: 1.5h}}}"]).ok();
-    fleet.shows("store-01", "site/store-01", ".spec.localOverride.maxTTL", "1.5h");
+    fleet.wait_for_field("store-01", "site/store-01", ".spec.localOverride.maxTTL", "1.5h");
     fleet.apply("store-01", LOCAL_OVERRIDE).refused(1, &["1.5h at most"]);
     let set = |lasts: &str| {
         fleet.cli(
@@ -154,7 +157,7 @@ fn a_lifetime_with_a_fraction_limits_local_overrides() {
 
 #[test]
 fn a_second_machine_is_announced_and_its_labels_count() {
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge(HUB, "store-01");
     let first = fleet.cli(HUB, &words("token create --role edge --site store-02 --label class=store")).ok();
     assert!(!first.stderr.contains("Warning"), "{first:?}");
@@ -164,10 +167,10 @@ fn a_second_machine_is_announced_and_its_labels_count() {
     }
     let token = format!("@{}", fleet.file("second.token", &second.stdout));
     let arguments = ["edge", "--node", "n2", "--join", &token].map(str::to_owned).to_vec();
-    let node = crate::rig::Node::start("second", fleet.path("second"), Default::default(), arguments);
+    let node = crate::rig::TestNode::start("second", fleet.path("second"), Default::default(), arguments);
     assert!(node.log().contains("beside n1"), "{}", node.log());
     until("the hub has warned", || fleet.node(HUB).log().contains("beside n1"));
-    fleet.shows(HUB, "site/store-01", ".metadata.labels.class", "depot");
+    fleet.wait_for_field(HUB, "site/store-01", ".metadata.labels.class", "depot");
 }
 
 #[test]
@@ -186,7 +189,8 @@ fn decommission_asks_at_a_terminal_and_has_a_dry_run() {
             driftless().display(),
             fleet.path(HUB).display()
         );
-        let outcome = Outcome::of_command(Command::new("script").args(["-qec", &line, "/dev/null"]), typed);
+        let outcome =
+            CommandResult::of_command(Command::new("script").args(["-qec", &line, "/dev/null"]), typed);
         assert_eq!(
             (outcome.code == 0, outcome.stdout.contains("Type yes")),
             (is_gone, !typed.is_empty()),
@@ -197,7 +201,7 @@ fn decommission_asks_at_a_terminal_and_has_a_dry_run() {
 }
 
 #[test]
-fn with_yes_a_number_passes_a_limit_and_sets_none() {
+fn max_sites_with_yes_raises_a_limit_but_imposes_none() {
     let fleet = limited();
     fleet.cli(HUB, &words("limit none")).ok();
     let patch = r#"patch profile/store-base -p {"spec":{"values":{"a":1}}} --max-sites 3"#;
@@ -207,7 +211,7 @@ fn with_yes_a_number_passes_a_limit_and_sets_none() {
 }
 
 #[test]
-fn a_whole_command_is_taken_back_within_the_limit() {
+fn revert_all_undoes_a_whole_command_within_the_limit() {
     let fleet = limited();
     let state = || {
         let all = ["sites", "profiles"].map(|kind| fleet.json(HUB, &["get", kind])["items"].clone());
@@ -254,7 +258,7 @@ fn a_whole_command_is_taken_back_within_the_limit() {
 }
 
 #[test]
-fn tokens_are_made_for_the_sites_that_get_lists() {
+fn tokens_can_be_created_for_site_names_listed_by_get() {
     let fleet = limited();
     let names = fleet.cli(HUB, &words("get sites -o name")).ok().stdout;
     let tokens = fleet.path("tokens").display().to_string();

@@ -12,7 +12,7 @@ use driftless_core::testing::skipped;
 use serde_json::Value;
 use tokio::process::Command;
 
-use crate::rig::{self, Fleet, Outcome};
+use crate::rig::{self, CommandResult, TestFleet};
 
 const PROFILE: &str = r#"{
   "apiVersion": "driftless.dev/v1", "kind": "Profile", "metadata": {"name": "store-base"},
@@ -29,7 +29,7 @@ const SITE: &str = r#"{
 #[ignore = "second tier: needs kubectl"]
 async fn resources_are_applied_selected_changed_and_deleted() {
     for kubectl in binaries().await {
-        let hub = Hub::start(&kubectl).await;
+        let hub = HubWithKubectl::start(&kubectl).await;
         let profile = hub.file("profile.json", PROFILE);
         let site = hub.file("site.json", SITE);
         assert!(
@@ -96,14 +96,14 @@ async fn resources_are_applied_selected_changed_and_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "second tier: needs kubectl"]
-async fn refusals_reach_the_person_at_the_keyboard() {
+async fn rejections_are_shown_to_the_user() {
     for kubectl in binaries().await {
-        let hub = Hub::start(&kubectl).await;
+        let hub = HubWithKubectl::start(&kubectl).await;
         let profile = hub.file("profile.json", PROFILE);
         hub.ok(&["create", "-f", &profile]).await;
         let refused = async |arguments: &[&str], expected: &str| {
-            let (code, said) = hub.run(arguments).await;
-            assert!(code != 0 && said.contains(expected), "{arguments:?}: exit {code}: {said}");
+            let (code, output) = hub.run(arguments).await;
+            assert!(code != 0 && output.contains(expected), "{arguments:?}: exit {code}: {output}");
         };
         refused(&["create", "-f", &profile], "already exists").await;
         refused(&["get", "profile", "missing"], "NotFound").await;
@@ -133,14 +133,14 @@ async fn refusals_reach_the_person_at_the_keyboard() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "second tier: needs kubectl"]
-async fn watches_and_waits_see_what_happens() {
+async fn watch_and_wait_observe_changes() {
     for kubectl in binaries().await {
-        let hub = Hub::start(&kubectl).await;
+        let hub = HubWithKubectl::start(&kubectl).await;
         let site = hub.file("site.json", SITE);
         hub.ok(&["apply", "-f", &site]).await;
         let mut watch = hub.command(&["get", "st", "-w", "-o", "name"]);
         let mut watch = watch.stdout(Stdio::piped()).spawn().expect("kubectl starts");
-        let mut lines = Lines::of(watch.stdout.take().expect("a pipe"));
+        let mut lines = StdoutLines::of(watch.stdout.take().expect("a pipe"));
         assert_eq!(lines.next().await, "site.driftless.dev/store-17");
         hub.ok(&["label", "site", "store-17", "tier=gold"]).await;
         assert_eq!(lines.next().await, "site.driftless.dev/store-17");
@@ -151,22 +151,22 @@ async fn watches_and_waits_see_what_happens() {
         let waited = tokio::time::timeout(Duration::from_secs(30), waiting.wait()).await;
         assert!(waited.expect("wait ended").is_ok());
         watch.kill().await.expect("kubectl is there to be killed");
-        let (code, said) = {
+        let (code, output) = {
             hub.ok(&["apply", "-f", &site]).await;
             hub.run(&["wait", "--for=condition=Applied", "site/store-17", "--timeout=1s"]).await
         };
-        assert!(code != 0 && said.contains("timed out"), "{said}");
+        assert!(code != 0 && output.contains("timed out"), "{output}");
         hub.ok(&["wait", "--for=condition=Resolved", "site/store-17", "--timeout=20s"]).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cut_off_edge_serves_the_verbs_of_a_day() {
-    let mut fleet = Fleet::new();
+async fn partitioned_edge_serves_everyday_kubectl_verbs() {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.allow_local_override("hub-eu");
-    fleet.shows("store-01", "profile/store-base", ".status.applied", "1");
+    fleet.wait_for_field("store-01", "profile/store-base", ".status.applied", "1");
     fleet.node("hub-eu").kill();
     let machine = fleet.file("machine.yaml", rig::MACHINE);
     let local = fleet.file("local.yaml", rig::LOCAL_OVERRIDE);
@@ -175,7 +175,7 @@ async fn a_cut_off_edge_serves_the_verbs_of_a_day() {
             let mut command = std::process::Command::new(kubectl);
             command.arg("--kubeconfig").arg(fleet.path("store-01/admin.kubeconfig"));
             command.arg("--cache-dir").arg(fleet.path(&format!("cache-{number}")));
-            Outcome::of_command(command.args(line.split(' ')), "")
+            CommandResult::of_command(command.args(line.split(' ')), "")
         };
         // Before 1.27, `explain` needs OpenAPI 2 definitions, which nodes do not serve.
         if run("explain --help").ok().stdout.contains("plaintext-openapiv2") {
@@ -201,19 +201,19 @@ async fn a_cut_off_edge_serves_the_verbs_of_a_day() {
 }
 
 /// An in-process hub, and the kubectl binary used to access it.
-struct Hub {
+struct HubWithKubectl {
     kubectl: PathBuf,
     dir: tempfile::TempDir,
     running: tokio::task::JoinHandle<()>,
 }
 
-impl Drop for Hub {
+impl Drop for HubWithKubectl {
     fn drop(&mut self) {
         self.running.abort();
     }
 }
 
-impl Hub {
+impl HubWithKubectl {
     async fn start(kubectl: &Path) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let mut options = HubOptions::new(dir.path());
@@ -258,16 +258,16 @@ impl Hub {
 
     /// Runs kubectl, which must succeed, and returns its output.
     async fn ok(&self, arguments: &[&str]) -> String {
-        let (code, said) = self.run(arguments).await;
-        assert_eq!(code, 0, "{} {arguments:?}: {said}", self.kubectl.display());
-        said
+        let (code, output) = self.run(arguments).await;
+        assert_eq!(code, 0, "{} {arguments:?}: {output}", self.kubectl.display());
+        output
     }
 }
 
 /// The output lines of a running process.
-struct Lines(tokio::io::Lines<tokio::io::BufReader<tokio::process::ChildStdout>>);
+struct StdoutLines(tokio::io::Lines<tokio::io::BufReader<tokio::process::ChildStdout>>);
 
-impl Lines {
+impl StdoutLines {
     fn of(stdout: tokio::process::ChildStdout) -> Self {
         use tokio::io::AsyncBufReadExt as _;
         Self(tokio::io::BufReader::new(stdout).lines())

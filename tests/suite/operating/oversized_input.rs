@@ -8,17 +8,17 @@ use std::process::Command;
 use driftless_core::testing::skipped;
 use serde_json::json;
 
-use crate::rig::{Fleet, Outcome, driftless};
+use crate::rig::{CommandResult, TestFleet, driftless};
 
 const HUB: &str = "hub-eu";
 const PUSH: &str = "catalog push --app till --version 1.0";
 
 #[test]
-fn bombs_and_damaged_archives_are_refused_in_little_memory_and_make_no_release() {
+fn archive_bombs_and_corrupt_archives_are_rejected_in_bounded_memory() {
     if let Err(error) = Command::new("prlimit").arg("--version").output() {
         return skipped("prlimit", &error.to_string());
     }
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     // GNU tar writes the headers. The zeros after them are one gzip member, repeated.
     shell(
         &fleet,
@@ -54,7 +54,7 @@ fn a_chart_that_renders_without_bounds_is_stopped() {
     if let Err(error) = Command::new("helm").arg("version").output() {
         return skipped("helm", &error.to_string());
     }
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     shell(&fleet, "mkdir -p till/templates");
     fleet.file("till/Chart.yaml", "{apiVersion: v2, name: till, version: 1.0.0}");
     for (bytes, message) in
@@ -70,7 +70,7 @@ fn a_chart_that_renders_without_bounds_is_stopped() {
 
 #[test]
 fn endless_responses_of_a_registry_and_of_its_credential_helper_are_refused() {
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     shell(
         &fleet,
         "printf '#!/bin/sh\\nread server; exec yes' > docker-credential-endless; chmod +x docker-credential-*",
@@ -110,11 +110,11 @@ fn endless_responses_of_a_registry_and_of_its_credential_helper_are_refused() {
     }
 }
 
-fn run(fleet: &Fleet, command: &mut Command, arguments: &str) -> Outcome {
+fn run(fleet: &TestFleet, command: &mut Command, arguments: &str) -> CommandResult {
     command.arg("--data-dir").arg(fleet.path(HUB)).args(arguments.split(' '));
-    Outcome::of_command(command.current_dir(fleet.path("")), "")
+    CommandResult::of_command(command.current_dir(fleet.path("")), "")
 }
 
-fn shell(fleet: &Fleet, script: &str) {
-    Outcome::of_command(Command::new("sh").args(["-ec", script]).current_dir(fleet.path("")), "").ok();
+fn shell(fleet: &TestFleet, script: &str) {
+    CommandResult::of_command(Command::new("sh").args(["-ec", script]).current_dir(fleet.path("")), "").ok();
 }

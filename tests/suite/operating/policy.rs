@@ -7,7 +7,7 @@ use driftless::api::time::rfc3339;
 use driftless::daemon::clock::now_ms;
 use serde_json::Value;
 
-use crate::rig::{Fleet, PROFILE, until};
+use crate::rig::{PROFILE, TestFleet, until};
 
 const DEPOTS: &str = "
 apiVersion: driftless.dev/v1
@@ -20,8 +20,8 @@ spec:
 ";
 
 #[test]
-fn a_profile_reaches_edges_of_both_regions_and_they_know_why() {
-    let mut fleet = Fleet::of_two_regions();
+fn profile_reaches_edges_of_both_regions_and_why_explains_it() {
+    let mut fleet = TestFleet::of_two_regions();
     let sites = [("hub-eu", "store-01"), ("hub-us", "store-02")];
     for (hub, site) in sites {
         fleet.edge(hub, site);
@@ -35,14 +35,14 @@ fn a_profile_reaches_edges_of_both_regions_and_they_know_why() {
     fleet.cli("hub-us", &["apply", "-f", &changed, "--reason", "INC-42"]).ok();
     for (_, site) in sites {
         arrives(&fleet, site, 3);
-        knows_why(&fleet, site);
-        knows_why_not(&fleet, site);
+        assert_why(&fleet, site);
+        assert_why_not(&fleet, site);
     }
 }
 
 #[test]
-fn an_exception_ends_by_itself_also_at_a_site_that_is_cut_off() {
-    let mut fleet = Fleet::new();
+fn override_expires_even_at_a_partitioned_site() {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();
     arrives(&fleet, "store-01", 2);
@@ -67,7 +67,7 @@ fn an_exception_ends_by_itself_also_at_a_site_that_is_cut_off() {
     arrives(&fleet, "store-01", 2);
     fleet.heal("hub-eu");
     until("the hub knows as well", || resolved(&fleet, "hub-eu")["values"]["pos"]["replicas"] == 2);
-    fleet.agree(&["hub-eu", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "store-01"]);
     // An extension takes precedence over earlier reports that the override has expired.
     let one = exception("store-01.busy", "", "replicas: 9", &in_seconds(3_600));
     fleet.apply("hub-eu", &one).ok();
@@ -75,15 +75,15 @@ fn an_exception_ends_by_itself_also_at_a_site_that_is_cut_off() {
 }
 
 #[test]
-fn people_at_a_site_make_an_exception_and_the_site_says_when_it_is_over() {
-    let mut fleet = Fleet::new();
+fn site_users_create_a_local_override_and_the_site_records_its_expiry() {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();
     let allow = |lifetime: &str| {
         let local = format!(r#"{{"allow":true,"maxTTL":"{lifetime}","paths":["pos.replicas"]}}"#);
         let patch = format!(r#"{{"spec":{{"localOverride":{local}}}}}"#);
         fleet.cli("hub-eu", &["patch", "site/store-01", "-p", &patch]).ok();
-        fleet.shows("store-01", "site/store-01", ".spec.localOverride.maxTTL", lifetime);
+        fleet.wait_for_field("store-01", "site/store-01", ".spec.localOverride.maxTTL", lifetime);
     };
     allow("1h");
     let set = |node: &str, words: &str| {
@@ -116,12 +116,12 @@ fn people_at_a_site_make_an_exception_and_the_site_says_when_it_is_over() {
     assert!(!listed.contains("store-01.tills"), "{listed}");
 }
 
-fn resolved(fleet: &Fleet, node: &str) -> Value {
+fn resolved(fleet: &TestFleet, node: &str) -> Value {
     fleet.json(node, &["resolve", "site/store-01"])
 }
 
 /// Waits until both the site's resolved configuration and its rendered files have this number of replicas.
-fn arrives(fleet: &Fleet, site: &str, replicas: u64) {
+fn arrives(fleet: &TestFleet, site: &str, replicas: u64) {
     let resolved = || fleet.json(site, &["resolve", &format!("site/{site}")]);
     until("the edge resolves its new configuration", || resolved()["values"]["pos"]["replicas"] == replicas);
     let wanted = resolved();
@@ -136,7 +136,7 @@ fn arrives(fleet: &Fleet, site: &str, replicas: u64) {
     assert!(text.contains(&format!("CONFIG_POS_REPLICAS={replicas}\n")), "{text}");
 }
 
-fn knows_why(fleet: &Fleet, site: &str) {
+fn assert_why(fleet: &TestFleet, site: &str) {
     let why = fleet.json(site, &["why", &format!("site/{site}"), "pos.replicas"]);
     let source = &why["source"];
     assert_eq!(
@@ -152,7 +152,7 @@ fn knows_why(fleet: &Fleet, site: &str) {
     assert_eq!(image["source"]["writer"]["reason"], "");
 }
 
-fn knows_why_not(fleet: &Fleet, site: &str) {
+fn assert_why_not(fleet: &TestFleet, site: &str) {
     let why_not = fleet.json(site, &["why-not", "profile/depots", &format!("site/{site}")]);
     assert_eq!((&why_not["matches"], &why_not["reason"]), (&false.into(), &"Selector".into()));
     assert!(why_not["message"].as_str().is_some_and(|message| message.contains("class")), "{why_not}");

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::rig::{Fleet, until};
+use crate::rig::{TestFleet, until};
 
 const ALL: [&str; 3] = ["hub-eu", "hub-us", "store-01"];
 
@@ -37,8 +37,8 @@ spec: {values: {pos: {replicas: 9}}, reason: queue, permanent: true}
 ";
 
 #[test]
-fn every_node_says_how_a_value_came_about_also_one_that_is_cut_off() {
-    let fleet = travelled();
+fn every_node_explains_a_values_provenance_even_when_partitioned() {
+    let fleet = fleet_with_history();
     let shown = ALL.map(|node| why(&fleet, node));
     for why in &shown {
         is_explained(why);
@@ -57,8 +57,8 @@ fn every_node_says_how_a_value_came_about_also_one_that_is_cut_off() {
 /// Returns a fleet after many changes to one value. A profile uses a variable that the site sets. One override selects
 /// all sites, and both hubs change a second concurrently. Users at the site write a third, just after a hub has
 /// forbidden that.
-fn travelled() -> Fleet {
-    let mut fleet = Fleet::of_two_regions();
+fn fleet_with_history() -> TestFleet {
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
     apply(&fleet, "hub-eu", BASE, "base");
     let vars =
@@ -66,7 +66,7 @@ fn travelled() -> Fleet {
     fleet.cli("hub-eu", &["patch", "site/store-01", "-p", vars, "--reason", "three tills"]).ok();
     apply(&fleet, "hub-eu", ALL_STORES, "summer");
     apply(&fleet, "hub-eu", ONE_STORE, "second till");
-    fleet.agree(&ALL);
+    fleet.wait_converged(&ALL);
     for node in ALL {
         fleet.cut(node);
     }
@@ -85,16 +85,16 @@ fn travelled() -> Fleet {
     for node in ALL {
         fleet.heal(node);
     }
-    fleet.agree(&ALL);
+    fleet.wait_converged(&ALL);
     fleet
 }
 
-fn apply(fleet: &Fleet, node: &str, manifest: &str, reason: &str) {
+fn apply(fleet: &TestFleet, node: &str, manifest: &str, reason: &str) {
     let file = fleet.file("manifest.yaml", manifest);
     fleet.cli(node, &["apply", "-f", &file, "--reason", reason]).ok();
 }
 
-fn why(fleet: &Fleet, node: &str) -> Value {
+fn why(fleet: &TestFleet, node: &str) -> Value {
     fleet.json(node, &["why", "site/store-01", "pos.replicas"])
 }
 
@@ -113,23 +113,23 @@ fn is_explained(why: &Value) {
     let conflict = &source["conflicts"][0];
     let mut values = [&conflict["winner"], &conflict["losers"][0]];
     values.sort_by_key(|value| value["reason"].as_str());
-    is_told(values[0], "from-eu");
-    is_told(values[1], "from-us");
+    assert_attributed(values[0], "from-eu");
+    assert_attributed(values[1], "from-us");
     assert_eq!((&values[0]["value"], &values[1]["value"]), (&6.into(), &8.into()));
     let shadowed = &why["shadowed"];
     assert_eq!((&shadowed[0]["name"], &shadowed[1]["name"]), (&"store-base".into(), &"summer".into()));
-    is_told(&shadowed[0]["writer"], "base");
-    is_told(&shadowed[1]["writer"], "summer");
+    assert_attributed(&shadowed[0]["writer"], "base");
+    assert_attributed(&shadowed[1]["writer"], "summer");
     let variable = &why["variables"]["till_count"];
     assert_eq!((&variable["value"], &variable["source"]), (&3.into(), &"site".into()));
-    is_told(&variable["writer"], "three tills");
+    assert_attributed(&variable["writer"], "three tills");
     let denied = &why["denied"][0];
     assert_eq!((&denied["layer"], &denied["value"]), (&"LocalOverride".into(), &9.into()));
-    is_told(&denied["writer"], "queue");
+    assert_attributed(&denied["writer"], "queue");
 }
 
 /// Asserts that an entry names its author, time, event and reason.
-fn is_told(writer: &Value, reason: &str) {
+fn assert_attributed(writer: &Value, reason: &str) {
     assert_eq!(writer["reason"], reason, "{writer}");
     assert!(writer["by"].as_str().is_some_and(|by| !by.is_empty()), "{writer}");
     assert!(writer["time"].as_str().is_some_and(|time| time.starts_with("20")), "{writer}");
@@ -137,7 +137,7 @@ fn is_told(writer: &Value, reason: &str) {
 }
 
 /// Checks `blame`, `audit`, `--at` and `revert` with one command each.
-fn one_command_each(fleet: &Fleet) {
+fn one_command_each(fleet: &TestFleet) {
     let blame = |node: &str| fleet.cli(node, &["blame", "override/store-01.tills"]).ok().stdout;
     let at_hub = blame("hub-eu");
     let at_edge = blame("store-01");

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::rig::{Fleet, Outcome, until};
+use crate::rig::{CommandResult, TestFleet, until};
 
 const SITES: [&str; 3] = ["store-01", "store-02", "store-03"];
 /// `--on-change` hook that logs each release that it is given, and fails for one of them.
@@ -11,8 +11,8 @@ const HOOK: &str =
 const CHECK: &str = "! grep -q sick $DRIFTLESS_CONFIG_DIR/config.env";
 
 #[test]
-fn a_change_goes_wave_by_wave_and_is_taken_back_outside_any_window() {
-    let fleet = stores(Fleet::new(), "hub-eu");
+fn change_rolls_out_in_waves_and_rolls_back_outside_any_window() {
+    let fleet = stores(TestFleet::new(), "hub-eu");
     apply(&fleet, "new", "--rollout --waves 1,2 --manual --reason=faster").ok();
     waits(&fleet, "hub-eu", "Approval");
     assert_eq!(running(&fleet, "new").len(), 1);
@@ -55,7 +55,7 @@ fn a_change_goes_wave_by_wave_and_is_taken_back_outside_any_window() {
 
 #[test]
 fn a_bad_change_never_leaves_the_first_wave() {
-    let fleet = stores(Fleet::new(), "hub-eu");
+    let fleet = stores(TestFleet::new(), "hub-eu");
     apply(&fleet, "refused", "--max-sites 1").refused(1, &["--rollout"]);
     for (release, action, said) in [("refused", "undo", "exit code 1"), ("sick", "pause", "--check")] {
         apply(&fleet, release, &format!("--rollout --max-sites 1 --waves 1 --on-failure {action}")).ok();
@@ -71,10 +71,10 @@ fn a_bad_change_never_leaves_the_first_wave() {
 }
 
 #[test]
-fn another_hub_takes_over_and_a_dark_site_catches_up() {
-    let mut fleet = stores(Fleet::of_two_regions(), "hub-us");
+fn another_hub_takes_over_and_an_offline_site_catches_up() {
+    let mut fleet = stores(TestFleet::of_two_regions(), "hub-us");
     fleet.cut("store-02");
-    fleet.shows("hub-eu", "hubstatus/hub-us", ".spec.rollouts", "true");
+    fleet.wait_for_field("hub-eu", "hubstatus/hub-us", ".spec.rollouts", "true");
     apply(&fleet, "new", "--rollout --waves 1 --manual --takeover-after 1s").ok();
     let name = fleet.json("hub-eu", &["get", "rollouts"])["items"][0]["metadata"]["name"].clone();
     run(
@@ -95,8 +95,8 @@ fn another_hub_takes_over_and_a_dark_site_catches_up() {
 }
 
 #[test]
-fn a_new_profile_and_a_channel_move_in_waves_too() {
-    let fleet = stores(Fleet::new(), "hub-eu");
+fn new_profile_and_channel_also_roll_out_in_waves() {
+    let fleet = stores(TestFleet::new(), "hub-eu");
     let app = |version: &str| manifest("App", "pos", json!({"channels": {"stable": version}}));
     for version in ["1", "2"] {
         let spec = json!({"app": "pos", "version": version, "digest": format!("sha256:{version:0>64}")});
@@ -127,8 +127,8 @@ fn a_new_profile_and_a_channel_move_in_waves_too() {
 }
 
 #[test]
-fn an_edited_file_is_seen_at_the_hub_and_then_restored_or_accepted() {
-    let fleet = stores(Fleet::new(), "hub-eu");
+fn drifted_file_is_reported_at_the_hub_and_then_restored_or_accepted() {
+    let fleet = stores(TestFleet::new(), "hub-eu");
     let edit = || {
         let edited = file(&fleet, "store-01", "config.yaml").replace("old", "mine");
         std::fs::write(fleet.rendered("store-01").join("config.yaml"), edited).unwrap();
@@ -139,7 +139,7 @@ fn an_edited_file_is_seen_at_the_hub_and_then_restored_or_accepted() {
     assert!(!file(&fleet, "store-01", "config.yaml").contains("mine"));
 
     run(&fleet, "annotate profile/base driftless.dev/drift=Inform").ok();
-    fleet.agree(&["hub-eu", "store-01"]);
+    fleet.wait_converged(&["hub-eu", "store-01"]);
     edit();
     fleet.cut("store-02");
     let counts = "1 compliant, 1 with drift, 1 unknown";
@@ -162,12 +162,16 @@ fn an_edited_file_is_seen_at_the_hub_and_then_restored_or_accepted() {
 }
 
 /// Adds the sites at a hub, and waits until they run the release `old`.
-fn stores(mut fleet: Fleet, hub: &str) -> Fleet {
+fn stores(mut fleet: TestFleet, hub: &str) -> TestFleet {
     for site in SITES {
-        fleet.edge_told(hub, site, &["--on-change", HOOK, "--check", CHECK, "--check-grace", "200ms"]);
+        fleet.edge_with_arguments(
+            hub,
+            site,
+            &["--on-change", HOOK, "--check", CHECK, "--check-grace", "200ms"],
+        );
     }
     apply(&fleet, "old", "").ok();
-    fleet.shows("hub-eu", "profile/base", ".status.applied", "3");
+    fleet.wait_for_field("hub-eu", "profile/base", ".status.applied", "3");
     until("all sites are heard", || fleet.json("hub-eu", &["status"])["drift"]["Compliant"] == 3);
     fleet
 }
@@ -185,25 +189,25 @@ fn profile(release: &str) -> String {
     )
 }
 
-fn apply(fleet: &Fleet, release: &str, flags: &str) -> Outcome {
+fn apply(fleet: &TestFleet, release: &str, flags: &str) -> CommandResult {
     run(fleet, &format!("apply -f {} {flags}", fleet.file("base.json", &profile(release))))
 }
 
-fn run(fleet: &Fleet, line: &str) -> Outcome {
+fn run(fleet: &TestFleet, line: &str) -> CommandResult {
     fleet.cli("hub-eu", &line.split_whitespace().collect::<Vec<_>>())
 }
 
-fn waits(fleet: &Fleet, hub: &str, reason: &str) -> Value {
+fn waits(fleet: &TestFleet, hub: &str, reason: &str) -> Value {
     let progress = || fleet.json(hub, &["rollout", "status", "profile/base"]);
     until(&format!("the rollout waits for {reason}"), || progress()["waiting"]["reason"] == reason);
     progress()
 }
 
-fn file(fleet: &Fleet, site: &str, name: &str) -> String {
+fn file(fleet: &TestFleet, site: &str, name: &str) -> String {
     std::fs::read_to_string(fleet.rendered(site).join(name)).unwrap()
 }
 
-fn running(fleet: &Fleet, release: &str) -> Vec<&'static str> {
+fn running(fleet: &TestFleet, release: &str) -> Vec<&'static str> {
     SITES
         .into_iter()
         .filter(|site| file(fleet, site, "config.env").contains(&format!("RELEASE={release}\n")))

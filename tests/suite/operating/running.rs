@@ -1,6 +1,6 @@
 //! A hub reports what its sites actually run, and which writes have no effect there.
 
-use crate::rig::{Fleet, LOCAL_OVERRIDE, PROFILE, until};
+use crate::rig::{LOCAL_OVERRIDE, PROFILE, TestFleet, until};
 
 const HUB: &str = "hub-eu";
 
@@ -9,16 +9,16 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 #[test]
-fn a_hub_shows_what_a_site_runs_that_missed_later_changes() {
-    let mut fleet = Fleet::new();
+fn hub_shows_the_active_configuration_of_a_site_that_missed_changes() {
+    let mut fleet = TestFleet::new();
     fleet.apply(HUB, PROFILE).ok();
     for site in ["store-01", "store-02"] {
         fleet.edge(HUB, site);
     }
-    let applied = |fleet: &Fleet, site: &str| {
+    let applied = |fleet: &TestFleet, site: &str| {
         fleet.cli(HUB, &["wait", site, "--for=condition=Applied", "--timeout", "60s"]).ok()
     };
-    let shown = |fleet: &Fleet, line: &str| {
+    let shown = |fleet: &TestFleet, line: &str| {
         let lines = fleet.cli(HUB, &words(line)).ok().stdout;
         lines
             .lines()
@@ -48,26 +48,30 @@ fn a_hub_shows_what_a_site_runs_that_missed_later_changes() {
 }
 
 #[test]
-fn a_hub_shows_the_end_of_what_a_failed_command_printed() {
-    let mut fleet = Fleet::new();
+fn hub_shows_the_output_tail_of_a_failed_hook() {
+    let mut fleet = TestFleet::new();
     fleet.apply(HUB, &PROFILE.replace("{matchLabels: {class: store}}", "{matchAll: true}")).ok();
-    fleet.edge_told(HUB, "store-01", &["--on-change", "seq 9000 >&2; printf 'no \\033[2Jtill' >&2; exit 3"]);
+    fleet.edge_with_arguments(
+        HUB,
+        "store-01",
+        &["--on-change", "seq 9000 >&2; printf 'no \\033[2Jtill' >&2; exit 3"],
+    );
     let site = || fleet.cli(HUB, &words("describe site/store-01")).ok().stdout;
     until("the hub has the output", || site().contains("8999 9000 no  [2Jtill"));
     assert!(!site().contains(" 8000 "));
 }
 
 #[test]
-fn the_history_names_the_write_that_won_also_after_the_conflict_has_ended() {
-    let fleet = Fleet::of_two_regions();
+fn history_names_the_winning_write_after_the_conflict_is_resolved() {
+    let fleet = TestFleet::of_two_regions();
     fleet.apply(HUB, PROFILE).ok();
-    fleet.agree(&[HUB, "hub-us"]);
+    fleet.wait_converged(&[HUB, "hub-us"]);
     fleet.cut(HUB);
     for (hub, replicas) in [(HUB, 3), ("hub-us", 4)] {
         fleet.apply(hub, &PROFILE.replace("replicas: 2", &format!("replicas: {replicas}"))).ok();
     }
     fleet.heal(HUB);
-    fleet.agree(&[HUB, "hub-us"]);
+    fleet.wait_converged(&[HUB, "hub-us"]);
     let conflict = fleet.json(HUB, &words("conflicts list"))["items"][0]["conflicts"][0].clone();
     let [winner, loser] =
         [&conflict["winner"], &conflict["losers"][0]].map(|side| &side["event"].as_str().unwrap()[..12]);
@@ -83,24 +87,24 @@ fn the_history_names_the_write_that_won_also_after_the_conflict_has_ended() {
 }
 
 #[test]
-fn both_sides_hear_of_a_value_that_a_local_override_hides() {
-    let mut fleet = Fleet::new();
+fn hub_and_site_both_report_a_value_masked_by_a_local_override() {
+    let mut fleet = TestFleet::new();
     let with_mode = |mode: &str| PROFILE.replace("replicas: 2", &format!("mode: {mode}"));
     fleet.apply(HUB, &with_mode("cards")).ok();
     fleet.edge(HUB, "store-01");
     fleet.allow_local_override(HUB);
     let hidden = |mode: &str| format!("pos.mode=\"{mode}\" of profile/store-base");
     assert!(fleet.apply("store-01", LOCAL_OVERRIDE).ok().stderr.contains(&hidden("cards")));
-    fleet.agree(&[HUB, "store-01"]);
+    fleet.wait_converged(&[HUB, "store-01"]);
     let written = fleet.apply(HUB, &with_mode("both")).ok();
     assert!(written.stderr.contains("Masked: 1 site: pos.mode by override/store-01.local"), "{written:?}");
-    fleet.agree(&[HUB, "store-01"]);
+    fleet.wait_converged(&[HUB, "store-01"]);
     for node in [HUB, "store-01"] {
         let listed = fleet.cli(node, &words("conflicts list --no-headers")).ok().stdout;
         let row =
             r#"override/store-01.local pos.mode Masked "cash-only" store-01 "both" profile/store-base - -"#;
         assert_eq!(listed.split_whitespace().collect::<Vec<_>>(), words(row));
-        fleet.shows(
+        fleet.wait_for_field(
             node,
             "site/store-01",
             ".status.conditions[?(@.type==\"Masked\")].message",
@@ -111,13 +115,13 @@ fn both_sides_hear_of_a_value_that_a_local_override_hides() {
         fleet.cli(HUB, &words("override set store-01.sale pos.mode=vouchers --for 1h --reason sale")).ok();
     assert!(exception.stderr.contains("of override/store-01.sale"), "{exception:?}");
     fleet.cli("store-01", &words("override delete store-01.local")).ok();
-    fleet.agree(&[HUB, "store-01"]);
+    fleet.wait_converged(&[HUB, "store-01"]);
     assert_eq!(fleet.cli(HUB, &words("conflicts list")).ok().stdout, "");
 }
 
 #[test]
-fn wait_and_trace_speak_of_the_sites_that_a_profile_selects_or_selected() {
-    let mut fleet = Fleet::new();
+fn wait_and_trace_cover_sites_that_a_profile_selects_or_selected() {
+    let mut fleet = TestFleet::new();
     let site = |number| {
         format!(
             "---\napiVersion: driftless.dev/v1\nkind: Site\nmetadata: {{name: store-{number}}}\nspec: {{region: eu}}\n"

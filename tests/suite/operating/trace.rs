@@ -3,13 +3,13 @@
 
 use serde_json::Value;
 
-use crate::rig::{Fleet, PROFILE, until};
+use crate::rig::{PROFILE, TestFleet, until};
 
 const CHANGE: &str = "profile/store-base";
 
 #[test]
 fn a_change_is_waited_for_at_every_hub_and_traced_to_every_site() {
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
     fleet.edge("hub-us", "store-02");
     fleet.apply("hub-eu", PROFILE).ok();
@@ -41,20 +41,20 @@ fn a_change_is_waited_for_at_every_hub_and_traced_to_every_site() {
 }
 
 #[test]
-fn trace_shows_a_sites_own_words_about_a_change() {
-    let mut fleet = Fleet::new();
+fn trace_shows_the_reason_that_a_site_reports() {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();
     wait(&fleet, "hub-eu", "Applied", &["--timeout", "60s"]).ok();
     // A hold freezes the active configuration.
     patch(&fleet, "site/store-01", r#"{"spec":{"hold":{"reason":"stocktaking"}}}"#);
     patch(&fleet, CHANGE, r#"{"spec":{"values":{"pos":{"replicas":3}}}}"#);
-    said(&fleet, CHANGE, "Durable", "Held", "stocktaking");
+    wait_for_trace(&fleet, CHANGE, "Durable", "Held", "stocktaking");
     wait(&fleet, "hub-eu", "Synced", &["--timeout", "60s"]).ok();
     let late = wait(&fleet, "hub-eu", "Applied", &["--timeout", "0"]);
     late.refused(1, &["timed out waiting", "applied at 0 of 1 sites", "driftless trace"]);
     patch(&fleet, "site/store-01", r#"{"spec":{"hold":null}}"#);
-    said(&fleet, CHANGE, "Applied", "Active", "desired");
+    wait_for_trace(&fleet, CHANGE, "Applied", "Active", "desired");
     // Two profiles with different types for one value do not resolve.
     fleet
         .apply(
@@ -65,7 +65,7 @@ fn trace_shows_a_sites_own_words_about_a_change() {
                 .replace("{replicas: 2, image: pos-2.3, limits: {cpu: 1}}", "5"),
         )
         .ok();
-    said(&fleet, CHANGE, "Durable", "ResolutionFailed", "TypeChange");
+    wait_for_trace(&fleet, CHANGE, "Durable", "ResolutionFailed", "TypeChange");
     fleet.cli("hub-eu", &["delete", "profile/odd"]).ok();
     // An override masks the change.
     let exception = "
@@ -76,35 +76,35 @@ spec: {reason: test, permanent: true, values: {pos: {replicas: 9}}}
 ";
     fleet.apply("hub-eu", exception).ok();
     patch(&fleet, CHANGE, r#"{"spec":{"values":{"pos":{"replicas":4}}}}"#);
-    said(&fleet, CHANGE, "Durable", "MaskedByOverride", "override/store-01.ops");
+    wait_for_trace(&fleet, CHANGE, "Durable", "MaskedByOverride", "override/store-01.ops");
     // No profile selects the site any more.
     fleet.cli("hub-eu", &["label", "site/store-01", "class=depot", "--overwrite"]).ok();
-    said(&fleet, CHANGE, "Durable", "NotSelected", "class");
-    said(&fleet, "override/store-01.ops", "Durable", "NoProfile", "keeps what it runs");
+    wait_for_trace(&fleet, CHANGE, "Durable", "NotSelected", "class");
+    wait_for_trace(&fleet, "override/store-01.ops", "Durable", "NoProfile", "keeps what it runs");
     // No site's configuration references the app.
     let app = "{apiVersion: driftless.dev/v1, kind: App, metadata: {name: pos}, spec: {description: till}}";
     fleet.apply("hub-eu", app).ok();
-    said(&fleet, "app/pos", "OutsideInterest", "NotWanted", "catalog/default/pos");
+    wait_for_trace(&fleet, "app/pos", "OutsideInterest", "NotWanted", "catalog/default/pos");
 }
 
 #[test]
-fn a_site_without_a_link_is_traced_to_the_reason() {
-    let mut fleet = Fleet::new();
+fn trace_explains_why_a_site_is_disconnected() {
+    let mut fleet = TestFleet::new();
     fleet.edge("hub-eu", "store-01");
     fleet.cli("hub-eu", &["peers", "cut", "store-01"]).ok();
     fleet.apply("hub-eu", PROFILE).ok();
-    said(&fleet, CHANGE, "NotConnected", "CutByOperator", "peers heal");
+    wait_for_trace(&fleet, CHANGE, "NotConnected", "CutByOperator", "peers heal");
     fleet.cli("hub-eu", &["peers", "heal", "--all"]).ok();
     wait(&fleet, "hub-eu", "Synced", &["--timeout", "60s"]).ok();
     fleet.node("store-01").stop();
     patch(&fleet, CHANGE, r#"{"spec":{"values":{"pos":{"replicas":4}}}}"#);
-    said(&fleet, CHANGE, "NotConnected", "Closed", "the node stops");
+    wait_for_trace(&fleet, CHANGE, "NotConnected", "Closed", "the node stops");
     fleet.node("store-01").restart();
     wait(&fleet, "hub-eu", "Applied", &["--timeout", "60s"]).ok();
     fleet.node("store-01").kill();
     patch(&fleet, CHANGE, r#"{"spec":{"values":{"pos":{"replicas":3}}}}"#);
     // The edge died without closing its session, so its hub waits ten seconds before timing it out.
-    said(&fleet, CHANGE, "InFlight", "NotAcknowledged", "nothing was acknowledged");
+    wait_for_trace(&fleet, CHANGE, "InFlight", "NotAcknowledged", "nothing was acknowledged");
     let status = fleet.json("hub-eu", &["status"]);
     assert_eq!(status["changes"][0]["durable"], 0, "{status}");
     fleet.node("store-01").restart();
@@ -112,8 +112,8 @@ fn a_site_without_a_link_is_traced_to_the_reason() {
 }
 
 #[test]
-fn a_region_that_is_cut_off_is_unknown_and_never_counts_as_done() {
-    let mut fleet = Fleet::of_two_regions();
+fn partitioned_region_is_unknown_and_never_counts_as_done() {
+    let mut fleet = TestFleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
     fleet.edge("hub-us", "store-02");
     fleet.apply("hub-eu", PROFILE).ok();
@@ -140,12 +140,12 @@ fn a_region_that_is_cut_off_is_unknown_and_never_counts_as_done() {
     wait(&fleet, "hub-eu", "Applied", &["--timeout", "60s"]).ok();
 }
 
-fn wait(fleet: &Fleet, node: &str, condition: &str, more: &[&str]) -> crate::rig::Outcome {
+fn wait(fleet: &TestFleet, node: &str, condition: &str, more: &[&str]) -> crate::rig::CommandResult {
     let goal = format!("--for=condition={condition}");
     fleet.cli(node, &[&["wait", CHANGE, &goal], more].concat())
 }
 
-fn patch(fleet: &Fleet, name: &str, change: &str) {
+fn patch(fleet: &TestFleet, name: &str, change: &str) {
     let (kind, name) = name.split_once('/').unwrap();
     fleet.cli("hub-eu", &["patch", kind, name, "-p", change]).ok();
 }
@@ -157,7 +157,7 @@ fn site_of(trace: &Value, site: &str) -> Value {
 
 /// Waits until `trace` at the first hub reports this state, reason and message for `store-01`.
 #[track_caller]
-fn said(fleet: &Fleet, change: &str, state: &str, reason: &str, words: &str) {
+fn wait_for_trace(fleet: &TestFleet, change: &str, state: &str, reason: &str, words: &str) {
     let mut last = Value::Null;
     until(&format!("trace says {state}, {reason}, {words:?} of {change}"), || {
         last = site_of(&fleet.json("hub-eu", &["trace", change, "--site", "store-01"]), "store-01");

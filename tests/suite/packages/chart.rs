@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 
 use super::{has, root};
-use crate::rig::{Fleet, Outcome, driftless, until, without_settings};
+use crate::rig::{CommandResult, TestFleet, driftless, until, without_settings};
 
 #[test]
 #[ignore = "second tier: needs helm"]
@@ -13,7 +13,7 @@ fn the_pods_of_the_chart_join_a_fleet() {
     if !has(&["helm"]) {
         return;
     }
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     for (role, token, settings, joined) in [
         ("hub", "--region=us", "settings.region=us,settings.advertise={127.0.0.1:0}", "hub/one"),
         ("edge", "--site=store-17", "settings.rate-limit=2000000", "site/store-17"),
@@ -31,7 +31,7 @@ fn the_pods_of_the_chart_join_a_fleet() {
         until("the fleet knows the pod", || fleet.cli("hub-eu", &["get", joined]).code == 0);
         let probe = container["readinessProbe"]["httpGet"]["path"].as_str().unwrap();
         let data_dir = pod.path().join("var/lib/driftless/node");
-        until("the pod is ready", || Outcome::of(&data_dir, &["get", "--raw", probe], "").code == 0);
+        until("the pod is ready", || CommandResult::of(&data_dir, &["get", "--raw", probe], "").code == 0);
         drop(node.stdin.take());
         assert!(node.wait().unwrap().success());
     }
@@ -55,9 +55,9 @@ fn the_chart_refuses_values_that_cannot_work() {
     assert!(helm(&["template"], "image.repository=driftless").ok().stdout.contains(&version));
 }
 
-fn helm(arguments: &[&str], values: &str) -> Outcome {
+fn helm(arguments: &[&str], values: &str) -> CommandResult {
     let chart = root().join("node/packaging/chart");
-    Outcome::of_command(Command::new("helm").args(arguments).arg(chart).args(["--set", values]), "")
+    CommandResult::of_command(Command::new("helm").args(arguments).arg(chart).args(["--set", values]), "")
 }
 
 /// Starts a container's command on free ports, with its paths below `pod`.

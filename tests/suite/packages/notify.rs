@@ -4,10 +4,10 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::{Command, Stdio};
 
-use crate::rig::{DEADLINE, Outcome, driftless, without_settings};
+use crate::rig::{CommandResult, DEADLINE, driftless, without_settings};
 
 #[test]
-fn a_hub_says_ready_and_stopping_on_both_kinds_of_socket() {
+fn hub_notifies_ready_and_stopping_on_both_kinds_of_socket() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("hub");
     let path = dir.path().join("notify").display().to_string();
@@ -28,7 +28,7 @@ fn a_hub_says_ready_and_stopping_on_both_kinds_of_socket() {
         command.arg(&data_dir).env("NOTIFY_SOCKET", name).stdin(Stdio::piped()).stderr(Stdio::null());
         let mut hub = command.spawn().unwrap();
         assert!(heard().starts_with("READY=1\nSTATUS=ready api=https://"));
-        Outcome::of(&data_dir, &["get", "sites"], "").ok();
+        CommandResult::of(&data_dir, &["get", "sites"], "").ok();
         drop(hub.stdin.take());
         assert!(heard().starts_with("STOPPING=1\n"));
         assert!(hub.wait().unwrap().success());

@@ -3,15 +3,15 @@
 use std::process::Command;
 
 use super::{has, root};
-use crate::rig::{Fleet, Outcome, driftless};
+use crate::rig::{CommandResult, TestFleet, driftless};
 
 #[test]
-fn names_come_from_the_node_and_kinds_need_none() {
+fn names_complete_from_the_node_and_kinds_complete_offline() {
     let mut fleet = fleet();
     let data_dir = fleet.node("hub-eu").data_dir.clone();
     let complete = |line: &str| {
         let mut command = Command::new(driftless());
-        Outcome::of_command(
+        CommandResult::of_command(
             command.args(["__complete", "--data-dir"]).arg(&data_dir).args(line.split(' ')),
             "",
         )
@@ -50,7 +50,7 @@ fn the_tab_key_completes_commands_options_and_names() {
         command.arg(root().join("tests/suite/packages/tab.zsh")).arg(shell).current_dir(&home);
         command.arg(driftless().canonicalize().unwrap()).arg(&data_dir);
         assert_eq!(
-            Outcome::of_command(&mut command, "").ok().stdout,
+            CommandResult::of_command(&mut command, "").ok().stdout,
             "site.driftless.dev/store-17\n",
             "{shell}"
         );
@@ -60,15 +60,16 @@ fn the_tab_key_completes_commands_options_and_names() {
 #[test]
 fn man_pages_format_without_warnings() {
     let dir = tempfile::tempdir().unwrap();
-    Outcome::of(dir.path(), &["completion"], "").refused(1, &["SHELL"]);
-    Outcome::of(dir.path(), &["completion", "--man", dir.path().to_str().unwrap()], "").ok();
+    CommandResult::of(dir.path(), &["completion"], "").refused(1, &["SHELL"]);
+    CommandResult::of(dir.path(), &["completion", "--man", dir.path().to_str().unwrap()], "").ok();
     assert!(dir.path().join("driftless-token-create.1").exists());
     if !has(&["groff"]) {
         return;
     }
     let pages = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
     let mut groff = Command::new("groff");
-    let shown = Outcome::of_command(groff.args(["-man", "-Tutf8", "-ww", "-P-cbou"]).args(pages), "").ok();
+    let shown =
+        CommandResult::of_command(groff.args(["-man", "-Tutf8", "-ww", "-P-cbou"]).args(pages), "").ok();
     assert_eq!(shown.stderr, "");
     for words in ["driftless-hub(1)", "-n, --namespace <NAME>", "DRIFTLESS_JOIN", "'systemctl reload pos'"] {
         assert!(shown.stdout.contains(words), "{words}");
@@ -76,8 +77,8 @@ fn man_pages_format_without_warnings() {
     assert!(!shown.stdout.contains("exit-with-stdin"));
 }
 
-fn fleet() -> Fleet {
-    let fleet = Fleet::new();
+fn fleet() -> TestFleet {
+    let fleet = TestFleet::new();
     for metadata in ["{name: store-17}", "{name: tower-1, namespace: acme}"] {
         let site = format!("apiVersion: driftless.dev/v1\nkind: Site\nmetadata: {metadata}\nspec: {{}}\n");
         fleet.apply("hub-eu", &site).ok();

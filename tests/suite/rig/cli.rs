@@ -6,26 +6,26 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use super::Place;
+use super::TestHost;
 
 /// Exit code and captured output of a finished command.
 #[derive(Debug)]
-pub(crate) struct Outcome {
+pub(crate) struct CommandResult {
     pub(crate) command: String,
     pub(crate) code: i32,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
 
-impl Outcome {
+impl CommandResult {
     /// Runs the binary under test with a data directory, on the default host.
     pub(crate) fn of(data_dir: &Path, arguments: &[&str], input: &str) -> Self {
-        Self::at(&Place::default(), data_dir, arguments, input)
+        Self::at(&TestHost::default(), data_dir, arguments, input)
     }
 
     /// Runs the binary under test with a data directory, on the given host.
-    pub(crate) fn at(place: &Place, data_dir: &Path, arguments: &[&str], input: &str) -> Self {
-        Self::of_command(place.command().arg("--data-dir").arg(data_dir).args(arguments), input)
+    pub(crate) fn at(host: &TestHost, data_dir: &Path, arguments: &[&str], input: &str) -> Self {
+        Self::of_command(host.command().arg("--data-dir").arg(data_dir).args(arguments), input)
     }
 
     /// Runs any command to completion, passing `input` on standard input.

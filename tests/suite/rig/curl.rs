@@ -4,7 +4,7 @@ use std::process::Command;
 
 use driftless_core::testing::skipped;
 
-use super::{Fleet, Outcome};
+use super::{CommandResult, TestFleet};
 
 /// Returns whether curl is installed, and otherwise reports that the test is skipped.
 pub(crate) fn has_curl() -> bool {
@@ -15,7 +15,7 @@ pub(crate) fn has_curl() -> bool {
         .is_ok()
 }
 
-impl Fleet {
+impl TestFleet {
     /// Sends a request with curl as the node's operator. Returns the status and body, or `None` if curl is not
     /// installed.
     pub(crate) fn curl(&self, node: &str, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
@@ -58,7 +58,7 @@ impl Fleet {
             command.args(["--data-binary", "@-"]);
         }
         command.arg(format!("{}{path}", self.url(node)));
-        let outcome = Outcome::of_command(&mut command, body);
+        let outcome = CommandResult::of_command(&mut command, body);
         let (text, status) = outcome.stdout.rsplit_once('\n').unwrap_or_else(|| panic!("{outcome:?}"));
         Some((status.parse().unwrap_or_else(|_| panic!("{outcome:?}")), text.to_owned()))
     }

@@ -14,23 +14,23 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{Outcome, until};
+use super::{CommandResult, until};
 
 /// The cluster's users: one for the test and one for the applier. Each user's token is its name, and lasts only for the
 /// test.
 const USERS: [&str; 2] = ["judge", "driftless"];
 
 /// The processes of one test cluster, killed on drop.
-pub(crate) struct Kubernetes {
+pub(crate) struct TestCluster {
     running: BTreeMap<&'static str, Child>,
     /// Ports of etcd's client and peer listeners, and of the API server.
     ports: [u16; 3],
-    is_whole: bool,
+    is_full_cluster: bool,
     authority: CertifiedIssuer<'static, KeyPair>,
     dir: TempDir,
 }
 
-impl Kubernetes {
+impl TestCluster {
     /// Starts only etcd and the API server. If they are not installed, reports the test as skipped and returns `None`.
     pub(crate) fn api_server() -> Option<Self> {
         Self::new(false)
@@ -41,10 +41,10 @@ impl Kubernetes {
         Self::new(true)
     }
 
-    fn new(is_whole: bool) -> Option<Self> {
+    fn new(is_full_cluster: bool) -> Option<Self> {
         let programs =
             ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl", "kwok"];
-        let needed = if is_whole { &programs[..] } else { &programs[..2] };
+        let needed = if is_full_cluster { &programs[..] } else { &programs[..2] };
         let path = std::env::var_os("PATH").unwrap_or_default();
         let is_missing = |name: &&&str| !std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
         if let Some(missing) = needed.iter().find(is_missing) {
@@ -57,8 +57,13 @@ impl Kubernetes {
         // Bind all three at once, so that the ports differ.
         let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let ports = listeners.map(|listener| listener.local_addr().unwrap().port());
-        let mut new =
-            Self { running: BTreeMap::new(), ports, is_whole, authority, dir: tempfile::tempdir().unwrap() };
+        let mut new = Self {
+            running: BTreeMap::new(),
+            ports,
+            is_full_cluster,
+            authority,
+            dir: tempfile::tempdir().unwrap(),
+        };
         new.write("clients.crt", &new.authority.pem());
         new.write("tokens", &USERS.map(|user| format!("{user},{user},{user},system:masters\n")).concat());
         let rules = json!([{"level": "Metadata", "users": ["driftless"]}, {"level": "None"}]);
@@ -83,11 +88,11 @@ impl Kubernetes {
 
     /// Gives the applier's kubeconfig a client certificate that expires at the end of `year`.
     pub(crate) fn certify_applier_until(&self, year: i32) {
-        let (key, mut wanted) = (KeyPair::generate().unwrap(), CertificateParams::default());
-        wanted.distinguished_name.push(DnType::CommonName, "driftless");
-        wanted.distinguished_name.push(DnType::OrganizationName, "system:masters");
-        wanted.not_after = date_time_ymd(year, 12, 31);
-        self.write("client.crt", &wanted.signed_by(&key, &self.authority).unwrap().pem());
+        let (key, mut parameters) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        parameters.distinguished_name.push(DnType::CommonName, "driftless");
+        parameters.distinguished_name.push(DnType::OrganizationName, "system:masters");
+        parameters.not_after = date_time_ymd(year, 12, 31);
+        self.write("client.crt", &parameters.signed_by(&key, &self.authority).unwrap().pem());
         self.write("client.key", &key.serialize_pem());
         self.write_kubeconfig(
             "driftless",
@@ -96,14 +101,14 @@ impl Kubernetes {
     }
 
     /// Runs kubectl, splitting `line` at spaces.
-    pub(crate) fn kubectl(&self, line: &str) -> Outcome {
+    pub(crate) fn kubectl(&self, line: &str) -> CommandResult {
         self.kubectl_with(line, "")
     }
 
-    pub(crate) fn kubectl_with(&self, line: &str, input: &str) -> Outcome {
+    pub(crate) fn kubectl_with(&self, line: &str, input: &str) -> CommandResult {
         let mut kubectl = Command::new("kubectl");
         kubectl.arg("--kubeconfig").arg(self.kubeconfig()).arg("--cache-dir").arg(self.path("cache"));
-        Outcome::of_command(kubectl.args(line.split(' ')), input)
+        CommandResult::of_command(kubectl.args(line.split(' ')), input)
     }
 
     /// Runs `kubectl get`, and returns the object or list as JSON, or null if that fails.
@@ -148,7 +153,7 @@ impl Kubernetes {
              listen-peer-urls={peer} initial-advertise-peer-urls={peer} initial-cluster=default={peer}"
         ));
         // Streaming lists need etcd 3.4.31. With an older one they fail midway, and kwok polls with a growing backoff.
-        let streams_lists = !self.is_whole;
+        let streams_lists = !self.is_full_cluster;
         // The API server generates this key at its first start.
         let key = format!("{dir}/serving/apiserver.key");
         self.run(
@@ -166,7 +171,7 @@ impl Kubernetes {
             assert!(self.running.values_mut().all(|child| child.try_wait().unwrap().is_none()));
             std::net::TcpStream::connect(("127.0.0.1", api)).is_ok()
         });
-        if !self.is_whole {
+        if !self.is_full_cluster {
             return;
         }
         until("the API server is ready", || self.kubectl("get --raw /readyz").code == 0);
@@ -180,9 +185,9 @@ impl Kubernetes {
                 "kubeconfig={dir}/judge config={stages} manage-all-nodes node-lease-duration-seconds=40"
             ),
         );
-        let room = json!({"cpu": "8", "memory": "16Gi", "pods": "110"});
+        let capacity = json!({"cpu": "8", "memory": "16Gi", "pods": "110"});
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "rack-1"},
-            "status": {"allocatable": room, "capacity": room}});
+            "status": {"allocatable": capacity, "capacity": capacity}});
         self.kubectl_with("apply -f -", &node.to_string()).ok();
     }
 
@@ -213,7 +218,7 @@ impl Kubernetes {
     }
 }
 
-impl Drop for Kubernetes {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         for (name, child) in self.running.iter_mut().filter(|_| std::thread::panicking()) {
             if let Ok(Some(status)) = child.try_wait() {

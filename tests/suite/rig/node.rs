@@ -6,32 +6,32 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use super::cli::{Outcome, without_settings};
-use super::{DEADLINE, Place, until};
+use super::cli::{CommandResult, without_settings};
+use super::{DEADLINE, TestHost, until};
 
 /// A hub or an edge of a test fleet, running in its own process.
-pub(crate) struct Node {
+pub(crate) struct TestNode {
     pub(crate) name: String,
     pub(crate) data_dir: PathBuf,
     /// The URL of the API, which changes with each start.
     pub(crate) api: String,
     /// The QUIC address, which is kept across restarts.
     pub(crate) quic: String,
-    place: Place,
+    host: TestHost,
     arguments: Vec<String>,
     child: Option<Child>,
     log: Arc<Mutex<Vec<String>>>,
 }
 
-impl Node {
+impl TestNode {
     /// Starts a daemon and waits until it is ready.
-    pub(crate) fn start(name: &str, data_dir: PathBuf, place: Place, arguments: Vec<String>) -> Self {
+    pub(crate) fn start(name: &str, data_dir: PathBuf, host: TestHost, arguments: Vec<String>) -> Self {
         let mut node = Self {
             name: name.to_owned(),
             data_dir,
             api: String::new(),
-            quic: format!("{}:0", place.address),
-            place,
+            quic: format!("{}:0", host.address),
+            host,
             arguments,
             child: None,
             log: Arc::default(),
@@ -43,7 +43,7 @@ impl Node {
     /// Starts the daemon with its data directory and its last QUIC address.
     pub(crate) fn restart(&mut self) {
         assert!(self.child.is_none(), "{} runs already", self.name);
-        let mut command = command(&self.place, &self.data_dir, &self.arguments, &self.quic);
+        let mut command = command(&self.host, &self.data_dir, &self.arguments, &self.quic);
         let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let (ready, came_up) = mpsc::sync_channel(1);
         let stderr = child.stderr.take().unwrap();
@@ -69,14 +69,14 @@ impl Node {
     }
 
     /// Adds arguments for the daemon's next start.
-    pub(crate) fn tell(&mut self, arguments: &[&str]) {
+    pub(crate) fn add_arguments(&mut self, arguments: &[&str]) {
         self.arguments.extend(arguments.iter().map(|argument| (*argument).to_owned()));
     }
 
     /// Starts the daemon and kills it with SIGKILL after a delay, whether or not it is ready.
     pub(crate) fn start_and_kill(&self, after: Duration) {
         assert!(self.child.is_none(), "{} runs already", self.name);
-        killed(command(&self.place, &self.data_dir, &self.arguments, &self.quic), after);
+        killed(command(&self.host, &self.data_dir, &self.arguments, &self.quic), after);
     }
 
     /// Kills the daemon with SIGKILL.
@@ -103,7 +103,7 @@ impl Node {
     /// Sends a signal, such as `STOP` or `CONT`.
     pub(crate) fn signal(&self, signal: &str) {
         let id = self.process_id().to_string();
-        Outcome::of_command(Command::new("kill").args([&format!("-{signal}"), &id]), "").ok();
+        CommandResult::of_command(Command::new("kill").args([&format!("-{signal}"), &id]), "").ok();
     }
 
     /// Returns the id of the daemon's process.
@@ -117,7 +117,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for TestNode {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("--- {} logged:\n{}", self.name, self.log());
@@ -132,48 +132,48 @@ impl Drop for Node {
 
 /// Starts a daemon that is expected to fail, and returns its output.
 #[track_caller]
-pub(crate) fn failed_start(data_dir: &Path, arguments: &[&str]) -> Outcome {
+pub(crate) fn failed_start(data_dir: &Path, arguments: &[&str]) -> CommandResult {
     let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
     // Standard input is closed, so a daemon that does start exits immediately with 0.
-    Outcome::of_command(&mut command(&Place::default(), data_dir, &arguments, "127.0.0.1:0"), "")
+    CommandResult::of_command(&mut command(&TestHost::default(), data_dir, &arguments, "127.0.0.1:0"), "")
 }
 
 /// Starts a daemon that is not part of a `TestFleet`, and kills it after a delay.
 pub(crate) fn start_and_kill(data_dir: &Path, arguments: &[&str], after: Duration) {
     let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-    killed(command(&Place::default(), data_dir, &arguments, "127.0.0.1:0"), after);
+    killed(command(&TestHost::default(), data_dir, &arguments, "127.0.0.1:0"), after);
 }
 
 /// Starts a daemon with its log sent to `log`, without waiting for it to be ready.
-pub(crate) fn start_unheard(data_dir: &Path, arguments: &[&str], log: Stdio) -> Child {
+pub(crate) fn start_without_waiting(data_dir: &Path, arguments: &[&str], log: Stdio) -> Child {
     let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-    let mut command = command(&Place::default(), data_dir, &arguments, "127.0.0.1:0");
+    let mut command = command(&TestHost::default(), data_dir, &arguments, "127.0.0.1:0");
     command.stdin(Stdio::piped()).stderr(log).spawn().unwrap()
 }
 
 fn killed(mut command: Command, after: Duration) {
     let mut child = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    pass(after);
+    sleep_for(after);
     child.kill().unwrap();
     child.wait().unwrap();
 }
 
 #[expect(clippy::disallowed_methods, reason = "waits for nothing: the moment of the kill is what is varied")]
-pub(crate) fn pass(time: Duration) {
+pub(crate) fn sleep_for(time: Duration) {
     std::thread::sleep(time);
 }
 
-fn command(place: &Place, data_dir: &Path, arguments: &[String], listen: &str) -> Command {
-    let mut command = place.command();
+fn command(host: &TestHost, data_dir: &Path, arguments: &[String], listen: &str) -> Command {
+    let mut command = host.command();
     without_settings(&mut command);
     // Disable the free-space reserve, because the test machine's disk may be nearly full.
     command.env("DRIFTLESS_CONTENT_KEEP_FREE", "0%");
-    let tells = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    let has_flag = |flag: &str| arguments.iter().any(|argument| argument == flag);
     command.args(arguments).arg("--exit-with-stdin").arg("--data-dir").arg(data_dir);
-    if !tells("--listen") {
+    if !has_flag("--listen") {
         command.args(["--listen", listen]);
     }
-    if !tells("--api") {
+    if !has_flag("--api") {
         command.args(["--api", "127.0.0.1:0"]);
     }
     command

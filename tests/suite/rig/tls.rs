@@ -19,7 +19,7 @@ pub(crate) async fn connect(api: SocketAddr, from: SocketAddr) -> std::io::Resul
 }
 
 /// Performs the TLS handshake with a node, trusting the CA certificate in its `identity` directory.
-pub(crate) async fn shake_hands(
+pub(crate) async fn handshake(
     identity: &Path,
     client: Option<ClientPem<'_>>,
     stream: TcpStream,
@@ -37,18 +37,18 @@ pub(crate) async fn as_operator(identity: &Path, api: SocketAddr) -> std::io::Re
     let key = read("operator.key");
     let client = ClientPem { certificates: &certificates, key: &key };
     let stream = connect(api, SocketAddr::from(([127, 0, 0, 1], 0))).await?;
-    shake_hands(identity, Some(client), stream).await
+    handshake(identity, Some(client), stream).await
 }
 
 /// Reads until the end of the HTTP response headers or of the connection, and returns what was read.
-pub(crate) async fn answer_of(stream: &mut TlsStream<TcpStream>) -> String {
-    let mut answer = vec![];
+pub(crate) async fn read_response(stream: &mut TlsStream<TcpStream>) -> String {
+    let mut response = vec![];
     let mut part = [0; 4_096];
-    while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
+    while !response.windows(4).any(|end| end == b"\r\n\r\n") {
         match stream.read(&mut part).await {
             Ok(0) | Err(_) => break,
-            Ok(read) => answer.extend_from_slice(&part[..read]),
+            Ok(read) => response.extend_from_slice(&part[..read]),
         }
     }
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy(&response).into_owned()
 }

@@ -23,8 +23,9 @@ impl Imports {
         }
         files.retain(|module, _| !module.iter().any(|part| part == "tests" || part == "testing"));
         let imports = files.iter().map(|(module, file)| {
-            let named = named(&super::read(file));
-            let found = named.iter().filter_map(|path| home(&files, &absolute(&files, module, path)?));
+            let named = mentioned_paths(&super::read(file));
+            let found =
+                named.iter().filter_map(|path| containing_module(&files, &absolute(&files, module, path)?));
             // Imports between a module and its own ancestors or descendants do not count.
             let others = found.filter(|other| !module.starts_with(other) && !other.starts_with(module));
             (module.clone(), others.collect())
@@ -60,7 +61,7 @@ impl Imports {
 }
 
 /// Returns the module that contains the item at `path`.
-fn home(files: &BTreeMap<Module, PathBuf>, path: &[String]) -> Option<Module> {
+fn containing_module(files: &BTreeMap<Module, PathBuf>, path: &[String]) -> Option<Module> {
     (1..=path.len()).rev().map(|length| path[..length].to_vec()).find(|module| files.contains_key(module))
 }
 
@@ -78,7 +79,7 @@ fn absolute(files: &BTreeMap<Module, PathBuf>, module: &Module, path: &[String])
 }
 
 /// Returns every path that a file mentions outside its tests, with `{…}` groups expanded.
-fn named(text: &str) -> Vec<Module> {
+fn mentioned_paths(text: &str) -> Vec<Module> {
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let code: String = code.lines().map(|line| format!("{}\n", line.split("//").next().unwrap())).collect();
     let mut paths = vec![];
@@ -117,14 +118,14 @@ fn is_word(c: char) -> bool {
 }
 
 #[test]
-fn groups_of_imports_are_written_out() {
+fn import_groups_are_expanded() {
     let text = "use crate::a::{b::C, d};\n// crate::x::Y\nfn f() { super::e::g(1.0) }";
-    let paths: Vec<String> = named(text).iter().map(|path| path.join("::")).collect();
+    let paths: Vec<String> = mentioned_paths(text).iter().map(|path| path.join("::")).collect();
     assert_eq!(paths, ["crate::a::b::C", "crate::a::d", "super::e::g"]);
 }
 
 #[test]
-fn a_cycle_is_found_and_a_folder_is_none() {
+fn cycle_is_found_and_parent_child_imports_are_not_one() {
     let dir = tempfile::tempdir().unwrap();
     let files = [
         ("lib.rs", "use a::X;"),

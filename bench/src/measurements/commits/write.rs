@@ -6,19 +6,19 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use driftless::cli::client::Ask;
+use driftless::cli::client::ClientRequest;
 use driftless::daemon::{HubOptions, start_edge, start_hub};
 use futures_util::future::try_join_all;
 use serde_json::json;
 
-use self::steps::Steps;
-use crate::options::Options;
+use self::steps::StepRecorder;
+use crate::options::BenchOptions;
 use crate::report::samples::Samples;
-use crate::report::{Section, Table};
-use crate::rig::ask::{ANY, edge_options};
+use crate::report::{ResultTable, Section};
+use crate::rig::common::{ANY, edge_options};
 use crate::rig::disk;
-use crate::rig::fleet::{Program, site};
-use crate::rig::operator::{Operator, RESOURCES};
+use crate::rig::fleet::{DaemonProcess, site};
+use crate::rig::operator::{AdminClient, RESOURCES};
 use crate::rig::process::cpu_seconds;
 use crate::rig::workload;
 
@@ -32,7 +32,7 @@ const AT_HUB: [&str; 9] = ["parse", "check", "plan", "execute", "sign", "log", "
 const AT_EDGE: [&str; 4] = ["receive", "apply", "log", "flush"];
 
 /// Measures the real binary end to end, then times each write step with an in-process hub and edge.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let sites = options.size(100, 2_000);
     let requests = options.size(50, 2_000);
     let scratch = options.scratch()?;
@@ -47,11 +47,11 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let hub_options =
         || HubOptions { name: Some("hub-1".to_owned()), listen: ANY, api: ANY, ..HubOptions::new(&hub_dir) };
     nodes.block_on(async { start_hub(hub_options()).await?.stop().await })?;
-    client.block_on(whole(&mut section, options, &hub_dir, (sites, requests)))?;
+    client.block_on(end_to_end(&mut section, options, &hub_dir, (sites, requests)))?;
 
-    let steps = Steps::record()?;
+    let steps = StepRecorder::record()?;
     let hub = nodes.block_on(start_hub(hub_options()))?;
-    let operator = Operator::at(&hub_dir)?;
+    let operator = AdminClient::at(&hub_dir)?;
     let token = client.block_on(operator.token(json!({"role": "edge", "site": site(sites)})))?;
     let edge = nodes.block_on(start_edge(edge_options(&scratch.path().join("edge"), Some(token), vec![])))?;
     let edge_thread = edge.runtime().owner.read(|_| std::thread::current().id())?;
@@ -70,19 +70,19 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     client.block_on(one_by_one(1..requests + 1))?;
     let spent = steps.take();
     let mut table =
-        Table::new("the steps of one write, mean", vec!["time, µs".to_owned(), "CPU, µs".to_owned()]);
-    for (place, names) in [("hub", &AT_HUB[..]), ("edge", &AT_EDGE[..])] {
+        ResultTable::new("the steps of one write, mean", vec!["time, µs".to_owned(), "CPU, µs".to_owned()]);
+    for (role, names) in [("hub", &AT_HUB[..]), ("edge", &AT_EDGE[..])] {
         for name in names {
             let own = spent
                 .iter()
-                .filter(|((thread, step), _)| step == name && (*thread == edge_thread) == (place == "edge"));
+                .filter(|((thread, step), _)| step == name && (*thread == edge_thread) == (role == "edge"));
             let sum = |which: usize| {
                 own.clone().map(|(_, seconds)| seconds[which]).sum::<f64>() * 1e6 / requests as f64
             };
             if sum(0) == 0.0 {
                 section.fail(format!("no write went through the step {name}"));
             }
-            table.row(format!("{place}: {name}"), vec![Some(sum(0)), Some(sum(1))]);
+            table.row(format!("{role}: {name}"), vec![Some(sum(0)), Some(sum(1))]);
         }
     }
     section.table(table);
@@ -92,14 +92,14 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
 }
 
 /// Populates a hub running as the real binary, and times its requests against raw fdatasync.
-async fn whole(
+async fn end_to_end(
     section: &mut Section,
-    options: &Options,
+    options: &BenchOptions,
     hub_dir: &Path,
     (sites, requests): (usize, u64),
 ) -> anyhow::Result<()> {
-    let hub = Program::start(&options.program()?, "hub", hub_dir, ANY).await?;
-    let operator = Operator::at(hub_dir)?;
+    let hub = DaemonProcess::start(&options.program()?, "hub", hub_dir, ANY).await?;
+    let operator = AdminClient::at(hub_dir)?;
     fill(&operator, sites).await?;
     let path = format!("{RESOURCES}/{PROFILE}");
     let mut rounds = vec![];
@@ -107,7 +107,7 @@ async fn whole(
         let patch =
             async |number| operator.patch(PROFILE, &workload::patch((round + 2) * requests + number)).await;
         let (patch, patch_cpu) = timed(hub.pid()?, requests, patch).await?;
-        let get = async |_| Ok(operator.client.text(Ask::get(&path)).await.map(drop)?);
+        let get = async |_| Ok(operator.client.text(ClientRequest::get(&path)).await.map(drop)?);
         let (get, get_cpu) = timed(hub.pid()?, requests, get).await?;
         let beside = hub_dir.parent().context("a directory")?;
         let sync = Samples::from_iter(disk::syncs(beside, 1, requests, Duration::ZERO)?).median();
@@ -142,7 +142,7 @@ async fn whole(
 }
 
 /// Creates sites in groups, and a profile for each group.
-async fn fill(operator: &Operator, sites: usize) -> anyhow::Result<()> {
+async fn fill(operator: &AdminClient, sites: usize) -> anyhow::Result<()> {
     let create = async |writer| {
         for number in (writer..sites).step_by(WRITERS) {
             let labels = json!({"class": "store", "group": (number / SELECTED).to_string()});

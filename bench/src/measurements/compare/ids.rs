@@ -2,21 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use driftless_core::event::record::Record;
-use driftless_core::event::record::group::Item;
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::record::group::GroupItem;
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 use driftless_core::store::MemoryStore;
 
 /// An event's timestamp in milliseconds, and its id.
-pub(super) type Dated = (u64, [u8; 32]);
+pub(super) type TimestampedId = (u64, [u8; 32]);
 
 /// Returns the timestamped ids of all events that the replica stores in `scopes`.
-pub(super) fn of(replica: &Replica<MemoryStore>, scopes: &[Scope]) -> anyhow::Result<BTreeSet<Dated>> {
+pub(super) fn of(
+    replica: &Replica<MemoryStore>,
+    scopes: &[Scope],
+) -> anyhow::Result<BTreeSet<TimestampedId>> {
     let mut found = BTreeSet::new();
     for scope in scopes {
         for entry in replica.log(scope, 0, usize::MAX)?.entries {
-            if let Record::Group(group) = Record::decode(replica.fleet(), &entry.bytes)? {
+            if let LogRecord::Group(group) = LogRecord::decode(replica.fleet(), &entry.bytes)? {
                 found.extend(group.items().iter().filter_map(dated));
             }
         }
@@ -24,14 +27,14 @@ pub(super) fn of(replica: &Replica<MemoryStore>, scopes: &[Scope]) -> anyhow::Re
     Ok(found)
 }
 
-fn dated(item: &Item) -> Option<Dated> {
+fn dated(item: &GroupItem) -> Option<TimestampedId> {
     match item {
-        Item::Event(event) => Some((event.header().time_ms, event.id().0)),
-        Item::Missing(_) => None,
+        GroupItem::Event(event) => Some((event.header().time_ms, event.id().0)),
+        GroupItem::Missing(_) => None,
     }
 }
 
 /// Returns the number of events only in `here`, and the number only in `there`.
-pub(super) fn missing(here: &BTreeSet<Dated>, there: &BTreeSet<Dated>) -> [usize; 2] {
+pub(super) fn missing(here: &BTreeSet<TimestampedId>, there: &BTreeSet<TimestampedId>) -> [usize; 2] {
     [here.difference(there).count(), there.difference(here).count()]
 }

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 use negentropy::{Id as Item, Negentropy, NegentropyStorageVector};
 
-use super::Cost;
-use super::ids::{self, Dated};
+use super::ReconciliationCost;
+use super::ids::{self, TimestampedId};
 use crate::rig::process::thread_cpu_seconds;
 
 /// Frame size limit. 0 means unlimited, which minimises round trips.
@@ -18,7 +18,7 @@ const FRAME_BYTES_MAX: u64 = 0;
 
 /// Where the differing items fall in negentropy's time order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Differences {
+pub(super) enum DifferenceDistribution {
     /// The differences are the newest items, as after a partition.
     Newest,
     /// The differences are spread uniformly, as if all events had the same timestamp.
@@ -27,39 +27,42 @@ pub(super) enum Differences {
 
 /// Reconciles two sets with negentropy, with `there` as the initiator and `here` as the responder.
 pub(super) fn reconcile(
-    here: &BTreeSet<Dated>,
-    there: &BTreeSet<Dated>,
-    lie: Differences,
-) -> anyhow::Result<Cost> {
-    let asked = sealed(here, lie)?;
-    let asking = sealed(there, lie)?;
-    let mut asked = Negentropy::borrowed(&asked, FRAME_BYTES_MAX)?;
-    let mut asking = Negentropy::borrowed(&asking, FRAME_BYTES_MAX)?;
+    here: &BTreeSet<TimestampedId>,
+    there: &BTreeSet<TimestampedId>,
+    distribution: DifferenceDistribution,
+) -> anyhow::Result<ReconciliationCost> {
+    let responder = sealed(here, distribution)?;
+    let initiator = sealed(there, distribution)?;
+    let mut responder = Negentropy::borrowed(&responder, FRAME_BYTES_MAX)?;
+    let mut initiator = Negentropy::borrowed(&initiator, FRAME_BYTES_MAX)?;
     let mut have = vec![];
     let mut need = vec![];
-    let mut cost = Cost::default();
-    let mut question = timed(&mut cost.cpu[1], || asking.initiate())?;
+    let mut cost = ReconciliationCost::default();
+    let mut request = timed(&mut cost.cpu[1], || initiator.initiate())?;
     loop {
-        let answer = timed(&mut cost.cpu[0], || asked.reconcile(&question))?;
-        cost.bytes += (question.len() + answer.len()) as u64;
-        cost.turns += 2;
-        let next = timed(&mut cost.cpu[1], || asking.reconcile_with_ids(&answer, &mut have, &mut need))?;
+        let response = timed(&mut cost.cpu[0], || responder.reconcile(&request))?;
+        cost.bytes += (request.len() + response.len()) as u64;
+        cost.flights += 2;
+        let next = timed(&mut cost.cpu[1], || initiator.reconcile_with_ids(&response, &mut have, &mut need))?;
         match next {
-            Some(next) => question = next,
+            Some(next) => request = next,
             None => break,
         }
     }
     ensure!([need.len(), have.len()] == ids::missing(here, there), "negentropy finds what is missing");
     // The initiator requests the missing ids, and sends its own events with that request.
     cost.bytes += (need.len() * Item::default().len()) as u64;
-    cost.turns += u32::from(!need.is_empty());
+    cost.flights += u32::from(!need.is_empty());
     Ok(cost)
 }
 
-fn sealed(events: &BTreeSet<Dated>, lie: Differences) -> anyhow::Result<NegentropyStorageVector> {
+fn sealed(
+    events: &BTreeSet<TimestampedId>,
+    distribution: DifferenceDistribution,
+) -> anyhow::Result<NegentropyStorageVector> {
     let mut storage = NegentropyStorageVector::with_capacity(events.len());
     for (time_ms, id) in events {
-        let time = if lie == Differences::Newest { *time_ms } else { 0 };
+        let time = if distribution == DifferenceDistribution::Newest { *time_ms } else { 0 };
         storage.insert(time, Item::from_byte_array(*id))?;
     }
     storage.seal()?;

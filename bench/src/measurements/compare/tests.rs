@@ -1,25 +1,29 @@
 use super::*;
 
-const WORK: Work = Work { documents: 40, events_per_document: 5 };
+const WORK: SharedHistorySize = SharedHistorySize { documents: 40, events_per_document: 5 };
 
 #[test]
 fn every_protocol_finds_the_same_differences() {
-    let ours = [Ours::new(Other::Edge, WORK), Ours::new(Other::Hub, WORK), Ours::with_writers(3, WORK)];
+    let ours = [
+        DriftlessPair::new(DiallerRole::Edge, WORK),
+        DriftlessPair::new(DiallerRole::Hub, WORK),
+        DriftlessPair::with_writers(3, WORK),
+    ];
     let mut ours = ours.map(|ours| ours.expect("a pair"));
-    let mut documents = automerge::Documents::new(WORK).expect("documents");
+    let mut documents = automerge::AutomergeReplicas::new(WORK).expect("documents");
     for d in [0, 1, 30] {
         for ours in &mut ours {
-            ours.differ(d).expect("differences");
+            ours.diverge(d).expect("differences");
         }
         let [here, there] = ours[0].ids().expect("ids");
         let mut costs = ours.iter_mut().map(|ours| ours.reconcile().expect("reconciled")).collect::<Vec<_>>();
         costs.push(riblt::reconcile(&here, &there).expect("reconciled"));
-        for lie in [Differences::Newest, Differences::Anywhere] {
+        for lie in [DifferenceDistribution::Newest, DifferenceDistribution::Anywhere] {
             costs.push(negentropy::reconcile(&here, &there, lie).expect("reconciled"));
         }
         costs.push(documents.reconcile(d).expect("reconciled"));
         for (cost, name) in costs.iter().zip(METHODS) {
-            assert!(cost.bytes > 0 && cost.turns > 0, "{name}, d = {d}: {cost:?}");
+            assert!(cost.bytes > 0 && cost.flights > 0, "{name}, d = {d}: {cost:?}");
             let carries_more = cost.bytes_with_events.is_some_and(|all| all > cost.bytes);
             assert!(cost.bytes_with_events.is_none() || carries_more == (d > 0), "{name}, d = {d}: {cost:?}");
         }
@@ -27,10 +31,10 @@ fn every_protocol_finds_the_same_differences() {
 }
 
 #[test]
-fn vectors_do_not_grow_with_what_is_missing() {
-    let mut ours = Ours::new(Other::Edge, WORK).expect("a pair");
+fn version_vector_traffic_is_independent_of_missing_events() {
+    let mut ours = DriftlessPair::new(DiallerRole::Edge, WORK).expect("a pair");
     let mut bytes = |d| {
-        ours.differ(d).expect("differences");
+        ours.diverge(d).expect("differences");
         ours.reconcile().expect("reconciled").bytes
     };
     let none = bytes(0);
@@ -44,8 +48,13 @@ fn vectors_do_not_grow_with_what_is_missing() {
 }
 
 #[test]
-fn tables_have_zero_and_plots_leave_it_out() {
-    let cost = |bytes| Cost { bytes, cpu: [0.001, 0.002], turns: 2, ..Cost::default() };
+fn zero_differences_appear_in_tables_but_not_plots() {
+    let cost = |bytes| ReconciliationCost {
+        bytes,
+        cpu: [0.001, 0.002],
+        flights: 2,
+        ..ReconciliationCost::default()
+    };
     let costs = [0, 10].map(|bytes| std::array::from_fn(|_| vec![cost(bytes)]));
     let section = section("about".to_owned(), &[0, 1], &costs);
     let dir = tempfile::tempdir().expect("a directory");

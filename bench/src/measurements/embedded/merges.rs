@@ -6,7 +6,7 @@ use automerge::{AutoCommit, ObjType, ReadDoc as _};
 use driftless_store::{Counter, Store};
 
 use super::operations::load;
-use super::{Row, SPACE, key, till, tills, timed};
+use super::{EmbeddedResult, SPACE, key, till, tills, timed};
 use crate::report::samples::Samples;
 
 /// Number of concurrent-sale samples over which the median is taken.
@@ -16,7 +16,12 @@ const SAMPLES: usize = 21;
 ///
 /// The baseline is Automerge merging the same changes in memory and unsigned, in documents that contain only those
 /// entries.
-pub(super) fn both_sides(first: &Store, second: &Store, entries: u64, changes: u64) -> anyhow::Result<Row> {
+pub(super) fn both_sides(
+    first: &Store,
+    second: &Store,
+    entries: u64,
+    changes: u64,
+) -> anyhow::Result<EmbeddedResult> {
     let numbers = || (0..changes).map(|change| change * (entries / changes));
     load(first, numbers(), 1)?;
     load(second, numbers(), 2)?;
@@ -29,7 +34,7 @@ pub(super) fn both_sides(first: &Store, second: &Store, entries: u64, changes: u
     change(&mut first, numbers(), 1)?;
     change(&mut second, numbers(), 2)?;
     let beside = timed(|| Ok(first.merge(&mut second).and(second.merge(&mut first)).map(drop)?))?;
-    Ok(Row::new(format!("merge of {changes} changes a side, beside automerge, s"), own, beside))
+    Ok(EmbeddedResult::new(format!("merge of {changes} changes a side, beside automerge, s"), own, beside))
 }
 
 /// Commits one Automerge change per entry, matching the store's one event per entry.
@@ -50,7 +55,7 @@ fn change(document: &mut AutoCommit, numbers: impl Iterator<Item = u64>, round: 
 
 /// Times a concurrent counter update at both stores plus a sync, for a counter with `sales` earlier updates and for a
 /// new one.
-pub(super) fn after_history(first: &Store, second: &Store, sales: u64) -> anyhow::Result<Row> {
+pub(super) fn after_history(first: &Store, second: &Store, sales: u64) -> anyhow::Result<EmbeddedResult> {
     let stock = |store: &Store| store.space(SPACE).table::<Counter>("stock");
     let sell = |store: &Store, article: &str| stock(store).update(article, "sale", |count| count.add(-1));
     let concurrent = |article: &str| {
@@ -74,5 +79,5 @@ pub(super) fn after_history(first: &Store, second: &Store, sales: u64) -> anyhow
     ensure!(sold == Some(sales + 2 * SAMPLES as u64), "the counter shows {sold:?} sales");
     let [late, first] = times.map(|times| times.into_iter().collect::<Samples>().median());
     let what = format!("a concurrent change after {sales} earlier ones, beside the first, ms");
-    Ok(Row::new(what, late.context("a sample")?, first))
+    Ok(EmbeddedResult::new(what, late.context("a sample")?, first))
 }

@@ -8,10 +8,10 @@ use anyhow::{Context as _, ensure};
 use driftless_store::Store;
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
-use super::{BATCH, Row, SPACE, Till, key, till, tills};
-use crate::options::Options;
+use super::{BATCH, BenchTill, EmbeddedResult, SPACE, key, till, tills};
+use crate::options::BenchOptions;
 use crate::report::samples::Samples;
-use crate::rig::disk::race;
+use crate::rig::disk::throughput;
 
 const TABLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("tills");
 /// A prime stride that visits all entries in a cache-unfriendly order.
@@ -29,9 +29,9 @@ pub(super) fn load(store: &Store, numbers: impl Iterator<Item = u64>, round: u64
     Ok(())
 }
 
-pub(super) struct Redb(Database);
+pub(super) struct RedbBaseline(Database);
 
-impl Redb {
+impl RedbBaseline {
     pub(super) fn create(file: &Path) -> anyhow::Result<Self> {
         Ok(Self(Database::create(file)?))
     }
@@ -52,7 +52,7 @@ impl Redb {
         Ok(transaction.commit()?)
     }
 
-    fn get(&self, number: u64) -> anyhow::Result<Option<Till>> {
+    fn get(&self, number: u64) -> anyhow::Result<Option<BenchTill>> {
         let table = self.0.begin_read()?.open_table(TABLE)?;
         let found = table.get(key(number).as_str())?;
         Ok(found.map(|json| serde_json::from_slice(json.value())).transpose()?)
@@ -61,11 +61,11 @@ impl Redb {
 
 /// Times gets and puts across the whole table, alternating between the embedded store and redb.
 pub(super) fn gets_and_puts(
-    options: &Options,
+    options: &BenchOptions,
     store: &Store,
-    redb: &Redb,
+    redb: &RedbBaseline,
     entries: u64,
-) -> anyhow::Result<[Row; 4]> {
+) -> anyhow::Result<[EmbeddedResult; 4]> {
     let duration = options.size(Duration::from_millis(50), Duration::from_millis(500));
     let (tills, calls) = (tills(store), AtomicU64::new(1));
     // Returns an entry number, and a round that no earlier put has used.
@@ -73,7 +73,7 @@ pub(super) fn gets_and_puts(
         let call = calls.fetch_add(1, Ordering::Relaxed);
         (call * STRIDE % entries, call)
     };
-    let found = |till: Option<Till>| {
+    let found = |till: Option<BenchTill>| {
         ensure!(till.is_some_and(|till| till.is_open), "an entry is missing");
         Ok(())
     };
@@ -91,11 +91,11 @@ pub(super) fn gets_and_puts(
         let mut rounds = [vec![], vec![]];
         for _ in 0..options.rounds() {
             for (call, rounds) in calls.iter().zip(&mut rounds) {
-                rounds.push(1e6 / race(threads, duration, call)?);
+                rounds.push(1e6 / throughput(threads, duration, call)?);
             }
         }
         let [own, beside] = rounds.map(|rounds| rounds.into_iter().collect::<Samples>().median());
-        anyhow::Ok(Row::new(format!("{what}, beside redb, µs"), own.context("a round")?, beside))
+        anyhow::Ok(EmbeddedResult::new(format!("{what}, beside redb, µs"), own.context("a round")?, beside))
     };
     store.set_cache_limit(0);
     let uncached = compare("get without the cache of values", 1, [&own_get, &redb_get])?;

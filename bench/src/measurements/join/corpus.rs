@@ -2,7 +2,7 @@
 //! incompressible data as real ones.
 
 use driftless_core::name::{Document, Kind, Scope};
-use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
 use serde_json::{Value, json};
 
 use crate::rig::workload::TIME_MS;
@@ -20,7 +20,7 @@ pub(crate) fn configuration() -> Scope {
 
 /// Generates `count` documents, including one profile that selects every site and requires all the apps.
 pub(crate) fn documents(count: usize) -> Vec<(Kind, String, Value)> {
-    let mut random = Random(1);
+    let mut random = SplitMix64(1);
     let profiles = (count / PROFILES_ONE_IN).max(1);
     let releases = count.saturating_sub(profiles + APPS);
     let first = [(Kind::Profile, "everywhere".to_owned(), everywhere())];
@@ -52,8 +52,8 @@ pub(crate) fn resource(kind: Kind, name: &str, spec: &Value) -> Value {
 }
 
 /// Returns the write that creates a document.
-pub(crate) fn write(kind: Kind, name: &str, resource: Value) -> anyhow::Result<Write> {
-    Ok(Write::new(Document::new(kind, NAMESPACE, name)?, ChangeRequest::Put(resource), BY, TIME_MS))
+pub(crate) fn write(kind: Kind, name: &str, resource: Value) -> anyhow::Result<DocumentWrite> {
+    Ok(DocumentWrite::new(Document::new(kind, NAMESPACE, name)?, ChangeRequest::Put(resource), BY, TIME_MS))
 }
 
 fn app(number: usize) -> String {
@@ -65,8 +65,8 @@ fn everywhere() -> Value {
     json!({"priority": 10, "selector": {"matchAll": true}, "apps": apps})
 }
 
-fn profile(number: usize, random: &mut Random) -> Value {
-    let component = |random: &mut Random| {
+fn profile(number: usize, random: &mut SplitMix64) -> Value {
+    let component = |random: &mut SplitMix64| {
         json!({
             "image": format!("registry.example.com/retail/{}", app(random.below(APPS))),
             "tag": random.version(),
@@ -84,7 +84,7 @@ fn profile(number: usize, random: &mut Random) -> Value {
     })
 }
 
-fn release(of: usize, number: usize, random: &mut Random) -> (String, Value) {
+fn release(of: usize, number: usize, random: &mut SplitMix64) -> (String, Value) {
     let app = app(of);
     let version = format!("{}.{}.{}", 1 + number / 100, (number / 10) % 10, number % 10);
     let artifacts: Vec<Value> = ["amd64", "arm64"]
@@ -112,9 +112,9 @@ fn release(of: usize, number: usize, random: &mut Random) -> (String, Value) {
 }
 
 /// A SplitMix64 generator, so that every run produces the same corpus.
-struct Random(u64);
+struct SplitMix64(u64);
 
-impl Random {
+impl SplitMix64 {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;

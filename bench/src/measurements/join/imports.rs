@@ -10,34 +10,34 @@ use serde_json::json;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::options::Options;
-use crate::report::{Section, Table};
-use crate::rig::ask::ANY;
-use crate::rig::fleet::{HubProgram, Program};
+use crate::options::BenchOptions;
+use crate::report::{ResultTable, Section};
+use crate::rig::common::ANY;
+use crate::rig::fleet::{DaemonProcess, HubProgram};
 use crate::rig::process::resident;
 
 const MB: f64 = 1e6;
 /// Interval at which the command's memory is sampled.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Writes an input file with the given number of items into a directory, and returns the arguments that import it.
-type Input = fn(&Path, usize) -> anyhow::Result<&'static [&'static str]>;
+type ImportGenerator = fn(&Path, usize) -> anyhow::Result<&'static [&'static str]>;
 
 /// Duration and peak memory of one CLI command.
-struct Cost {
+struct CommandCost {
     seconds: f64,
     peak_bytes: u64,
 }
 
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let mut section =
         Section::new("imports", "Generated files, each into a new hub, and then once more without a change");
     let program = options.program()?.canonicalize()?;
     let columns = ["items", "file, MB", "ms an item", "ms an item, again", "client at most, MB"];
-    let mut imports = Table::new("import", columns.map(str::to_owned).to_vec());
+    let mut imports = ResultTable::new("import", columns.map(str::to_owned).to_vec());
     let mut lists =
-        Table::new("get sites", ["sites", "time, s", "hub grows by, MB"].map(str::to_owned).to_vec());
-    let inputs: [(&str, Input, usize); 4] = [
+        ResultTable::new("get sites", ["sites", "time, s", "hub grows by, MB"].map(str::to_owned).to_vec());
+    let inputs: [(&str, ImportGenerator, usize); 4] = [
         ("stores", stores, 100_000),
         ("Helm index", index, 40_000),
         ("Kubernetes nodes", nodes, 20_000),
@@ -60,7 +60,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
                     run(&program, dir, node, &arguments).await?,
                     run(&program, dir, node, &arguments).await?,
                 );
-                let each = |cost: &Cost| cost.seconds * 1e3 / items as f64;
+                let each = |cost: &CommandCost| cost.seconds * 1e3 / items as f64;
                 let row = [
                     items as f64,
                     bytes as f64 / MB,
@@ -72,7 +72,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
                 if name == "stores" {
                     lists.row("after the import", list(&hub.program, &program, dir, items).await?);
                     hub.program.stop().await?;
-                    let hub = Program::start(&program, "hub", &dir.join("hub"), ANY).await?;
+                    let hub = DaemonProcess::start(&program, "hub", &dir.join("hub"), ANY).await?;
                     lists.row("after a restart", list(&hub, &program, dir, items).await?);
                 }
                 anyhow::Ok(())
@@ -85,7 +85,12 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
 }
 
 /// Runs `get sites`, and returns the number of sites, the duration, and the hub's peak memory growth.
-async fn list(hub: &Program, program: &Path, dir: &Path, sites: usize) -> anyhow::Result<Vec<Option<f64>>> {
+async fn list(
+    hub: &DaemonProcess,
+    program: &Path,
+    dir: &Path,
+    sites: usize,
+) -> anyhow::Result<Vec<Option<f64>>> {
     // Reset the process's peak resident memory to its current value.
     std::fs::write(format!("/proc/{}/clear_refs", hub.pid()?), "5")?;
     let before = resident(hub.pid()?)?.total;
@@ -95,7 +100,7 @@ async fn list(hub: &Program, program: &Path, dir: &Path, sites: usize) -> anyhow
     Ok(vec![Some(sites as f64), Some(cost.seconds), Some(grown as f64 / MB)])
 }
 
-async fn run(program: &Path, dir: &Path, node: &str, arguments: &[&str]) -> anyhow::Result<Cost> {
+async fn run(program: &Path, dir: &Path, node: &str, arguments: &[&str]) -> anyhow::Result<CommandCost> {
     let (output, begun) = (std::fs::File::create(dir.join("output"))?, Instant::now());
     let mut command = Command::new(program);
     command.current_dir(dir).args(["--data-dir", node]).args(arguments).stdin(Stdio::null());
@@ -104,18 +109,18 @@ async fn run(program: &Path, dir: &Path, node: &str, arguments: &[&str]) -> anyh
     loop {
         // A process that has just exited has no memory statistics.
         peak_bytes = resident(pid).map_or(peak_bytes, |memory| memory.peak);
-        if let Ok(status) = timeout(LOOK_EVERY, child.wait()).await {
+        if let Ok(status) = timeout(SAMPLE_INTERVAL, child.wait()).await {
             ensure!(
                 status?.success(),
                 "{arguments:?} failed: {}",
                 std::fs::read_to_string(dir.join("output"))?
             );
-            return Ok(Cost { seconds: begun.elapsed().as_secs_f64(), peak_bytes });
+            return Ok(CommandCost { seconds: begun.elapsed().as_secs_f64(), peak_bytes });
         }
     }
 }
 
-async fn edge(hub: &HubProgram, program: &Path, dir: &Path) -> anyhow::Result<Program> {
+async fn edge(hub: &HubProgram, program: &Path, dir: &Path) -> anyhow::Result<DaemonProcess> {
     let token = hub.operator.token(json!({"role": "edge", "site": "lab"})).await?;
     let options = driftless::daemon::EdgeOptions {
         join: Some(token),
@@ -124,7 +129,7 @@ async fn edge(hub: &HubProgram, program: &Path, dir: &Path) -> anyhow::Result<Pr
         ..driftless::daemon::EdgeOptions::new(dir.join("edge"))
     };
     driftless::daemon::start_edge(options).await?.stop().await?;
-    let edge = Program::start(program, "edge", &dir.join("edge"), ANY).await?;
+    let edge = DaemonProcess::start(program, "edge", &dir.join("edge"), ANY).await?;
     crate::rig::fleet::wait_in_sync(program, &dir.join("hub"), 1).await?;
     Ok(edge)
 }
@@ -143,7 +148,7 @@ fn stores(dir: &Path, count: usize) -> anyhow::Result<&'static [&'static str]> {
 fn index(dir: &Path, count: usize) -> anyhow::Result<&'static [&'static str]> {
     let mut text = "apiVersion: v1\nentries:\n".to_owned();
     let keywords: String = (0..12).map(|at| format!("    - keyword-number-{at}\n")).collect();
-    let people: String = (0..4)
+    let maintainers: String = (0..4)
         .map(|at| format!("    - email: maintainer-{at}@charts.example\n      name: Maintainer {at}\n"))
         .collect();
     for at in 0..count {
@@ -160,7 +165,7 @@ fn index(dir: &Path, count: usize) -> anyhow::Result<&'static [&'static str]> {
             "    description: {}\n    digest: {at:064x}",
             "A chart that runs a part of the store. ".repeat(4)
         )?;
-        write!(text, "    keywords:\n{keywords}    maintainers:\n{people}")?;
+        write!(text, "    keywords:\n{keywords}    maintainers:\n{maintainers}")?;
         writeln!(
             text,
             "    urls:\n    - https://charts.example/{chart}-{version}.tgz\n    version: {version}"
@@ -173,11 +178,11 @@ fn index(dir: &Path, count: usize) -> anyhow::Result<&'static [&'static str]> {
 fn nodes(dir: &Path, count: usize) -> anyhow::Result<&'static [&'static str]> {
     let node = |at: usize| {
         let labels = json!({"kubernetes.io/hostname": format!("n{at}"), "kubernetes.io/os": "linux", "kubernetes.io/arch": "arm64"});
-        let room = json!({"cpu": "8", "memory": "16Gi", "pods": "110"});
+        let capacity = json!({"cpu": "8", "memory": "16Gi", "pods": "110"});
         let image = |number: usize| json!({"names": [format!("registry.example/app@sha256:{number:064x}")], "sizeBytes": at});
         let conditions =
             json!([{"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-01-31T10:00:00Z"}]);
-        let status = json!({"capacity": room, "allocatable": room, "conditions": conditions, "images": Vec::from_iter((0..10).map(image))});
+        let status = json!({"capacity": capacity, "allocatable": capacity, "conditions": conditions, "images": Vec::from_iter((0..10).map(image))});
         format!(
             "{:#}",
             json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{at}"), "labels": labels}, "status": status})

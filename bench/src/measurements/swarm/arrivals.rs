@@ -8,9 +8,9 @@ use anyhow::bail;
 use tokio::time::sleep;
 
 /// Interval at which completion is polled. Edges record their own arrival times, so it delays only the next step.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Timeout for all edges to arrive.
-const PATIENCE: Duration = Duration::from_secs(120);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Targets shared with all edges, and the times at which the edges reached them.
 #[derive(Debug, Default)]
@@ -28,13 +28,13 @@ pub(super) struct Arrivals {
 
 impl Arrivals {
     /// Sets the number of events at which edges record their arrival, and clears earlier arrivals.
-    pub(super) fn look_out_for(&self, events: u64) {
+    pub(super) fn set_target(&self, events: u64) {
         lock(&self.reached).clear();
         self.target.store(events, Ordering::Release);
     }
 
     /// Starts a reconnect round, in which edges count as in sync once they store `events` events.
-    pub(super) fn start_over(&self, events: u64) {
+    pub(super) fn start_round(&self, events: u64) {
         lock(&self.synced).clear();
         self.needed.store(events, Ordering::Release);
         self.round.fetch_add(1, Ordering::AcqRel);
@@ -83,10 +83,10 @@ async fn all<T: Copy>(instants: &Mutex<Vec<T>>, edges: usize, what: &str) -> any
         if arrived >= edges {
             return Ok(lock(instants).clone());
         }
-        if started.elapsed() > PATIENCE {
-            bail!("{arrived} of {edges} edges are {what} after {} s", PATIENCE.as_secs());
+        if started.elapsed() > ARRIVAL_TIMEOUT {
+            bail!("{arrived} of {edges} edges are {what} after {} s", ARRIVAL_TIMEOUT.as_secs());
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -99,17 +99,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_edge_counts_once_for_each_thing_that_is_looked_out_for() {
+    async fn edge_is_counted_once_per_target() {
         let arrivals = Arrivals::default();
         let mut first = 0;
         let mut second = 0;
-        arrivals.look_out_for(10);
+        arrivals.set_target(10);
         arrivals.note(&mut first, 9);
         arrivals.note(&mut first, 10);
         arrivals.note(&mut first, 11);
         arrivals.note(&mut second, 12);
         assert_eq!(arrivals.all_reached(2).await.expect("both").len(), 2);
-        arrivals.look_out_for(12);
+        arrivals.set_target(12);
         arrivals.note(&mut second, 12);
         assert_eq!(arrivals.all_reached(1).await.expect("the second").len(), 1, "the first holds 11 only");
     }

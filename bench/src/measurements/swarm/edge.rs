@@ -13,21 +13,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use driftless::daemon::join;
-use driftless::daemon::node::Node;
+use driftless::daemon::node::DaemonNode;
 use driftless::daemon::options::SCRUB_WITHIN;
 use driftless::identity::{
-    ALPN_SYNC, JoiningNode, NodeIdentity, PeerIdentity, Principal, QUIC_SERVER_NAME, Role, Token,
+    ALPN_SYNC, JoinToken, JoiningNode, NodeIdentity, NodeRole, PeerIdentity, Principal, QUIC_SERVER_NAME,
     quic_client_config,
 };
 use driftless_core::event::record::group::CheckedSignatures;
-use driftless_core::ids::Boot;
+use driftless_core::ids::WriterEpoch;
 use driftless_core::name::Scope;
 use driftless_core::owner::Commit as _;
-use driftless_core::replica::{Config, Replica};
+use driftless_core::replica::{Replica, ReplicaConfig};
 use driftless_core::store::{MemoryStore, Store};
 use driftless_core::testing::random::Random;
 use driftless_sync::proto::{EngineConfig, Interest, PeerInfo, PeerKind, PeerState};
-use driftless_sync::quic::{self, OUTGOING_FRAMES_MAX, Side};
+use driftless_sync::quic::{self, ConnectionSide, OUTGOING_FRAMES_MAX};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -35,32 +35,32 @@ use super::arrivals::Arrivals;
 use crate::rig::fleet::site;
 
 /// Timeout for a QUIC handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Initial reconnect back-off, which doubles up to `BACKOFF_MAX` as in a real node.
-pub(super) const PAUSE: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(20);
+pub(super) const BACKOFF: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(20);
 /// Maximum number of connection attempts before an edge gives up.
 const ATTEMPTS_MAX: u32 = 12;
 
 /// An enrolled edge's identity and QUIC endpoint, without a replica.
 #[derive(Clone)]
-pub(super) struct Member {
+pub(super) struct EdgeEndpoint {
     identity: Arc<NodeIdentity>,
     endpoint: quinn::Endpoint,
     config: quinn::ClientConfig,
 }
 
 /// A lightweight edge: its endpoint, sync engine and in-memory replica.
-pub(super) struct Edge {
-    pub(super) member: Member,
-    node: Node,
+pub(super) struct SwarmEdge {
+    pub(super) member: EdgeEndpoint,
+    node: DaemonNode,
     /// The last target at which this edge recorded its arrival.
     noted: u64,
 }
 
 /// How quickly an edge consumes incoming frames, to simulate slow and stuck peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Manner {
+pub(super) enum ConsumerSpeed {
     /// Processes every delivery immediately.
     Prompt,
     /// Sleeps this long after each delivery.
@@ -69,7 +69,7 @@ pub(super) enum Manner {
     Stuck,
 }
 
-impl Member {
+impl EdgeEndpoint {
     /// Enrols in the hub's fleet with a join token, storing keys and certificates under `dir`.
     pub(super) async fn join(
         number: usize,
@@ -78,7 +78,7 @@ impl Member {
         dir: &Path,
     ) -> anyhow::Result<Self> {
         let dir = dir.join(site(number));
-        let token = Token::parse(token)?;
+        let token = JoinToken::parse(token)?;
         let node = JoiningNode::begin(&dir)?;
         let identity = join(node, &token, &[hub.to_string()], "n1", Some(&site(number)), &[]).await?;
         let endpoint = quinn::Endpoint::client(SocketAddr::from((own_address(number)?, 0)))?;
@@ -92,12 +92,12 @@ impl Member {
         let mut random = Random::new(self.endpoint.local_addr()?.port().into());
         for attempt in 0..ATTEMPTS_MAX {
             let connecting = self.endpoint.connect_with(self.config.clone(), hub, QUIC_SERVER_NAME)?;
-            match timeout(HANDSHAKE, connecting).await {
+            match timeout(HANDSHAKE_TIMEOUT, connecting).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => last = Some(error.to_string()),
                 Err(_) => last = Some("no answer".to_owned()),
             }
-            let pause = (PAUSE * (1 << attempt.min(7))).min(PAUSE_MAX);
+            let pause = (BACKOFF * (1 << attempt.min(7))).min(BACKOFF_MAX);
             sleep(pause.mul_f64(0.5 + random.below(500) as f64 / 1e3)).await;
         }
         anyhow::bail!("{} could not connect: {last:?}", self.identity.display_name())
@@ -105,7 +105,7 @@ impl Member {
 
     /// Returns the engine's configuration: the edge's identity, and the scopes that `driftless edge` requests.
     fn engine(&self) -> anyhow::Result<EngineConfig> {
-        let Role::Edge { namespace, site, node, .. } = self.identity.role.clone() else {
+        let NodeRole::Edge { namespace, site, node, .. } = self.identity.role.clone() else {
             anyhow::bail!("expected the identity of an edge")
         };
         let scopes =
@@ -129,16 +129,16 @@ impl Member {
     }
 }
 
-impl Edge {
+impl SwarmEdge {
     /// Creates an edge with an empty replica.
-    pub(super) fn new(member: Member) -> anyhow::Result<Self> {
+    pub(super) fn new(member: EdgeEndpoint) -> anyhow::Result<Self> {
         let identity = &member.identity;
         // The edge never writes, so any writer epoch will do.
-        let boot = Boot::default();
+        let boot = WriterEpoch::default();
         let key = identity.key.signing_key().clone();
-        let config = Config { fleet: identity.fleet, key, boot };
+        let config = ReplicaConfig { fleet: identity.fleet, key, boot };
         let replica = Replica::open(Box::new(MemoryStore::new()) as Box<dyn Store>, config)?;
-        let node = Node::new(replica, member.engine()?, SCRUB_WITHIN, None);
+        let node = DaemonNode::new(replica, member.engine()?, SCRUB_WITHIN, None);
         Ok(Self { member, node, noted: 0 })
     }
 
@@ -152,7 +152,7 @@ impl Edge {
     pub(super) async fn session(
         &mut self,
         connection: &quinn::Connection,
-        manner: Manner,
+        speed: ConsumerSpeed,
         dialled: Instant,
         in_sync: &mut bool,
         arrivals: &Arrivals,
@@ -165,15 +165,15 @@ impl Edge {
         node.commit()?;
         let deliver = |frames: Vec<Vec<u8>>| {
             let going = node.frames(session, frames) && node.commit().is_ok();
-            if !*in_sync && is_in_sync(node) && arrivals.suffices(held(node)) {
+            if !*in_sync && is_in_sync(node) && arrivals.suffices(profile_events(node)) {
                 *in_sync = true;
                 arrivals.in_sync(dialled);
             }
-            arrivals.note(noted, held(node));
-            let pause = match manner {
-                Manner::Prompt => None,
-                Manner::Slow(pause) => Some(pause),
-                Manner::Stuck => (*in_sync).then_some(Duration::MAX),
+            arrivals.note(noted, profile_events(node));
+            let pause = match speed {
+                ConsumerSpeed::Prompt => None,
+                ConsumerSpeed::Slow(pause) => Some(pause),
+                ConsumerSpeed::Stuck => (*in_sync).then_some(Duration::MAX),
             };
             async move {
                 if let Some(pause) = pause {
@@ -182,7 +182,7 @@ impl Edge {
                 going
             }
         };
-        let ended = quic::run(connection, Side::Dialled, outgoing, deliver).await;
+        let ended = quic::run(connection, ConnectionSide::Dialled, outgoing, deliver).await;
         let silent_ms = u64::try_from(ended.silent.as_millis())?;
         self.node.closed(session, ended.reason, silent_ms);
         self.node.commit()?;
@@ -196,11 +196,11 @@ fn own_address(number: usize) -> anyhow::Result<Ipv4Addr> {
 }
 
 /// Returns whether both sides have compared all scopes, and this side has nothing left to send.
-fn is_in_sync(node: &Node) -> bool {
+fn is_in_sync(node: &DaemonNode) -> bool {
     node.engine.peers().iter().any(|peer| peer.state == PeerState::InSync)
 }
 
 /// Returns the number of profile events that the edge stores.
-fn held(node: &Node) -> u64 {
+fn profile_events(node: &DaemonNode) -> u64 {
     node.replica.vector(&Scope::profiles("default")).events()
 }

@@ -9,26 +9,26 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::arrivals::Arrivals;
-use super::edge::{Edge, Manner, Member, PAUSE};
+use super::edge::{BACKOFF, ConsumerSpeed, EdgeEndpoint, SwarmEdge};
 use super::milliseconds;
 use crate::report::samples::Samples;
-use crate::rig::fleet::Hub;
+use crate::rig::fleet::BenchHub;
 
 /// All edges of a scale test, connected or not.
-pub(super) struct Edges {
+pub(super) struct SwarmEdges {
     /// The disconnected edges.
-    away: Vec<Edge>,
-    sessions: JoinSet<anyhow::Result<Edge>>,
-    links: Arc<Links>,
+    disconnected: Vec<SwarmEdge>,
+    sessions: JoinSet<anyhow::Result<SwarmEdge>>,
+    links: Arc<SharedConnections>,
     arrivals: Arc<Arrivals>,
 }
 
 /// Connection state shared by the tasks of all edges.
 #[derive(Debug, Default)]
-struct Links(Mutex<Open>);
+struct SharedConnections(Mutex<ConnectionState>);
 
 #[derive(Debug, Default)]
-struct Open {
+struct ConnectionState {
     connections: Vec<quinn::Connection>,
     /// Number of connections that ended unexpectedly.
     lost: u64,
@@ -36,14 +36,14 @@ struct Open {
     leaving: bool,
 }
 
-impl Links {
-    fn open(&self) -> MutexGuard<'_, Open> {
+impl SharedConnections {
+    fn open(&self) -> MutexGuard<'_, ConnectionState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Timings of one round in which all edges connect and sync.
-pub(super) struct Came {
+pub(super) struct ConnectRound {
     /// Seconds from the first dial until the last edge was in sync.
     pub(super) last: f64,
     /// Milliseconds from dialling to in sync, for each edge.
@@ -52,26 +52,35 @@ pub(super) struct Came {
     pub(super) lost: u64,
 }
 
-impl Edges {
+impl SwarmEdges {
     /// Creates disconnected edges with empty replicas.
-    pub(super) fn new(members: Vec<Member>) -> anyhow::Result<Self> {
-        let away = members.into_iter().map(Edge::new).collect::<anyhow::Result<_>>()?;
-        Ok(Self { away, sessions: JoinSet::new(), links: Arc::default(), arrivals: Arc::default() })
+    pub(super) fn new(members: Vec<EdgeEndpoint>) -> anyhow::Result<Self> {
+        let away = members.into_iter().map(SwarmEdge::new).collect::<anyhow::Result<_>>()?;
+        Ok(Self {
+            disconnected: away,
+            sessions: JoinSet::new(),
+            links: Arc::default(),
+            arrivals: Arc::default(),
+        })
     }
 
     /// Removes and returns `edges` of the disconnected edges.
-    pub(super) fn part(&mut self, edges: usize) -> Vec<Edge> {
-        self.away.split_off(self.away.len() - edges)
+    pub(super) fn split_off(&mut self, edges: usize) -> Vec<SwarmEdge> {
+        self.disconnected.split_off(self.disconnected.len() - edges)
     }
 
     /// Connects all edges at random times within `ramp`, and waits until all are in sync. The hub must not be written
     /// to meanwhile.
-    pub(super) async fn come(&mut self, hub: &mut Hub, ramp: Duration) -> anyhow::Result<Came> {
-        self.arrivals.start_over(hub.events().await?);
+    pub(super) async fn connect_all(
+        &mut self,
+        hub: &mut BenchHub,
+        ramp: Duration,
+    ) -> anyhow::Result<ConnectRound> {
+        self.arrivals.start_round(hub.events().await?);
         let hub = hub.quic();
         let started = Instant::now();
-        let mut spread = Spread(SPREAD_SEED);
-        for mut edge in std::mem::take(&mut self.away) {
+        let mut spread = ConnectJitter(SPREAD_SEED);
+        for mut edge in std::mem::take(&mut self.disconnected) {
             let arrivals = Arc::clone(&self.arrivals);
             let links = Arc::clone(&self.links);
             let pause = ramp.mul_f64(spread.next());
@@ -84,7 +93,7 @@ impl Edges {
         }
         let synced = self.all_in_sync().await?;
         let last = synced.iter().map(|(_, at)| *at).max().unwrap_or(started);
-        Ok(Came {
+        Ok(ConnectRound {
             last: last.saturating_duration_since(started).as_secs_f64(),
             each: synced.into_iter().map(|(dialled, at)| milliseconds(dialled, at)).collect(),
             lost: self.lost(),
@@ -93,13 +102,13 @@ impl Edges {
 
     /// Gives all disconnected edges one shared cache of verified signatures.
     pub(super) fn share_checked(&mut self, checked: &CheckedSignatures) {
-        self.away.iter_mut().for_each(|edge| edge.share_checked(checked.clone()));
+        self.disconnected.iter_mut().for_each(|edge| edge.share_checked(checked.clone()));
     }
 
     /// Starts a new round, in which every edge is expected to lose its connection and resync with a hub that has
     /// `events` events.
-    pub(super) fn expect_again(&self, events: u64) {
-        self.arrivals.start_over(events);
+    pub(super) fn expect_reconnect(&self, events: u64) {
+        self.arrivals.start_round(events);
     }
 
     /// Waits until all edges are in sync, and returns when each dialled and when it was in sync.
@@ -113,7 +122,7 @@ impl Edges {
     }
 
     /// Closes every connection and waits for the sessions to end.
-    pub(super) async fn leave(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn disconnect_all(&mut self) -> anyhow::Result<()> {
         let connections = {
             let mut open = self.links.open();
             open.leaving = true;
@@ -121,15 +130,15 @@ impl Edges {
         };
         connections.iter().for_each(|connection| connection.close(0u32.into(), b"the link is gone"));
         while let Some(left) = self.sessions.join_next().await {
-            self.away.push(left??);
+            self.disconnected.push(left??);
         }
-        *self.links.open() = Open::default();
+        *self.links.open() = ConnectionState::default();
         Ok(())
     }
 
     /// Sets the number of profile events at which edges record their arrival.
-    pub(super) fn look_out_for(&self, events: u64) {
-        self.arrivals.look_out_for(events);
+    pub(super) fn set_target(&self, events: u64) {
+        self.arrivals.set_target(events);
     }
 
     /// Waits until all connected edges have reached the target, and returns when each did.
@@ -140,10 +149,10 @@ impl Edges {
 
 /// Keeps an edge connected, reconnecting as a node does, until `disconnect_all` is called.
 async fn keep_link(
-    edge: &mut Edge,
+    edge: &mut SwarmEdge,
     hub: SocketAddr,
     dialled: Instant,
-    links: &Links,
+    links: &SharedConnections,
     arrivals: &Arrivals,
 ) -> anyhow::Result<()> {
     let mut was_in_sync = false;
@@ -158,7 +167,7 @@ async fn keep_link(
             }
             open.connections.push(connection.clone());
         }
-        edge.session(&connection, Manner::Prompt, dialled, &mut was_in_sync, arrivals).await?;
+        edge.session(&connection, ConsumerSpeed::Prompt, dialled, &mut was_in_sync, arrivals).await?;
         {
             let mut open = links.open();
             if open.leaving {
@@ -166,7 +175,7 @@ async fn keep_link(
             }
             open.lost += 1;
         }
-        sleep(PAUSE).await;
+        sleep(BACKOFF).await;
     }
 }
 
@@ -174,9 +183,9 @@ async fn keep_link(
 const SPREAD_SEED: u64 = 0x5eed;
 
 /// SplitMix64 generator for independent, uniformly distributed connection times.
-struct Spread(u64);
+struct ConnectJitter(u64);
 
-impl Spread {
+impl ConnectJitter {
     /// Returns a number between 0 and 1.
     fn next(&mut self) -> f64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);

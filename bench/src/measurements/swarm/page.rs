@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::edges::Edges;
+use super::edges::SwarmEdges;
 use super::watchers::fleet;
-use super::{FILES_BESIDES, KIB, files_suffice};
-use crate::options::Options;
+use super::{EXTRA_FILES, KIB, check_file_limit};
+use crate::options::BenchOptions;
 use crate::report::Section;
 use crate::report::samples::Samples;
-use crate::rig::fleet::{Hub, Process, site};
-use crate::rig::operator::Operator;
+use crate::rig::fleet::{BenchHub, JsonLinesChild, site};
+use crate::rig::operator::AdminClient;
 use crate::rig::prober::Prober;
 use crate::rig::process::{cpu_seconds, resident};
 
@@ -31,7 +31,7 @@ const FILTER_EVERY: Duration = Duration::from_millis(50);
 const RAMP: Duration = Duration::from_secs(6);
 const WATCHED_SECONDS: usize = 10;
 
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let edges = options.edges.unwrap_or(options.size(10, 1_000)).max(1);
     let about = format!(
         "a hub with {} sites, of which {edges} reconnect within {} s; headless Chromium through `driftless ui`; all on one machine",
@@ -43,18 +43,24 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
         eprintln!("skipped: run this in the repository, after .ci/page has installed its tools");
         return Ok(section);
     }
-    files_suffice(edges + FILES_BESIDES)?;
+    check_file_limit(edges + EXTRA_FILES)?;
     tokio::runtime::Runtime::new()?.block_on(async {
         let [hub_dir, edge_dir] = [options.scratch()?, options.edge_scratch()?];
         let (mut hub, mut edges) = fleet(edges, 10 * edges, hub_dir.path(), edge_dir.path()).await?;
         let mut browser =
-            Process::of(Command::new("node").arg(SCRIPT).arg(options.program()?).arg(hub_dir.path()))?;
-        order(&mut browser, "ready").await?;
+            JsonLinesChild::of(Command::new("node").arg(SCRIPT).arg(options.program()?).arg(hub_dir.path()))?;
+        send_command(&mut browser, "ready").await?;
         storms(&mut section, &mut browser, (&mut hub, &mut edges), hub_dir.path(), options.rounds()).await?;
-        crowd(&mut section, &mut browser, hub.pid()?, &Operator::at(hub_dir.path())?, options.size(5, 50))
-            .await?;
+        many_tabs(
+            &mut section,
+            &mut browser,
+            hub.pid()?,
+            &AdminClient::at(hub_dir.path())?,
+            options.size(5, 50),
+        )
+        .await?;
         browser.stop().await?;
-        edges.leave().await?;
+        edges.disconnect_all().await?;
         hub.stop().await
     })?;
     Ok(section)
@@ -63,22 +69,22 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
 /// In each of several reconnect storms, loads the web UI and changes a site, while an API client runs filter queries.
 async fn storms(
     section: &mut Section,
-    browser: &mut Process,
-    (hub, edges): (&mut Hub, &mut Edges),
+    browser: &mut JsonLinesChild,
+    (hub, edges): (&mut BenchHub, &mut SwarmEdges),
     dir: &Path,
     rounds: usize,
 ) -> anyhow::Result<()> {
     let mut visits = vec![];
     let mut filters = vec![];
     for _ in 0..rounds {
-        edges.leave().await?;
+        edges.disconnect_all().await?;
         let prober = Prober::of(
             dir,
             FILTERS.map(|filter| format!("/v1/sites?limit=50&{filter}")).into(),
             FILTER_EVERY,
         )
         .await?;
-        visits.push(tokio::try_join!(edges.come(hub, RAMP), order(browser, "visit"))?.1);
+        visits.push(tokio::try_join!(edges.connect_all(hub, RAMP), send_command(browser, "visit"))?.1);
         filters.push(prober.stop().await?);
     }
     for (what, field, unit) in [
@@ -89,23 +95,23 @@ async fn storms(
         let samples: Option<Samples> = visits.iter().map(|visit| visit[field].as_f64()).collect();
         section.rounds(what, &samples.context(field)?, unit);
     }
-    section.spread("a filter, at a client of the API", &filters.iter().collect(), "ms");
+    section.distribution("a filter, at a client of the API", &filters.iter().collect(), "ms");
     Ok(())
 }
 
 /// Measures the hub's CPU, memory and request rate while many browser tabs have the web UI open.
-async fn crowd(
+async fn many_tabs(
     section: &mut Section,
-    browser: &mut Process,
+    browser: &mut JsonLinesChild,
     pid: u32,
-    operator: &Operator,
+    operator: &AdminClient,
     pages: usize,
 ) -> anyhow::Result<()> {
     let memory = || anyhow::Ok(resident(pid)?.total as f64 / KIB / KIB);
     section.figure("hub memory before the pages", memory()?, "MiB");
-    let findings = order(browser, &format!("open {pages}")).await?["findings"].take();
+    let findings = send_command(browser, &format!("open {pages}")).await?["findings"].take();
     for (what, changes) in [("an idle fleet", false), ("a change each second", true)] {
-        order(browser, "seen").await?;
+        send_command(browser, "seen").await?;
         let begun = Instant::now();
         let cpu = cpu_seconds(pid)?;
         for second in 0..WATCHED_SECONDS {
@@ -126,7 +132,7 @@ async fn crowd(
             "% of a core",
         );
         section.figure(format!("{what}, hub memory"), memory()?, "MiB");
-        let seen = order(browser, "seen").await?;
+        let seen = send_command(browser, "seen").await?;
         section.figure(
             format!("{what}, requests in {WATCHED_SECONDS} s"),
             seen["requests"].as_f64().context("requests")?,
@@ -139,7 +145,7 @@ async fn crowd(
     Ok(())
 }
 
-async fn order(browser: &mut Process, line: &str) -> anyhow::Result<Value> {
-    browser.say(line).await?;
+async fn send_command(browser: &mut JsonLinesChild, line: &str) -> anyhow::Result<Value> {
+    browser.send_line(line).await?;
     browser.reply().await
 }

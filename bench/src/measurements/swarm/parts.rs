@@ -16,13 +16,13 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::task::JoinSet;
 
-use super::edge::Member;
-use crate::rig::ask::{ANY, answer};
-use crate::rig::fleet::{Process, site};
+use super::edge::EdgeEndpoint;
+use crate::rig::common::{ANY, print_reply};
+use crate::rig::fleet::{JsonLinesChild, site};
 use crate::rig::process::resident;
 
 /// Bytes that each side sends to open a stream at both ends, about the size of a sync handshake.
-const GREETING: [u8; 64] = [0x5a; 64];
+const HANDSHAKE_BYTES: [u8; 64] = [0x5a; 64];
 /// Typical size of QUIC transport parameters.
 const PARAMETERS_BYTES: usize = 64;
 /// Maximum number of message flights in a TLS handshake.
@@ -30,7 +30,7 @@ const FLIGHTS_MAX: usize = 16;
 
 /// Heap and stack bytes for the server side of one connection, by protocol layer.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Parts {
+pub(super) struct ConnectionMemory {
     pub(super) tls: f64,
     /// QUIC, including its TLS state.
     pub(super) quic: f64,
@@ -38,32 +38,32 @@ pub(super) struct Parts {
 
 /// Measures TLS and QUIC memory per connection, using the identities of a stopped hub and its edges.
 pub(super) async fn measure(
-    members: &[Member],
+    members: &[EdgeEndpoint],
     hub_dir: &Path,
     edges_dir: &Path,
-    calm: Duration,
-) -> anyhow::Result<Parts> {
+    cooldown: Duration,
+) -> anyhow::Result<ConnectionMemory> {
     let count = members.len() as f64;
     // The child expects both identities below one directory.
     let pair = tempfile::tempdir()?;
     std::os::unix::fs::symlink(hub_dir, pair.path().join("hub"))?;
     std::os::unix::fs::symlink(edges_dir.join(site(0)), pair.path().join("edge"))?;
-    let mut tls = Process::start(&["tls", &members.len().to_string()], pair.path())?;
+    let mut tls = JsonLinesChild::start(&["tls", &members.len().to_string()], pair.path())?;
     let found = tls.reply().await?;
     let tls_bytes = found["bytes"].as_f64().context("bytes")? / count;
     tls.stop().await?;
 
-    let mut bare = Process::start(&["quic"], hub_dir)?;
+    let mut bare = JsonLinesChild::start(&["quic"], hub_dir)?;
     let address: SocketAddr = bare.reply().await?["quic"].as_str().context("an address")?.parse()?;
-    let before = resident(bare.pid()?)?.own as f64;
+    let before = resident(bare.pid()?)?.anonymous as f64;
     let mut connecting = JoinSet::new();
     for member in members {
         let member = member.clone();
         connecting.spawn(async move {
             let connection = member.connect(address).await?;
             let (mut send, mut receive) = connection.open_bi().await?;
-            send.write_all(&GREETING).await?;
-            receive.read_exact(&mut [0; GREETING.len()]).await?;
+            send.write_all(&HANDSHAKE_BYTES).await?;
+            receive.read_exact(&mut [0; HANDSHAKE_BYTES.len()]).await?;
             anyhow::Ok((connection, send, receive))
         });
     }
@@ -71,11 +71,11 @@ pub(super) async fn measure(
     while let Some(connected) = connecting.join_next().await {
         open.push(connected??);
     }
-    tokio::time::sleep(calm).await;
-    let after = resident(bare.pid()?)?.own as f64;
+    tokio::time::sleep(cooldown).await;
+    let after = resident(bare.pid()?)?.anonymous as f64;
     drop(open);
     bare.stop().await?;
-    Ok(Parts { tls: tls_bytes, quic: (after - before) / count })
+    Ok(ConnectionMemory { tls: tls_bytes, quic: (after - before) / count })
 }
 
 /// Runs the child process that accepts QUIC connections and keeps them open and idle.
@@ -83,7 +83,7 @@ pub(crate) async fn accept(dir: &Path) -> anyhow::Result<()> {
     let identity = NodeIdentity::load(dir)?;
     let config = quic::server_config(quic_server_config(&identity)?)?;
     let endpoint = quinn::Endpoint::server(config, ANY)?;
-    answer(json!({"quic": endpoint.local_addr()?.to_string()})).await?;
+    print_reply(json!({"quic": endpoint.local_addr()?.to_string()})).await?;
     let mut connections = JoinSet::new();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     loop {
@@ -92,8 +92,8 @@ pub(crate) async fn accept(dir: &Path) -> anyhow::Result<()> {
                 connections.spawn(async move {
                     let connection = incoming.await?;
                     let (mut send, mut receive) = connection.accept_bi().await?;
-                    receive.read_exact(&mut [0; GREETING.len()]).await?;
-                    send.write_all(&GREETING).await?;
+                    receive.read_exact(&mut [0; HANDSHAKE_BYTES.len()]).await?;
+                    send.write_all(&HANDSHAKE_BYTES).await?;
                     // The read returns when the peer is gone.
                     let _ = receive.read(&mut [0]).await;
                     anyhow::Ok(())
@@ -116,19 +116,22 @@ pub(crate) fn handshakes(count: usize, dir: &Path) -> anyhow::Result<Value> {
     // Exclude the first handshake, which fills shared caches.
     let mut kept = vec![handshake(&client, &server)?];
     kept.reserve(count);
-    let before = resident(std::process::id())?.own;
+    let before = resident(std::process::id())?.anonymous;
     for _ in 0..count {
         kept.push(handshake(&client, &server)?);
     }
-    let bytes = resident(std::process::id())?.own - before;
+    let bytes = resident(std::process::id())?.anonymous - before;
     ensure!(kept.len() == count + 1, "all connections must stay alive until their memory is measured");
     Ok(json!({"bytes": bytes}))
 }
 
 /// State that a QUIC server retains after a handshake: the TLS connection and the packet keys.
-type Kept = (ServerConnection, Option<KeyChange>);
+type ServerHandshakeState = (ServerConnection, Option<KeyChange>);
 
-fn handshake(client: &Arc<rustls::ClientConfig>, server: &Arc<rustls::ServerConfig>) -> anyhow::Result<Kept> {
+fn handshake(
+    client: &Arc<rustls::ClientConfig>,
+    server: &Arc<rustls::ServerConfig>,
+) -> anyhow::Result<ServerHandshakeState> {
     let parameters = || vec![0x5a; PARAMETERS_BYTES];
     let name = rustls::pki_types::ServerName::try_from(QUIC_SERVER_NAME)?;
     let mut client = ClientConnection::new(Arc::clone(client), Version::V1, name, parameters())?;
@@ -136,12 +139,12 @@ fn handshake(client: &Arc<rustls::ClientConfig>, server: &Arc<rustls::ServerConf
     let mut keys = None;
     for _ in 0..FLIGHTS_MAX {
         // Data under one key must precede data under the next key.
-        let mut said = vec![];
-        client.write_hs(&mut said);
-        server.read_hs(&said)?;
-        said.clear();
-        keys = server.write_hs(&mut said).or(keys);
-        client.read_hs(&said)?;
+        let mut flight = vec![];
+        client.write_hs(&mut flight);
+        server.read_hs(&flight)?;
+        flight.clear();
+        keys = server.write_hs(&mut flight).or(keys);
+        client.read_hs(&flight)?;
         if !server.is_handshaking() && !client.is_handshaking() {
             return Ok((server, keys));
         }

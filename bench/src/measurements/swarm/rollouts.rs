@@ -6,22 +6,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use driftless::api::Backend;
-use driftless::cli::client::Ask;
+use driftless::cli::client::ClientRequest;
 use driftless::daemon::{Daemon, EdgeOptions, start_edge};
 use driftless_core::resolve::revision;
 use driftless_core::store::StoreEngine;
-use driftless_fleet::rollout::Phase;
-use driftless_fleet::rollout::simulation::Scenario;
+use driftless_fleet::rollout::RolloutPhase;
+use driftless_fleet::rollout::simulation::RolloutScenario;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{FILES_BESIDES, JOINS_AT_A_TIME, files_suffice};
-use crate::options::Options;
+use super::{EXTRA_FILES, JOINS_AT_A_TIME, check_file_limit};
+use crate::options::BenchOptions;
 use crate::report::Section;
-use crate::rig::ask::edge_options;
+use crate::rig::common::edge_options;
 use crate::rig::fleet::{HubProgram, site};
-use crate::rig::operator::Operator;
+use crate::rig::operator::AdminClient;
 use crate::rig::process::cpu_seconds;
 
 /// `--on-change` hook that fails for the release `bad`, leaving a file `tried` behind.
@@ -29,14 +29,14 @@ const HOOK: &str =
     r#"cd "$DRIFTLESS_CONFIG_DIR"; . ./config.env; [ $CONFIG_RELEASE != bad ] || { : > tried; exit 1; }"#;
 /// File descriptors per edge: sockets, store, and the hook's pipes.
 const FILES_PER_EDGE: usize = 12;
-const PATIENCE: Duration = Duration::from_secs(180);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for the hubs to learn which edges are connected.
-const CALM: Duration = Duration::from_secs(4);
+const PRESENCE_DELAY: Duration = Duration::from_secs(4);
 
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let edges = options.edges.unwrap_or(options.size(40, 1_000)).max(40);
-    files_suffice(edges * FILES_PER_EDGE + FILES_BESIDES)?;
+    check_file_limit(edges * FILES_PER_EDGE + EXTRA_FILES)?;
     let about = format!(
         "{edges} whole edges in one process, with stores, files and a shell command; a tenth is dark; three hubs in processes of their own; waves of 10 %, 50 % and 100 %"
     );
@@ -50,9 +50,9 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
 
 fn simulated(section: &mut Section, sites: usize) -> anyhow::Result<()> {
     for (budget, phase, at_target) in
-        [(sites * 6 / 1_000, Phase::Undone, 0), (sites * 6 / 100, Phase::Finished, sites)]
+        [(sites * 6 / 1_000, RolloutPhase::Undone, 0), (sites * 6 / 100, RolloutPhase::Finished, sites)]
     {
-        let outcome = Scenario::troubled(sites, budget).run(1)?;
+        let outcome = RolloutScenario::troubled(sites, budget).run(1)?;
         let what = format!("{sites} simulated sites, {budget} may fail");
         for (name, count) in [
             ("most failed sites with which a hub went on", outcome.failed_before_step),
@@ -72,32 +72,34 @@ fn simulated(section: &mut Section, sites: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn real(section: &mut Section, options: &Options, count: usize) -> anyhow::Result<()> {
+async fn real(section: &mut Section, options: &BenchOptions, count: usize) -> anyhow::Result<()> {
     let dirs = [options.scratch()?, options.edge_scratch()?];
-    let mut fleet = Fleet::start(options, dirs.each_ref().map(|dir| dir.path().to_owned())).await?;
+    let mut fleet = RolloutFleet::start(options, dirs.each_ref().map(|dir| dir.path().to_owned())).await?;
     fleet.add(0..count).await?;
-    fleet.runs("first").await?;
-    fleet.counted(count).await?;
+    fleet.wait_for_release("first").await?;
+    fleet.wait_for_reports(count).await?;
     fleet.remove(count / 10).await?;
 
     let begun = fleet.roll_out(0, "calm").await?;
     let cpu = fleet.cpu_seconds()?;
-    fleet.runs("calm").await?;
+    fleet.wait_for_release("calm").await?;
     section.figure("a good change, until all reachable edges run it", begun.elapsed().as_secs_f64(), "s");
     for ((now, before), whose) in fleet.cpu_seconds()?.into_iter().zip(cpu).zip(["hubs", "edges"]) {
         section.figure(format!("a good change, CPU of all {whose} meanwhile"), now - before, "s");
     }
-    fleet.shows("calm", |progress| progress["phase"] == "Finished").await?;
+    fleet.wait_for_rollout("calm", |progress| progress["phase"] == "Finished").await?;
 
     let begun = fleet.roll_out(0, "bad").await?;
     let is_back = |sites: &Value| sites["updating"] == 0 && sites["failed"] == 0 && sites["updated"] != 0;
-    fleet.shows("bad", |progress| progress["phase"] == "Undone" && is_back(&progress["sites"])).await?;
+    fleet
+        .wait_for_rollout("bad", |progress| progress["phase"] == "Undone" && is_back(&progress["sites"]))
+        .await?;
     section.figure(
         "a bad change, from its start until its sites are back",
         begun.elapsed().as_secs_f64(),
         "s",
     );
-    sleep(CALM).await;
+    sleep(PRESENCE_DELAY).await;
     let tried =
         (0..count).filter(|number| fleet.edge_dir.join(site(*number)).join("files/tried").exists()).count();
     section.figure("a bad change, edges that tried it", tried as f64, "");
@@ -108,7 +110,7 @@ async fn real(section: &mut Section, options: &Options, count: usize) -> anyhow:
         [(2, "second", "a coordinator without edges"), (1, "third", "a coordinator with half of the edges")]
     {
         let begun = fleet.roll_out(hub, release).await?;
-        fleet.shows(release, |progress| progress["wave"] != "").await?;
+        fleet.wait_for_rollout(release, |progress| progress["wave"] != "").await?;
         // Dropping a program kills it with SIGKILL.
         fleet.hubs.truncate(hub);
         fleet
@@ -117,17 +119,17 @@ async fn real(section: &mut Section, options: &Options, count: usize) -> anyhow:
             .await?;
         fleet.remove(churn).await?;
         fleet.add(count + hub * churn..count + (hub + 1) * churn).await?;
-        fleet.runs(release).await?;
+        fleet.wait_for_release(release).await?;
         section.figure(
             format!("a good change, {} edges join or leave, {what} is killed", 2 * churn),
             begun.elapsed().as_secs_f64(),
             "s",
         );
-        fleet.shows(release, |progress| progress["phase"] == "Finished").await?;
+        fleet.wait_for_rollout(release, |progress| progress["phase"] == "Finished").await?;
     }
-    let dark = std::mem::take(&mut fleet.dark);
+    let dark = std::mem::take(&mut fleet.offline);
     fleet.add(dark.into_iter()).await?;
-    fleet.runs("third").await?;
+    fleet.wait_for_release("third").await?;
     section.figure(
         "edges that run the last change after the dark ones returned",
         fleet.edges.len() as f64,
@@ -136,18 +138,18 @@ async fn real(section: &mut Section, options: &Options, count: usize) -> anyhow:
     fleet.remove(fleet.edges.len()).await
 }
 
-struct Fleet {
+struct RolloutFleet {
     hubs: Vec<HubProgram>,
     edges: Vec<(usize, Daemon)>,
     /// Numbers of the edges that have been stopped.
-    dark: Vec<usize>,
+    offline: Vec<usize>,
     edge_dir: PathBuf,
     store: Option<StoreEngine>,
 }
 
-impl Fleet {
-    async fn start(options: &Options, [hub_dir, edge_dir]: [PathBuf; 2]) -> anyhow::Result<Self> {
-        let mut fleet = Self { hubs: vec![], edges: vec![], dark: vec![], edge_dir, store: options.store };
+impl RolloutFleet {
+    async fn start(options: &BenchOptions, [hub_dir, edge_dir]: [PathBuf; 2]) -> anyhow::Result<Self> {
+        let mut fleet = Self { hubs: vec![], edges: vec![], offline: vec![], edge_dir, store: options.store };
         for number in 0..3 {
             let join =
                 if number == 0 { None } else { Some(fleet.operator().token(json!({"role": "hub"})).await?) };
@@ -158,11 +160,11 @@ impl Fleet {
         let mut spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"release": "first"}});
         spec["revision"] = json!(revision(&spec));
         fleet.operator().create("profiles", "base", spec).await?;
-        sleep(CALM).await;
+        sleep(PRESENCE_DELAY).await;
         Ok(fleet)
     }
 
-    fn operator(&self) -> &Operator {
+    fn operator(&self) -> &AdminClient {
         &self.hubs[0].operator
     }
 
@@ -201,7 +203,7 @@ impl Fleet {
     async fn remove(&mut self, count: usize) -> anyhow::Result<()> {
         let mut stopping = JoinSet::new();
         for (number, edge) in self.edges.drain(..count) {
-            self.dark.push(number);
+            self.offline.push(number);
             stopping.spawn(edge.stop());
         }
         Ok(stopping.join_all().await.into_iter().collect::<Result<(), _>>()?)
@@ -209,7 +211,7 @@ impl Fleet {
 
     /// Edits the pinned profile at hub `hub`, and starts a rollout coordinated by it. Returns the time of the edit.
     async fn roll_out(&self, hub: usize, release: &str) -> anyhow::Result<Instant> {
-        sleep(CALM).await;
+        sleep(PRESENCE_DELAY).await;
         let begun = Instant::now();
         let operator = &self.hubs[hub].operator;
         operator.patch("profiles/base", &json!({"spec": {"values": {"release": release}}})).await?;
@@ -221,13 +223,13 @@ impl Fleet {
     }
 
     /// Waits until every running edge has this release as its active configuration.
-    async fn runs(&self, release: &str) -> anyhow::Result<()> {
+    async fn wait_for_release(&self, release: &str) -> anyhow::Result<()> {
         for (number, edge) in &self.edges {
             let mut active = Backend::active(edge.runtime()).context("an edge has a configuration")?;
             let arrived = active.wait_for(|active| {
                 active.as_ref().is_some_and(|active| active["values"]["release"] == release)
             });
-            tokio::time::timeout(PATIENCE, arrived)
+            tokio::time::timeout(WAIT_TIMEOUT, arrived)
                 .await
                 .with_context(|| format!("{} does not run {release}", site(*number)))??;
         }
@@ -235,23 +237,27 @@ impl Fleet {
     }
 
     /// Waits until the first hub has a compliant status report from all `sites` sites.
-    async fn counted(&self, sites: usize) -> anyhow::Result<()> {
-        self.answers("/v1/status", |status| status["drift"]["Compliant"] == sites).await
+    async fn wait_for_reports(&self, sites: usize) -> anyhow::Result<()> {
+        self.poll_until("/v1/status", |status| status["drift"]["Compliant"] == sites).await
     }
 
-    async fn shows(&self, rollout: &str, is_so: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
-        self.answers(&format!("/v1/rollouts/default/{rollout}"), is_so).await
+    async fn wait_for_rollout(
+        &self,
+        rollout: &str,
+        condition: impl Fn(&Value) -> bool,
+    ) -> anyhow::Result<()> {
+        self.poll_until(&format!("/v1/rollouts/default/{rollout}"), condition).await
     }
 
-    async fn answers(&self, path: &str, is_so: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+    async fn poll_until(&self, path: &str, condition: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
         let begun = Instant::now();
         loop {
-            let answer = self.operator().client.json(Ask::get(path)).await;
-            if answer.as_ref().is_ok_and(&is_so) {
+            let answer = self.operator().client.json(ClientRequest::get(path)).await;
+            if answer.as_ref().is_ok_and(&condition) {
                 return Ok(());
             }
-            ensure!(begun.elapsed() < PATIENCE, "{path} still answers {answer:?}");
-            sleep(LOOK_EVERY).await;
+            ensure!(begun.elapsed() < WAIT_TIMEOUT, "{path} still answers {answer:?}");
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -6,17 +6,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use driftless::cli::client::Ask;
+use driftless::cli::client::ClientRequest;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::edges::Edges;
-use super::{FILES_BESIDES, KIB, files_suffice, join};
-use crate::options::Options;
+use super::edges::SwarmEdges;
+use super::{EXTRA_FILES, KIB, check_file_limit, join};
+use crate::options::BenchOptions;
 use crate::report::Section;
-use crate::rig::fleet::{Hub, site};
-use crate::rig::operator::{Operator, RESOURCES};
+use crate::rig::fleet::{BenchHub, site};
+use crate::rig::operator::{AdminClient, RESOURCES};
 use crate::rig::prober::Prober;
 use crate::rig::process::{cpu_seconds, resident};
 
@@ -26,35 +26,35 @@ const READ_EVERY: Duration = Duration::from_millis(5);
 /// Interval between changes.
 const CHANGE_EVERY: Duration = Duration::from_millis(250);
 /// Time for a hub to publish every change in site connectivity to its watchers.
-const CALM: Duration = Duration::from_secs(3);
+const PRESENCE_DELAY: Duration = Duration::from_secs(3);
 /// Interval between the connection attempts of consecutive edges.
 const RAMP_PER_EDGE: Duration = Duration::from_millis(6);
 
 /// Measures fleets of two sizes, or of the size given with `--edges`.
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let about = format!(
         "{WATCHERS} watchers of all sites and 200 reads of single sites a second, at a hub in its own process; half of the sites are connected over QUIC"
     );
     let mut section = Section::new("watchers", about);
     for edges in options.edges.map_or(options.size(vec![10], vec![1_000, 5_000]), |edges| vec![edges.max(1)])
     {
-        files_suffice(edges + WATCHERS + FILES_BESIDES)?;
+        check_file_limit(edges + WATCHERS + EXTRA_FILES)?;
         tokio::runtime::Runtime::new()?.block_on(run(&mut section, options, edges))?;
     }
     Ok(section)
 }
 
-async fn run(section: &mut Section, options: &Options, connected: usize) -> anyhow::Result<()> {
+async fn run(section: &mut Section, options: &BenchOptions, connected: usize) -> anyhow::Result<()> {
     let sites = 2 * connected;
     let hub_dir = options.scratch()?;
     let edge_dir = options.edge_scratch()?;
     let (hub, mut edges) = fleet(connected, sites, hub_dir.path(), edge_dir.path()).await?;
-    let operator = Operator::at(hub_dir.path())?;
+    let operator = AdminClient::at(hub_dir.path())?;
     let events = Arc::new(AtomicU64::new(0));
     let mut watchers = watch(&operator, &events).await?;
     let paths = (0..sites).map(|number| format!("{RESOURCES}/sites/{}", site(number))).collect();
     let prober = Prober::of(hub_dir.path(), paths, READ_EVERY).await?;
-    let idle = options.size(CALM, Duration::from_secs(15));
+    let idle = options.size(PRESENCE_DELAY, Duration::from_secs(15));
     let cpu = cpu_seconds(hub.pid()?)?;
     sleep(idle).await;
     let cpu = cpu_seconds(hub.pid()?)? - cpu;
@@ -65,13 +65,13 @@ async fn run(section: &mut Section, options: &Options, connected: usize) -> anyh
         operator.patch(&format!("sites/{}", site(change * sites / changes)), &label).await?;
         sleep(CHANGE_EVERY).await;
     }
-    sleep(CALM).await;
+    sleep(PRESENCE_DELAY).await;
     let reads = prober.stop().await?;
     if let Some(ended) = watchers.try_join_next() {
         ended??;
     }
     let what = format!("{sites} sites");
-    section.spread(&format!("{what}, a read"), &reads, "ms");
+    section.distribution(&format!("{what}, a read"), &reads, "ms");
     section.figure(
         format!("{what}, hub memory, resident"),
         resident(hub.pid()?)?.total as f64 / KIB / KIB,
@@ -85,7 +85,7 @@ async fn run(section: &mut Section, options: &Options, connected: usize) -> anyh
         section.fail(format!("{what}: watchers got events without a change, or missed changes"));
     }
     watchers.shutdown().await;
-    edges.leave().await?;
+    edges.disconnect_all().await?;
     hub.stop().await
 }
 
@@ -95,12 +95,12 @@ pub(super) async fn fleet(
     sites: usize,
     hub_dir: &Path,
     edge_dir: &Path,
-) -> anyhow::Result<(Hub, Edges)> {
-    let mut hub = Hub::start(hub_dir).await?;
-    let operator = Operator::at(hub_dir)?;
+) -> anyhow::Result<(BenchHub, SwarmEdges)> {
+    let mut hub = BenchHub::start(hub_dir).await?;
+    let operator = AdminClient::at(hub_dir)?;
     let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"pos": {"replicas": 2}}});
     operator.create("profiles", "base", spec).await?;
-    let mut edges = Edges::new(join(&mut hub, connected, edge_dir).await?)?;
+    let mut edges = SwarmEdges::new(join(&mut hub, connected, edge_dir).await?)?;
     for number in connected..sites {
         let labels = json!({"class": "store", "lane": (number % 7).to_string()});
         operator
@@ -109,20 +109,23 @@ pub(super) async fn fleet(
     }
     // Restart the hub, so that memory used for enrolment is not measured.
     hub.stop().await?;
-    let mut hub = Hub::start(hub_dir).await?;
-    edges.come(&mut hub, RAMP_PER_EDGE * u32::try_from(connected)?).await?;
-    sleep(CALM).await;
+    let mut hub = BenchHub::start(hub_dir).await?;
+    edges.connect_all(&mut hub, RAMP_PER_EDGE * u32::try_from(connected)?).await?;
+    sleep(PRESENCE_DELAY).await;
     Ok((hub, edges))
 }
 
 /// Starts the watchers. Each adds its events to `events`, and ends only on error.
-async fn watch(operator: &Operator, events: &Arc<AtomicU64>) -> anyhow::Result<JoinSet<anyhow::Result<()>>> {
+async fn watch(
+    operator: &AdminClient,
+    events: &Arc<AtomicU64>,
+) -> anyhow::Result<JoinSet<anyhow::Result<()>>> {
     let list = operator.get("sites").await?;
     let version = list["metadata"]["resourceVersion"].as_str().context("the version of a list")?;
     let path = format!("{RESOURCES}/sites?watch=true&resourceVersion={version}");
     let mut watchers = JoinSet::new();
     for _ in 0..WATCHERS {
-        let mut lines = operator.client.lines(Ask::get(&path)).await?;
+        let mut lines = operator.client.lines(ClientRequest::get(&path)).await?;
         let events = Arc::clone(events);
         watchers.spawn(async move {
             loop {

@@ -6,35 +6,35 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use driftless::cli::client::Ask;
+use driftless::cli::client::ClientRequest;
 use driftless::content::Digest;
-use driftless::daemon::{Daemon, Extras, HubOptions, start_edge_with, start_hub_with};
+use driftless::daemon::{Daemon, ExtraOptions, HubOptions, start_edge_with, start_hub_with};
 use driftless_core::testing::random::Random;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::Section;
 use crate::report::samples::Samples;
-use crate::rig::ask::{ANY, edge_options};
-use crate::rig::fleet::{HubProgram, Program, site};
-use crate::rig::operator::Operator;
+use crate::rig::common::{ANY, edge_options};
+use crate::rig::fleet::{DaemonProcess, HubProgram, site};
+use crate::rig::operator::AdminClient;
 use crate::rig::process::{cpu_seconds, resident};
-use crate::rig::relay::{Link, Relay};
+use crate::rig::relay::{LinkShape, Relay};
 
-const LINK: Link = Link { kbit_per_second: 2_000, latency: Duration::from_millis(20) };
+const LINK: LinkShape = LinkShape { kbit_per_second: 2_000, latency: Duration::from_millis(20) };
 const LOSS_PER_MILLE: u64 = 50;
 /// Duration of an interruption, during which all datagrams are dropped.
-const DARK: Duration = Duration::from_secs(1);
+const OUTAGE: Duration = Duration::from_secs(1);
 const PAYLOAD_RATIO_MAX: f64 = 1.05;
-const LATER_MS_MAX: f64 = 150.0;
+const EXTRA_DELAY_MS_MAX: f64 = 150.0;
 const MB: usize = 1_000_000;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 const JOINS_AT_A_TIME: usize = 16;
 
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let about = format!(
         "real nodes; the thin link is a UDP relay with {} kbit/s, {} ms each way, and a queue of one second",
         LINK.kbit_per_second,
@@ -63,17 +63,17 @@ async fn failing(
     interruptions: usize,
     program: Option<&Path>,
 ) -> anyhow::Result<()> {
-    let thin = Thin::start(dir).await?;
+    let thin = SlowLinkHub::start(dir).await?;
     let mut edge = Some(thin.join().await?);
     let mut process = None;
     if let (Some(program), Some(edge)) = (program, edge.take_if(|_| program.is_some())) {
         edge.stop().await?;
-        process = Some(Program::start(program, "edge", &thin.edge_dir, ANY).await?);
+        process = Some(DaemonProcess::start(program, "edge", &thin.edge_dir, ANY).await?);
     }
     push(&thin.operator, bytes).await?;
-    let (begun, passed) = (Instant::now(), thin.relay.passed());
-    thin.relay.lose(LOSS_PER_MILLE);
-    run_till(&thin.operator, true).await?;
+    let (begun, passed) = (Instant::now(), thin.relay.traffic());
+    thin.relay.set_loss(LOSS_PER_MILLE);
+    deploy_release(&thin.operator, true).await?;
     for number in 1..=interruptions {
         until("the transfer goes on", async || {
             Ok(thin.sent() >= (bytes * number / (interruptions + 1)) as u64)
@@ -82,19 +82,19 @@ async fn failing(
         if let Some(program) = program.filter(|_| number == interruptions / 2) {
             // Dropping a program kills it with SIGKILL, in the middle of the transfer.
             drop(process.take());
-            sleep(DARK).await;
-            process = Some(Program::start(program, "edge", &thin.edge_dir, ANY).await?);
+            sleep(OUTAGE).await;
+            process = Some(DaemonProcess::start(program, "edge", &thin.edge_dir, ANY).await?);
             let sent = thin.sent();
             until("the new run goes on", async || Ok(thin.sent() > sent + 100_000)).await?;
         }
         thin.interrupt().await?;
     }
-    let at_edge = Operator::at(&thin.edge_dir)?;
-    until("the edge holds the release", async || holds(&at_edge).await).await?;
+    let at_edge = AdminClient::at(&thin.edge_dir)?;
+    until("the edge holds the release", async || has_complete_content(&at_edge).await).await?;
     let what = format!("{} MB, 5 % loss, {interruptions} interruptions", bytes / MB);
     let ratio = thin.sent() as f64 / bytes as f64;
     section.figure(format!("{what}, payload sent"), 100.0 * ratio, "% of the size");
-    let on_wire = thin.relay.passed().since(passed).bytes() as f64;
+    let on_wire = thin.relay.traffic().since(passed).bytes() as f64;
     section.figure(
         format!("{what}, datagrams of both directions"),
         100.0 * on_wire / bytes as f64,
@@ -110,7 +110,7 @@ async fn failing(
 
 /// Times policy changes on a lossless link, first while it is idle and then during a content transfer.
 async fn beside_policy(section: &mut Section, dir: &Path, changes: usize) -> anyhow::Result<()> {
-    let thin = Thin::start(dir).await?;
+    let thin = SlowLinkHub::start(dir).await?;
     let edge = thin.join().await?;
     let spec = json!({"priority": 2, "selector": {"matchAll": true}, "values": {"number": 0}});
     thin.operator.create("profiles", "policy", spec).await?;
@@ -124,7 +124,7 @@ async fn beside_policy(section: &mut Section, dir: &Path, changes: usize) -> any
             thin.operator.patch("profiles/policy", &json!({"spec": {"values": {"number": number}}})).await?;
             let arrived =
                 active.wait_for(|now| now.as_ref().is_some_and(|now| now["values"]["number"] == number));
-            timeout(PATIENCE, arrived).await??;
+            timeout(WAIT_TIMEOUT, arrived).await??;
             samples.push(begun.elapsed().as_secs_f64() * 1_000.0);
         }
         anyhow::Ok(samples.into_iter().collect::<Samples>())
@@ -132,7 +132,7 @@ async fn beside_policy(section: &mut Section, dir: &Path, changes: usize) -> any
     let alone = time(1..1 + changes).await?;
     let bytes = changes * MB;
     push(&thin.operator, bytes).await?;
-    run_till(&thin.operator, false).await?;
+    deploy_release(&thin.operator, false).await?;
     until("the transfer is under way", async || Ok(thin.sent() > 200_000)).await?;
     let (begun, sent) = (Instant::now(), thin.sent());
     let beside = time(1 + changes..1 + 2 * changes).await?;
@@ -142,7 +142,7 @@ async fn beside_policy(section: &mut Section, dir: &Path, changes: usize) -> any
     section.median("a change of policy during a transfer", &beside, "ms");
     section.figure("payload of that transfer", 100.0 * kbit / LINK.kbit_per_second as f64, "% of the link");
     let later_ms = beside.median().context("changes")? - alone.median().context("changes")?;
-    if later_ms > LATER_MS_MAX {
+    if later_ms > EXTRA_DELAY_MS_MAX {
         section.fail(format!("a change of policy comes {later_ms} ms later during a transfer"));
     }
     edge.stop().await?;
@@ -166,17 +166,17 @@ async fn many(
         for name in numbers.iter().map(|number| site(*number)) {
             let token = region.operator.token(json!({"role": "edge", "site": name})).await?;
             let options = edge_options(&edge_dir.join(name), Some(token), vec![region.quic.clone()]);
-            joining.spawn(start_edge_with(options, on_any_disk()));
+            joining.spawn(start_edge_with(options, without_free_space_reserve()));
         }
         edges.extend(joining.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?);
     }
     let pid = region.program.pid()?;
     let (cpu, memory, begun) = (cpu_seconds(pid)?, resident(pid)?.total, Instant::now());
     push(&centre.operator, bytes).await?;
-    run_till(&centre.operator, true).await?;
-    let mut most = memory;
+    deploy_release(&centre.operator, true).await?;
+    let mut peak = memory;
     until("all edges run the release", async || {
-        most = most.max(resident(pid)?.total);
+        peak = peak.max(resident(pid)?.total);
         let runs = |edge: &Daemon| edge.runtime().active().is_some_and(|now| now.borrow().is_some());
         Ok(edges.iter().all(runs))
     })
@@ -184,7 +184,7 @@ async fn many(
     let what = format!("{count} edges fetch {} MB", bytes / MB);
     section.figure(format!("{what}, from the push until all run it"), begun.elapsed().as_secs_f64(), "s");
     section.figure(format!("{what}, CPU of their hub"), cpu_seconds(pid)? - cpu, "s");
-    for (when, bytes) in [("before", memory), ("at most", most)] {
+    for (when, bytes) in [("before", memory), ("at most", peak)] {
         section.figure(
             format!("{what}, memory of their hub {when}"),
             bytes as f64 / f64::from(1 << 20),
@@ -209,14 +209,14 @@ async fn many(
 }
 
 /// An in-process hub that its edge can reach only through the slow link.
-struct Thin {
+struct SlowLinkHub {
     hub: Daemon,
-    operator: Operator,
+    operator: AdminClient,
     relay: Relay,
     edge_dir: PathBuf,
 }
 
-impl Thin {
+impl SlowLinkHub {
     async fn start(dir: &Path) -> anyhow::Result<Self> {
         let socket = UdpSocket::bind(ANY)?;
         let listen = socket.local_addr()?;
@@ -230,13 +230,14 @@ impl Thin {
             api: ANY,
             ..HubOptions::new(dir.join("hub"))
         };
-        let hub = start_hub_with(options, on_any_disk()).await?;
-        Ok(Self { hub, operator: Operator::at(&dir.join("hub"))?, relay, edge_dir: dir.join("edge") })
+        let hub = start_hub_with(options, without_free_space_reserve()).await?;
+        Ok(Self { hub, operator: AdminClient::at(&dir.join("hub"))?, relay, edge_dir: dir.join("edge") })
     }
 
     async fn join(&self) -> anyhow::Result<Daemon> {
         let token = self.operator.token(json!({"role": "edge", "site": site(0)})).await?;
-        Ok(start_edge_with(edge_options(&self.edge_dir, Some(token), vec![]), on_any_disk()).await?)
+        Ok(start_edge_with(edge_options(&self.edge_dir, Some(token), vec![]), without_free_space_reserve())
+            .await?)
     }
 
     /// Simulates an outage: drops all datagrams and cuts the session at the hub, then restores both.
@@ -244,15 +245,15 @@ impl Thin {
         let order = async |path| {
             self.operator
                 .client
-                .json(Ask::send("POST".parse()?, path, &json!({"peer": "all"})))
+                .json(ClientRequest::send("POST".parse()?, path, &json!({"peer": "all"})))
                 .await
                 .context(path)
         };
-        self.relay.lose(1_000);
+        self.relay.set_loss(1_000);
         order("/v1/peers/cut").await?;
-        sleep(DARK).await;
+        sleep(OUTAGE).await;
         order("/v1/peers/heal").await?;
-        self.relay.lose(LOSS_PER_MILLE);
+        self.relay.set_loss(LOSS_PER_MILLE);
         Ok(())
     }
 
@@ -262,7 +263,7 @@ impl Thin {
 }
 
 /// Pushes a release of four incompressible files totalling `bytes`.
-async fn push(operator: &Operator, bytes: usize) -> anyhow::Result<()> {
+async fn push(operator: &AdminClient, bytes: usize) -> anyhow::Result<()> {
     let mut random = Random::new(2);
     let mut artifacts = vec![];
     for size in [bytes / 4; 4] {
@@ -281,35 +282,35 @@ async fn push(operator: &Operator, bytes: usize) -> anyhow::Result<()> {
 }
 
 /// Assigns the release of the app `till` to all sites.
-async fn run_till(operator: &Operator, waits_for_content: bool) -> anyhow::Result<()> {
+async fn deploy_release(operator: &AdminClient, waits_for_content: bool) -> anyhow::Result<()> {
     operator.create("apps", "till", json!({"waitForContent": waits_for_content})).await?;
     let spec =
         json!({"priority": 1, "selector": {"matchAll": true}, "apps": [{"app": "till", "version": "1"}]});
     operator.create("profiles", "apps", spec).await.map(drop)
 }
 
-async fn holds(node: &Operator) -> anyhow::Result<bool> {
-    let list: Value = node.client.json(Ask::get("/v1/content/default")).await?;
+async fn has_complete_content(node: &AdminClient) -> anyhow::Result<bool> {
+    let list: Value = node.client.json(ClientRequest::get("/v1/content/default")).await?;
     Ok(list["items"][0]["state"] == "Complete")
 }
 
-async fn metric(node: &Operator, series: &str) -> anyhow::Result<f64> {
-    let text = node.client.text(Ask::get("/metrics")).await?;
+async fn metric(node: &AdminClient, series: &str) -> anyhow::Result<f64> {
+    let text = node.client.text(ClientRequest::get("/metrics")).await?;
     Ok(text.lines().find_map(|line| line.strip_prefix(series)).context(series.to_owned())?.trim().parse()?)
 }
 
-async fn until(what: &str, mut is_so: impl AsyncFnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+async fn until(what: &str, mut condition: impl AsyncFnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
     let begun = Instant::now();
-    while !is_so().await? {
-        ensure!(begun.elapsed() < PATIENCE, "timed out waiting until {what}");
-        sleep(LOOK_EVERY).await;
+    while !condition().await? {
+        ensure!(begun.elapsed() < WAIT_TIMEOUT, "timed out waiting until {what}");
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Returns options that disable the free-space reserve, because the benchmark machine's disk may be nearly full.
-fn on_any_disk() -> Extras {
-    let mut extras = Extras::default();
+fn without_free_space_reserve() -> ExtraOptions {
+    let mut extras = ExtraOptions::default();
     extras.content.free_percent = 0;
     extras
 }
@@ -319,7 +320,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_transfer_over_a_failing_link_repeats_little() -> anyhow::Result<()> {
+    async fn interrupted_transfer_resends_little() -> anyhow::Result<()> {
         let mut section = Section::new("content", "");
         failing(&mut section, tempfile::tempdir()?.path(), 3 * MB, 2, None).await?;
         assert_eq!(section.failed(), None);
@@ -327,7 +328,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_transfer_hardly_delays_a_change_of_policy() -> anyhow::Result<()> {
+    async fn transfer_barely_delays_policy_changes() -> anyhow::Result<()> {
         let mut section = Section::new("content", "");
         beside_policy(&mut section, tempfile::tempdir()?.path(), 15).await?;
         assert_eq!(section.failed(), None);

@@ -6,9 +6,9 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use driftless::cli::client::{Ask, Client};
+use driftless::cli::client::{ClientRequest, NodeClient};
 use driftless::content::Digest;
-use driftless::content::oci::{Manifest, Platforms};
+use driftless::content::oci::{OciManifest, Platforms};
 use driftless::identity::{ADMIN_KUBECONFIG, ClientConfig, read_kubeconfig};
 use driftless_core::testing::random::Random;
 use serde_json::json;
@@ -16,10 +16,10 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::options::Options;
+use crate::options::BenchOptions;
 use crate::report::samples::Samples;
-use crate::report::{Section, Table};
-use crate::rig::ask::ANY;
+use crate::report::{ResultTable, Section};
+use crate::rig::common::ANY;
 use crate::rig::fleet::HubProgram;
 use crate::rig::process::{cpu_seconds, resident};
 
@@ -29,14 +29,14 @@ const MB: usize = 1_000_000;
 const MIB: f64 = (1 << 20) as f64;
 
 /// A running registry that serves the test image, and how to reach it.
-struct Server {
+struct RegistryUnderTest {
     pid: u32,
     access: ClientConfig,
     /// URL path of the image's repository.
     path: String,
 }
 
-pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let (clients, bytes, rounds) = options.size((10, 2 * MB, 1), (200, 20 * MB, 5));
     let about = format!(
         "{clients} clients pull one image of {} MB at once, over TLS on loopback; {rounds} rounds in turns",
@@ -68,7 +68,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
         };
         anyhow::Ok([column(0)?, column(1)?])
     })?;
-    let mut table = Table::new("pulls", vec!["Driftless".to_owned(), REFERENCE.to_owned()]);
+    let mut table = ResultTable::new("pulls", vec!["Driftless".to_owned(), REFERENCE.to_owned()]);
     let rows =
         ["until all have the image, s", "CPU of the server, s", "memory before, MiB", "memory at most, MiB"];
     for (at, row) in rows.into_iter().enumerate() {
@@ -79,11 +79,11 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
 }
 
 /// Has every client pull the image once, concurrently. Returns the elapsed seconds and the server's CPU seconds.
-async fn round(server: &Server, clients: usize, bytes: usize) -> anyhow::Result<[f64; 2]> {
+async fn round(server: &RegistryUnderTest, clients: usize, bytes: usize) -> anyhow::Result<[f64; 2]> {
     let (cpu, begun) = (cpu_seconds(server.pid)?, Instant::now());
     let mut pulls = JoinSet::new();
     for _ in 0..clients {
-        pulls.spawn(pull(Client::new(&server.access)?, server.path.clone()));
+        pulls.spawn(pull(NodeClient::new(&server.access)?, server.path.clone()));
     }
     for pulled in pulls.join_all().await {
         ensure!(pulled? >= bytes, "a client got too few bytes");
@@ -91,11 +91,11 @@ async fn round(server: &Server, clients: usize, bytes: usize) -> anyhow::Result<
     Ok([begun.elapsed().as_secs_f64(), cpu_seconds(server.pid)? - cpu])
 }
 
-async fn pull(client: Client, path: String) -> anyhow::Result<usize> {
-    let digest = client.json(Ask::get(&format!("{path}/tags/list"))).await?["tags"][0].clone();
+async fn pull(client: NodeClient, path: String) -> anyhow::Result<usize> {
+    let digest = client.json(ClientRequest::get(&format!("{path}/tags/list"))).await?["tags"][0].clone();
     let manifest = format!("{path}/manifests/sha256:{}", digest.as_str().context("a tag")?);
-    let manifest =
-        Manifest::parse(client.text(Ask::get(&manifest)).await?.as_bytes()).map_err(anyhow::Error::msg)?;
+    let manifest = OciManifest::parse(client.text(ClientRequest::get(&manifest)).await?.as_bytes())
+        .map_err(anyhow::Error::msg)?;
     let blobs: Vec<Digest> = manifest.children(&Platforms::new()).map(|blob| blob.digest).collect();
     let mut bytes = 0;
     for digest in blobs {
@@ -108,7 +108,7 @@ async fn pull(client: Client, path: String) -> anyhow::Result<usize> {
 }
 
 /// Starts the reference registry with the hub's certificate, without authentication or access log.
-async fn start_reference(dir: &Path, bytes: usize) -> anyhow::Result<(Child, Server)> {
+async fn start_reference(dir: &Path, bytes: usize) -> anyhow::Result<(Child, RegistryUnderTest)> {
     write_image(&dir.join("registry/docker/registry/v2"), bytes)?;
     let address = TcpListener::bind(ANY)?.local_addr()?;
     let tls =
@@ -124,15 +124,15 @@ async fn start_reference(dir: &Path, bytes: usize) -> anyhow::Result<(Child, Ser
         server: format!("https://{address}"),
         ..read_kubeconfig(&dir.join("hub").join(ADMIN_KUBECONFIG), None)?
     };
-    let client = Client::new(&access)?;
+    let client = NodeClient::new(&access)?;
     let ready = async {
-        while client.text(Ask::get("/v2/")).await.is_err() {
+        while client.text(ClientRequest::get("/v2/")).await.is_err() {
             sleep(Duration::from_millis(50)).await;
         }
     };
     timeout(Duration::from_secs(30), ready).await.context("a registry that does not get ready")?;
     let pid = child.id().context("the registry has ended")?;
-    Ok((child, Server { pid, access, path: "/v2/till".to_owned() }))
+    Ok((child, RegistryUnderTest { pid, access, path: "/v2/till".to_owned() }))
 }
 
 /// Writes an incompressible image directly into the reference registry's storage, tagged with its own digest.
@@ -172,7 +172,12 @@ fn write_image(root: &Path, bytes: usize) -> anyhow::Result<()> {
 }
 
 /// Mirrors the image to the hub, and returns access to it with a viewer's token.
-async fn mirror(hub: &HubProgram, program: &Path, dir: &Path, reference: &Server) -> anyhow::Result<Server> {
+async fn mirror(
+    hub: &HubProgram,
+    program: &Path,
+    dir: &Path,
+    reference: &RegistryUnderTest,
+) -> anyhow::Result<RegistryUnderTest> {
     let address = reference.access.server.trim_start_matches("https://");
     let mut command = Command::new(program);
     command.arg("--data-dir").arg(dir.join("hub")).env("SSL_CERT_FILE", dir.join("hub/identity/root.pem"));
@@ -181,7 +186,7 @@ async fn mirror(hub: &HubProgram, program: &Path, dir: &Path, reference: &Server
     let token = hub.operator.token(json!({"user": "puller", "roles": ["viewer@default"]})).await?;
     let own = read_kubeconfig(&dir.join("hub").join(ADMIN_KUBECONFIG), None)?;
     let access = ClientConfig { token: Some(token), client_cert_pem: None, client_key_pem: None, ..own };
-    Ok(Server {
+    Ok(RegistryUnderTest {
         pid: hub.program.pid()?,
         access,
         path: format!("/v2/default/{}/till", address.replace(':', "_")),

@@ -2,25 +2,25 @@ use serde_json::json;
 
 use super::*;
 use crate::report::environment::Environment;
-use crate::report::plot::{Bars, Content, Plot, Scale};
-use crate::report::{Section, Table};
+use crate::report::plot::{BarSeries, Plot, PlotData, Scale};
+use crate::report::{ResultTable, Section};
 
 /// Writes a sample result file, as a measurement would.
 fn measured(dir: &Path, name: &'static str) {
     let mut section = Section::new(name, "one of 10 edges");
     section.figure("update alone", 461.0, "B");
     section.rounds("rate", &[1.0, 2.0, 3.0, 4.0, 5.0].into_iter().collect(), "1/s");
-    let mut table = Table::new("bytes by d", vec!["1".to_owned(), "100".to_owned()]);
+    let mut table = ResultTable::new("bytes by d", vec!["1".to_owned(), "100".to_owned()]);
     table.row("ours", vec![Some(300.0), None]);
     section.table(table);
-    let series = vec![Bars { name: "hub".to_owned(), values: vec![Some(1.0)] }];
+    let series = vec![BarSeries { name: "hub".to_owned(), values: vec![Some(1.0)] }];
     section.plot(Plot {
         name: "bars",
         title: "Some bars".to_owned(),
         x: String::new(),
         y: "B".to_owned(),
         y_scale: Scale::Linear,
-        content: Content::Bars { groups: vec!["a".to_owned()], series },
+        content: PlotData::Bars { groups: vec!["a".to_owned()], series },
     });
     section.write(dir, "driftless-bench wire --edges 10", &Environment::here(dir)).expect("written");
 }
@@ -42,7 +42,7 @@ fn text_is_kept_and_figures_are_filled_in() {
 }
 
 #[test]
-fn figures_of_several_runs_stand_side_by_side() {
+fn figures_of_several_runs_get_one_column_each() {
     let figure = |what: &str, value: f64| json!({"what": what, "value": value, "unit": "B"});
     let mut all = vec![
         figure("few: sent", 1.0),
@@ -85,7 +85,7 @@ fn the_document_names_missing_measurements() {
 }
 
 #[test]
-fn a_directive_that_means_nothing_is_an_error() {
+fn invalid_directive_is_an_error() {
     for template in ["{{figure wire}}", "{{figures}}", "{{figures wire"] {
         assert!(fill(template).is_err(), "{template}");
     }
@@ -103,7 +103,7 @@ fn plots_are_copied_to_where_the_document_shows_them() {
 }
 
 #[test]
-fn the_template_fills_from_nothing_but_its_own_directives() {
+fn committed_template_has_only_valid_directives() {
     let document =
         filled(TEMPLATE, &Results::from([("wire".to_owned(), json!({}))])).expect("a good template");
     assert!(!document.contains("{{"));

@@ -52,19 +52,19 @@ impl Axis {
     }
 
     /// Returns the position of a value: 0 at the start of the axis, 1 at its end.
-    pub(super) fn place(&self, value: f64) -> f64 {
-        let place = match self.scale {
+    pub(super) fn position(&self, value: f64) -> f64 {
+        let position = match self.scale {
             Scale::Linear => (value - self.low) / (self.high - self.low),
             Scale::Log => (value.log10() - self.low.log10()) / (self.high.log10() - self.low.log10()),
         };
-        assert!((-1e-9..=1.0 + 1e-9).contains(&place), "{value} is on the axis");
-        place.clamp(0.0, 1.0)
+        assert!((-1e-9..=1.0 + 1e-9).contains(&position), "{value} is on the axis");
+        position.clamp(0.0, 1.0)
     }
 
     /// Returns the position at which bars start.
     pub(super) fn floor(&self) -> f64 {
         match self.scale {
-            Scale::Linear => self.place(0.0),
+            Scale::Linear => self.position(0.0),
             Scale::Log => 0.0,
         }
     }
@@ -79,7 +79,7 @@ fn round_step(step: f64) -> f64 {
 }
 
 /// Formats a number compactly for a label: 0.05, 12, 3.5k, 20M.
-pub(super) fn shown(value: f64) -> String {
+pub(super) fn format_label(value: f64) -> String {
     let (divided, suffix) = match value.abs() {
         size if size >= 1e9 => (value / 1e9, "G"),
         size if size >= 1e6 => (value / 1e6, "M"),
@@ -108,22 +108,22 @@ mod tests {
     fn ticks_of_a_linear_axis_are_round_and_start_at_zero() {
         let axis = Axis::over(Scale::Linear, vec![3.0, 47.0], 7);
         assert_eq!(axis.ticks, [0.0, 10.0, 20.0, 30.0, 40.0, 50.0]);
-        assert_eq!((axis.place(0.0), axis.place(25.0), axis.place(50.0)), (0.0, 0.5, 1.0));
+        assert_eq!((axis.position(0.0), axis.position(25.0), axis.position(50.0)), (0.0, 0.5, 1.0));
         let nothing = Axis::over(Scale::Linear, vec![0.0], 7);
-        assert_eq!((nothing.place(0.0), nothing.floor()), (0.0, 0.0));
+        assert_eq!((nothing.position(0.0), nothing.floor()), (0.0, 0.0));
     }
 
     #[test]
     fn decades_of_a_logarithmic_axis_are_equally_far_apart() {
         let axis = Axis::over(Scale::Log, vec![25.0, 3_600_000.0], 7);
         assert_eq!(axis.ticks, [10.0, 100.0, 1e3, 1e4, 1e5, 1e6, 1e7]);
-        assert!((axis.place(1e4) - 0.5).abs() < 1e-12);
+        assert!((axis.position(1e4) - 0.5).abs() < 1e-12);
         assert_eq!(Axis::over(Scale::Log, vec![100.0], 7).ticks, [100.0, 1_000.0]);
     }
 
     #[test]
     #[should_panic(expected = "above zero")]
-    fn zero_has_no_place_on_a_logarithmic_axis() {
+    fn logarithmic_axis_rejects_zero() {
         Axis::over(Scale::Log, vec![0.0, 1.0], 7);
     }
 
@@ -143,20 +143,20 @@ mod tests {
             (-40.0, "-40"),
         ];
         for (value, expected) in table {
-            assert_eq!(shown(value), expected, "{value}");
+            assert_eq!(format_label(value), expected, "{value}");
         }
     }
 
     proptest! {
         #[test]
-        fn every_value_has_a_place_and_keeps_its_order(
+        fn positions_are_on_the_axis_and_monotonic(
             mut values in prop::collection::vec(1e-3..1e9, 1..20),
             log in any::<bool>(),
         ) {
             let scale = if log { Scale::Log } else { Scale::Linear };
             let axis = Axis::over(scale, values.clone(), 7);
             values.sort_by(f64::total_cmp);
-            let places: Vec<f64> = values.iter().map(|value| axis.place(*value)).collect();
+            let places: Vec<f64> = values.iter().map(|value| axis.position(*value)).collect();
             prop_assert!(places.is_sorted());
             prop_assert!(axis.ticks.len() >= 2 && axis.ticks.len() <= 9, "{:?}", axis.ticks);
             prop_assert!(axis.ticks.is_sorted());

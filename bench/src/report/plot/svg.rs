@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::scale::{Axis, shown};
+use super::scale::{Axis, format_label};
 
 const WIDTH: f64 = 820.0;
 const HEIGHT: f64 = 440.0;
@@ -45,13 +45,13 @@ impl Canvas {
     /// Draws the vertical axis, with a fine horizontal line at each tick.
     pub(super) fn vertical(&mut self, axis: &Axis) {
         for tick in &axis.ticks {
-            let at = vertical(axis.place(*tick));
+            let at = vertical(axis.position(*tick));
             let from = horizontal(0.0);
             let to = horizontal(1.0);
             self.add(format_args!(
                 "<line x1=\"{from}\" y1=\"{at:.1}\" x2=\"{to}\" y2=\"{at:.1}\" stroke=\"#dddddd\"/>"
             ));
-            self.write(from - GAP, at + 4.0, "end", "", &shown(*tick));
+            self.write(from - GAP, at + 4.0, "end", "", &format_label(*tick));
         }
         self.frame();
     }
@@ -59,13 +59,13 @@ impl Canvas {
     /// Draws the horizontal axis of a plot with lines.
     pub(super) fn horizontal(&mut self, axis: &Axis) {
         for tick in &axis.ticks {
-            let at = horizontal(axis.place(*tick));
+            let at = horizontal(axis.position(*tick));
             let floor = vertical(0.0);
             self.add(format_args!(
                 "<line x1=\"{at:.1}\" y1=\"{floor}\" x2=\"{at:.1}\" y2=\"{}\" stroke=\"#222222\"/>",
                 floor + 5.0
             ));
-            self.write(at, floor + 20.0, "middle", "", &shown(*tick));
+            self.write(at, floor + 20.0, "middle", "", &format_label(*tick));
         }
     }
 
@@ -158,12 +158,12 @@ impl Canvas {
     }
 }
 
-fn horizontal(place: f64) -> f64 {
-    LEFT + place * (WIDTH - LEFT - RIGHT)
+fn horizontal(position: f64) -> f64 {
+    LEFT + position * (WIDTH - LEFT - RIGHT)
 }
 
-fn vertical(place: f64) -> f64 {
-    HEIGHT - BOTTOM - place * (HEIGHT - TOP - BOTTOM)
+fn vertical(position: f64) -> f64 {
+    HEIGHT - BOTTOM - position * (HEIGHT - TOP - BOTTOM)
 }
 
 /// Escapes text for XML.

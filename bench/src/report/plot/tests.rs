@@ -7,11 +7,11 @@ fn lines() -> Plot {
         x: "events missing on each side".to_owned(),
         y: "bytes".to_owned(),
         y_scale: Scale::Log,
-        content: Content::Lines {
+        content: PlotData::Lines {
             x_scale: Scale::Log,
             series: vec![
-                Line { name: "one".to_owned(), points: vec![(1.0, 10.0), (100.0, 1_000.0)] },
-                Line { name: "<two>".to_owned(), points: vec![(1.0, 1_000.0), (100.0, 10.0)] },
+                LineSeries { name: "one".to_owned(), points: vec![(1.0, 10.0), (100.0, 1_000.0)] },
+                LineSeries { name: "<two>".to_owned(), points: vec![(1.0, 1_000.0), (100.0, 10.0)] },
             ],
         },
     }
@@ -24,9 +24,9 @@ fn bars(values: Vec<Option<f64>>) -> Plot {
         x: String::new(),
         y: "KiB".to_owned(),
         y_scale: Scale::Linear,
-        content: Content::Bars {
+        content: PlotData::Bars {
             groups: (0..values.len()).map(|number| format!("group {number}")).collect(),
-            series: vec![Bars { name: "hub".to_owned(), values }],
+            series: vec![BarSeries { name: "hub".to_owned(), values }],
         },
     }
 }
@@ -72,7 +72,7 @@ fn one_series_needs_no_legend() {
 }
 
 #[test]
-fn programs_read_what_people_see() {
+fn json_contains_the_plotted_data() {
     let json = lines().json();
     assert_eq!(json["content"]["lines"][0]["points"][1], serde_json::json!([100.0, 1_000.0]));
     assert_eq!(bars(vec![None]).json()["content"]["bars"][0]["values"], serde_json::json!([null]));

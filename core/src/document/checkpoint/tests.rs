@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::document::Effect;
-use crate::document::tests::Story;
+use crate::document::tests::HistoryBuilder;
 use crate::event::tests::put;
 
 const GOLDEN: &str = "\
@@ -17,7 +17,7 @@ const GOLDEN: &str = "\
 ";
 
 #[test]
-fn the_encoding_is_the_same_for_ever() {
+fn encoding_matches_golden_bytes() {
     let checkpoint = Checkpoint::of(&conflicted().rebuild()).unwrap();
     let bytes = checkpoint.encode().unwrap();
     assert_eq!(crate::ids::hex(&bytes), GOLDEN);
@@ -25,7 +25,7 @@ fn the_encoding_is_the_same_for_ever() {
 }
 
 #[test]
-fn values_keep_the_stamps_and_origins_that_they_had() {
+fn checkpoint_preserves_stamps_and_origins() {
     let mut story = conflicted();
     let before = story.rebuild();
     checkpoint(&mut story, "site");
@@ -55,8 +55,8 @@ fn offline_writes_merge_by_their_own_lamport_time() {
 }
 
 #[test]
-fn a_covered_event_is_never_taken_again() {
-    let mut story = Story::default();
+fn compacted_event_is_never_reapplied() {
+    let mut story = HistoryBuilder::default();
     let base = story.write("site", &[], vec![put("/spec/a", "1")]);
     let id = checkpoint(&mut story, "site");
     let mut state = DocumentState::rebuild([(story.event(&id), Effect::Effective)]).unwrap();
@@ -66,8 +66,8 @@ fn a_covered_event_is_never_taken_again() {
 }
 
 #[test]
-fn a_checkpoint_that_says_something_else_takes_the_place_of_what_it_covers() {
-    let mut story = Story::default();
+fn divergent_checkpoint_replaces_compacted_events() {
+    let mut story = HistoryBuilder::default();
     story.write("site", &[], vec![put("/spec/a", "1")]);
     let mut state = story.rebuild();
     let mut forged = Checkpoint::of(&state).unwrap();
@@ -80,8 +80,8 @@ fn a_checkpoint_that_says_something_else_takes_the_place_of_what_it_covers() {
 }
 
 #[test]
-fn a_checkpoint_cannot_cover_itself_and_takes_the_place_of_whatever_else_it_covers() {
-    let mut story = Story::default();
+fn checkpoint_replaces_all_listed_events_but_cannot_list_itself() {
+    let mut story = HistoryBuilder::default();
     story.write("site", &[], vec![put("/spec/a", "1")]);
     let state = story.rebuild();
     let mut claim = Checkpoint::of(&state).unwrap();
@@ -90,7 +90,7 @@ fn a_checkpoint_cannot_cover_itself_and_takes_the_place_of_whatever_else_it_cove
     assert_eq!(Checkpoint::in_event(story.event(&id)), None);
     assert_eq!(story.rebuild().values("/spec/a"), state.values("/spec/a"));
 
-    let mut story = Story::default();
+    let mut story = HistoryBuilder::default();
     let base = story.write("site", &[], vec![put("/spec/a", "1")]);
     story.write("site", &[base], vec![put("/spec/a", "3")]);
     checkpoint(&mut story, "site");
@@ -105,7 +105,7 @@ fn a_checkpoint_cannot_cover_itself_and_takes_the_place_of_whatever_else_it_cove
 }
 
 #[test]
-fn a_checkpoint_covers_no_event_of_a_newer_version() {
+fn checkpoint_is_refused_for_events_of_newer_version() {
     let mut story = conflicted();
     let heads = story.rebuild().heads().to_vec();
     story.add("site", &heads, vec![], |header| header.schema = 7);
@@ -115,7 +115,7 @@ fn a_checkpoint_covers_no_event_of_a_newer_version() {
 
 #[test]
 fn a_state_too_large_for_an_event_is_refused() {
-    let mut story = Story::default();
+    let mut story = HistoryBuilder::default();
     let mut heads = vec![];
     for register in 0..3 {
         let value = format!("\"{}\"", "x".repeat(30_000));
@@ -134,7 +134,7 @@ proptest! {
     }
 
     #[test]
-    fn changed_bytes_never_panic_and_have_one_form(
+    fn mutated_bytes_never_panic_and_decode_canonically(
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         length in any::<prop::sample::Index>(),
         cut in any::<bool>(),
@@ -149,25 +149,25 @@ proptest! {
 }
 
 /// Returns the history of two writers with one conflict.
-fn conflicted() -> Story {
-    let mut story = Story::default();
+fn conflicted() -> HistoryBuilder {
+    let mut story = HistoryBuilder::default();
     let base = story.write("site", &[], vec![put("/spec/a", "1"), put("/status/ok", "true")]);
     story.write("site", &[base], vec![put("/spec/a", "2")]);
     story.write("other", &[base], vec![put("/spec/a", "3")]);
     story
 }
 
-fn checkpoint(story: &mut Story, who: &str) -> EventId {
+fn checkpoint(story: &mut HistoryBuilder, who: &str) -> EventId {
     let made = Checkpoint::of(&story.rebuild()).unwrap();
     carry(story, who, &made)
 }
 
-fn carry(story: &mut Story, who: &str, checkpoint: &Checkpoint) -> EventId {
+fn carry(story: &mut HistoryBuilder, who: &str, checkpoint: &Checkpoint) -> EventId {
     let heads = story.rebuild().heads().to_vec();
     carry_after(story, who, &heads, checkpoint)
 }
 
-fn carry_after(story: &mut Story, who: &str, after: &[EventId], checkpoint: &Checkpoint) -> EventId {
+fn carry_after(story: &mut HistoryBuilder, who: &str, after: &[EventId], checkpoint: &Checkpoint) -> EventId {
     let bytes = checkpoint.encode().unwrap();
     story.add(who, after, vec![], |header| {
         header.extensions.insert(EXTENSION_CHECKPOINT, bytes);

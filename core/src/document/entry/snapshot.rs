@@ -14,10 +14,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::document::causal_order::History;
-use crate::document::role::Role;
-use crate::document::{Chains, DocumentState, Kept, Origin, Stamp};
-use crate::event::codec::{Reader, Writer};
+use crate::document::causal_order::CausalHistory;
+use crate::document::role::EventRole;
+use crate::document::{ChainSeqs, DocumentState, HistorySize, Origin, Stamp};
+use crate::event::codec::{BinaryReader, BinaryWriter};
 use crate::event::{EXTENSION_CREATION, EXTENSION_SNAPSHOT, Event};
 use crate::name::Kind;
 
@@ -29,20 +29,20 @@ pub(crate) const SNAPSHOT_BYTES_MAX: usize = 8 * PART_BYTES;
 const INHERITED_CHAINS_MAX: usize = 1_024;
 
 /// The decoded header extension of one snapshot event: one chunk of the packed state.
-struct Part<'e> {
+struct SnapshotChunk<'e> {
     epoch: u64,
     following: u64,
     bytes: &'e [u8],
 }
 
-impl<'e> Part<'e> {
+impl<'e> SnapshotChunk<'e> {
     fn of(event: &'e Event) -> Option<Self> {
         let header = event.header();
         let extension = header.extensions.get(&EXTENSION_SNAPSHOT)?;
         if header.document.kind() != Kind::Entry || header.chain.author.0 != header.fleet.0 {
             return None;
         }
-        let mut reader = Reader::new(extension);
+        let mut reader = BinaryReader::new(extension);
         let (epoch, following) = (reader.varint("epoch").ok()?, reader.varint("parts").ok()?);
         Some(Self { epoch, following, bytes: &extension[reader.position()..] })
     }
@@ -51,12 +51,12 @@ impl<'e> Part<'e> {
 impl Event {
     /// Returns whether the event is a snapshot of an entry, or a part of one. It has no operations, and changes no value.
     pub fn is_snapshot(&self) -> bool {
-        Part::of(self).is_some()
+        SnapshotChunk::of(self).is_some()
     }
 
     /// Returns the number of the trim for which a snapshot was written.
     pub(crate) fn snapshot_epoch(&self) -> Option<u64> {
-        Part::of(self).map(|part| part.epoch)
+        SnapshotChunk::of(self).map(|part| part.epoch)
     }
 
     /// Returns whether the event alone, without looking at its dependencies, shows that it starts an incarnation.
@@ -69,15 +69,16 @@ impl DocumentState {
     /// Encodes the state as one header extension per snapshot event. Fails with the packed size if that is too large.
     pub(crate) fn to_snapshot(&self, epoch: u64) -> Result<Vec<Vec<u8>>, usize> {
         // The heads are omitted, because they are recomputed from the events that survive the trim.
-        let mut packed = Writer::default();
-        Self { heads: vec![], kept: Kept::default(), lamport: 0, ..self.clone() }.pack(&mut packed);
+        let mut packed = BinaryWriter::default();
+        Self { heads: vec![], retained: HistorySize::default(), lamport: 0, ..self.clone() }
+            .pack(&mut packed);
         if packed.bytes.len() > SNAPSHOT_BYTES_MAX {
             return Err(packed.bytes.len());
         }
         let parts = packed.bytes.chunks(PART_BYTES);
         let following = (0..parts.len() as u64).rev();
         let extension = |(bytes, following)| {
-            let mut writer = Writer::default();
+            let mut writer = BinaryWriter::default();
             writer.varint(epoch);
             writer.varint(following);
             writer.fixed(bytes);
@@ -90,7 +91,7 @@ impl DocumentState {
     ///
     /// Above `INHERITED_CHAINS_MAX`, only the chains of the retained origins are kept. A concurrent snapshot can then
     /// resurrect overwritten values.
-    pub(super) fn inherited_context(&self) -> Chains {
+    pub(super) fn inherited_context(&self) -> ChainSeqs {
         if self.seen().len() <= INHERITED_CHAINS_MAX {
             return self.seen.clone();
         }
@@ -99,7 +100,7 @@ impl DocumentState {
 
     /// Returns whether an event is in the causal context.
     fn includes(&self, origin: &Origin) -> bool {
-        self.has_executed(&origin.chain, origin.author_seq)
+        self.has_applied(&origin.chain, origin.author_seq)
     }
 
     /// Merges the states of two concurrent snapshots. The result may have unreferenced origins and unsorted values.
@@ -146,11 +147,11 @@ fn merged_writes<W: Clone + PartialEq>(
 }
 
 /// Returns the complete, effective snapshots that no other includes, each as its last event's step and its state.
-pub(super) fn latest(history: &History<'_>) -> Vec<(usize, DocumentState)> {
+pub(super) fn latest(history: &CausalHistory<'_>) -> Vec<(usize, DocumentState)> {
     let mut latest: Vec<(usize, DocumentState)> = vec![];
     for (step, header) in history.steps.iter().map(|step| step.event.header()).enumerate().rev() {
-        if !latest.iter().any(|(_, state)| state.has_executed(&header.chain, header.author_seq))
-            && let Some(state) = ending_at(history, step)
+        if !latest.iter().any(|(_, state)| state.has_applied(&header.chain, header.author_seq))
+            && let Some(state) = snapshot_ending_at(history, step)
         {
             // A trim may have dropped the events that order an earlier snapshot before this one.
             latest.retain(|(other, _)| !state.includes(&Origin::of(history.steps[*other].event)));
@@ -161,9 +162,10 @@ pub(super) fn latest(history: &History<'_>) -> Vec<(usize, DocumentState)> {
 }
 
 /// Reassembles the snapshot whose last event is at `step`. Returns `None` if it is incomplete or has no effect.
-fn ending_at(history: &History<'_>, mut step: usize) -> Option<DocumentState> {
+fn snapshot_ending_at(history: &CausalHistory<'_>, mut step: usize) -> Option<DocumentState> {
     let part = |step: usize| {
-        Part::of(history.steps[step].event).filter(|_| history.steps[step].role == Role::Snapshot)
+        SnapshotChunk::of(history.steps[step].event)
+            .filter(|_| history.steps[step].role == EventRole::Snapshot)
     };
     let mut parts = vec![part(step).filter(|part| part.following == 0)?.bytes];
     while history.steps[step].event.continues_write() {
@@ -171,5 +173,5 @@ fn ending_at(history: &History<'_>, mut step: usize) -> Option<DocumentState> {
         parts.push(part(step)?.bytes);
     }
     parts.reverse();
-    DocumentState::unpack(&mut Reader::new(&parts.concat())).ok()
+    DocumentState::unpack(&mut BinaryReader::new(&parts.concat())).ok()
 }

@@ -15,36 +15,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::snapshot;
-use crate::document::ancestry::Clocks;
-use crate::document::causal_order::History;
-use crate::document::role::{Role, writes_spec};
-use crate::document::{Chains, DocumentState, Effect, Past, RebuildError, Referred, Stamp, Stamped};
-use crate::event::{EXTENSION_OVERWRITES, Event, Operation};
+use crate::document::ancestry::LaneClocks;
+use crate::document::causal_order::CausalHistory;
+use crate::document::role::{EventRole, writes_spec};
+use crate::document::{
+    ChainSeqs, DocumentState, Effect, HistoryCompleteness, RebuildError, RefCountedOrigin, Stamp, Stamped,
+};
+use crate::event::{EXTENSION_OVERWRITES, Event, RegisterOperation};
 use crate::ids::EventId;
 
 /// The replayed state of an entry in a trimmed scope. Further events can be added incrementally.
 #[derive(Debug, Default)]
-pub(crate) struct Replay {
+pub(crate) struct TrimmedReplay {
     indices: BTreeMap<EventId, usize>,
-    steps: Vec<Step>,
-    clocks: Clocks,
+    steps: Vec<TrimmedStep>,
+    clocks: LaneClocks,
     /// The dependencies that are not among the steps.
     missing: BTreeSet<EventId>,
     /// Step index and causal context of each latest snapshot. There are several only after an authority was restored.
-    snapshots: Vec<(usize, Chains)>,
+    snapshots: Vec<(usize, ChainSeqs)>,
     /// The incarnation of the merged snapshots, and whether the entry is live in them.
     base: Option<(u32, bool)>,
     /// A state that holds only the causal metadata of all steps: heads, Lamport clock and chain positions.
-    counts: DocumentState,
-    content: Content,
+    metadata: DocumentState,
+    content: IncarnationContent,
     is_irregular: bool,
 }
 
 /// The metadata of a replayed event that is needed to apply its descendants.
 #[derive(Debug)]
-struct Step {
+struct TrimmedStep {
     /// The incarnation that the event's header declares.
-    named: u32,
+    declared: u32,
     /// The incarnation that the event actually belongs to, or 0 if a trim dropped that incarnation.
     incarnation: u32,
     /// The greatest Lamport time of the dropped events that this event follows other than through a snapshot.
@@ -55,53 +57,53 @@ struct Step {
 
 /// The registers and counters of the highest incarnation replayed so far.
 #[derive(Debug, Default)]
-struct Content {
+struct IncarnationContent {
     incarnation: u32,
     /// The first event, and whether `spec_writes` counts it.
-    first: Option<(Source, bool)>,
-    last: Option<Source>,
+    first: Option<(StampedOrigin, bool)>,
+    last: Option<StampedOrigin>,
     spec_writes: u64,
-    writes: BTreeMap<Arc<str>, Vec<Write>>,
+    writes: BTreeMap<Arc<str>, Vec<SurvivingWrite>>,
 }
 
 /// The stamp and provenance of an event that the replayed state may refer to.
 #[derive(Debug, Clone)]
-struct Source {
+struct StampedOrigin {
     stamp: Stamp,
-    referred: Arc<Referred>,
+    referred: Arc<RefCountedOrigin>,
 }
 
 /// A value or removal that no later write has superseded.
 #[derive(Debug)]
-struct Write {
-    source: Source,
+struct SurvivingWrite {
+    source: StampedOrigin,
     /// Step index of the writing event, or `None` if a trim dropped it.
     step: Option<usize>,
     value: Option<Arc<str>>,
 }
 
-impl Replay {
+impl TrimmedReplay {
     /// Replays the events of an entry in a trimmed scope, given in any order.
     pub(crate) fn of<'a>(
         events: impl IntoIterator<Item = (&'a Event, Effect)>,
     ) -> Result<Self, RebuildError> {
-        let history = History::new(events, Past::Trimmed)?;
+        let history = CausalHistory::new(events, HistoryCompleteness::Trimmed)?;
         let snapshots = snapshot::latest(&history);
         let base =
             snapshots.iter().map(|(_, state)| state.clone()).reduce(|all, next| all.merged_with(&next));
         let mut replay =
             Self { base: base.as_ref().map(|base| (base.incarnation, base.is_live())), ..Self::default() };
         let base = base.unwrap_or_default();
-        (replay.counts.seen, replay.counts.heads) = (base.inherited_context(), history.heads());
+        (replay.metadata.seen, replay.metadata.heads) = (base.inherited_context(), history.heads());
         for (index, step) in history.steps.iter().enumerate() {
             let snapshot = snapshots.iter().find(|(at, _)| *at == index);
             replay.link(step.event, &step.role, snapshot.map(|(_, state)| state.incarnation));
         }
         replay.snapshots = snapshots.into_iter().map(|(at, state)| (at, state.seen)).collect();
-        replay.content = Content::of(&base, &replay.indices);
+        replay.content = IncarnationContent::of(&base, &replay.indices);
         for (index, step) in history.steps.iter().enumerate() {
             if !replay.snapshots.iter().any(|(at, _)| replay.clocks.has_seen(*at, index)) {
-                replay.execute(index, step.event, &step.role);
+                replay.apply_operations(index, step.event, &step.role);
             }
         }
         Ok(replay)
@@ -111,16 +113,16 @@ impl Replay {
     pub(crate) fn push(&mut self, event: &Event, effect: Effect) -> bool {
         let header = event.header();
         let is_earlier =
-            self.missing.contains(&event.id()) || self.counts.has_executed(&header.chain, header.author_seq);
+            self.missing.contains(&event.id()) || self.metadata.has_applied(&header.chain, header.author_seq);
         if is_earlier || event.is_snapshot() {
             return false;
         }
-        let role = Role::of(event, effect);
+        let role = EventRole::of(event, effect);
         self.link(event, &role, None);
-        self.execute(self.steps.len() - 1, event, &role);
-        self.counts.heads.retain(|head| !header.dependencies.contains(head));
-        self.counts.heads.push(event.id());
-        self.counts.heads.sort_unstable();
+        self.apply_operations(self.steps.len() - 1, event, &role);
+        self.metadata.heads.retain(|head| !header.dependencies.contains(head));
+        self.metadata.heads.push(event.id());
+        self.metadata.heads.sort_unstable();
         true
     }
 
@@ -136,22 +138,22 @@ impl Replay {
 
     /// Builds the document state that results from the replayed events.
     pub(crate) fn state(&self) -> DocumentState {
-        let Content { incarnation, first, last, spec_writes, writes } = &self.content;
+        let IncarnationContent { incarnation, first, last, spec_writes, writes } = &self.content;
         let mut state = DocumentState {
             incarnation: *incarnation,
             first: first.as_ref().map(|(first, _)| first.stamp),
             last: last.as_ref().map(|last| last.stamp),
             spec_changes: spec_writes - u64::from(first.as_ref().is_some_and(|(_, is_counted)| *is_counted)),
-            ..self.counts.clone()
+            ..self.metadata.clone()
         };
-        let mut refer = |Source { stamp, referred }: &Source, values: u32| {
-            let unreferred = || Box::new(Referred { values: 0, ..Referred::clone(referred) });
+        let mut refer = |StampedOrigin { stamp, referred }: &StampedOrigin, values: u32| {
+            let unreferred = || Box::new(RefCountedOrigin { values: 0, ..RefCountedOrigin::clone(referred) });
             state.origins.entry(stamp.id).or_insert_with(unreferred).values += values;
         };
         first.iter().map(|(first, _)| first).chain(last).for_each(|end| refer(end, 0));
         for (path, writes) in writes.iter().filter(|(_, writes)| writes.iter().any(|it| it.value.is_some())) {
             let (mut values, mut removals) = (vec![], vec![]);
-            for Write { source, value, .. } in writes {
+            for SurvivingWrite { source, value, .. } in writes {
                 refer(source, 1);
                 match value {
                     Some(value) => values.push(Stamped { value: Arc::clone(value), stamp: source.stamp }),
@@ -169,12 +171,12 @@ impl Replay {
 
     /// Adds an event to the causal graph, after its dependencies. `of_snapshot` is the incarnation of a snapshot's
     /// state.
-    fn link(&mut self, event: &Event, role: &Role, of_snapshot: Option<u32>) {
+    fn link(&mut self, event: &Event, role: &EventRole, of_snapshot: Option<u32>) {
         let header = event.header();
         let dependencies: Vec<usize> =
             header.dependencies.iter().filter_map(|id| self.indices.get(id).copied()).collect();
         self.missing.extend(header.dependencies.iter().filter(|id| !self.indices.contains_key(id)));
-        let earlier: Vec<&Step> = dependencies.iter().map(|step| &self.steps[*step]).collect();
+        let earlier: Vec<&TrimmedStep> = dependencies.iter().map(|step| &self.steps[*step]).collect();
         let is_cut_off = earlier.len() < header.dependencies.len();
         let own = if is_cut_off { header.lamport.saturating_sub(1) } else { 0 };
         let (incarnation, seen_dropped) = match of_snapshot {
@@ -190,21 +192,22 @@ impl Replay {
         };
         self.clocks.add(&dependencies, usize::MAX).expect("the lanes have no limit");
         self.indices.insert(event.id(), self.steps.len());
-        self.steps.push(Step { named: header.incarnation, incarnation, seen_dropped, overwrites });
+        self.steps.push(TrimmedStep { declared: header.incarnation, incarnation, seen_dropped, overwrites });
         self.is_irregular |= incarnation != header.incarnation;
-        self.counts.count(event, role);
+        self.metadata.record_event(event, role);
     }
 
     /// Derives the incarnation that an event belongs to from those of its surviving dependencies.
     ///
     /// A replica that has dropped an entry recreates it as incarnation 1, while one that still stores the deletion uses
     /// a higher number. Counting only the surviving creations makes those two concurrent.
-    fn incarnation_of(&self, event: &Event, earlier: &[&Step], is_cut_off: bool) -> u32 {
+    fn incarnation_of(&self, event: &Event, earlier: &[&TrimmedStep], is_cut_off: bool) -> u32 {
         let named = event.header().incarnation;
-        if !is_cut_off && earlier.iter().all(|step| step.incarnation == step.named) {
+        if !is_cut_off && earlier.iter().all(|step| step.incarnation == step.declared) {
             return named;
         }
-        let creates = event.is_creation() || (!is_cut_off && earlier.iter().all(|step| named > step.named));
+        let creates =
+            event.is_creation() || (!is_cut_off && earlier.iter().all(|step| named > step.declared));
         let of_dropped = match self.base.filter(|_| is_cut_off) {
             // If the snapshot is live, this event follows an earlier incarnation: either the deletion that preceded its
             // creation, or an incarnation from before the numbering restarted.
@@ -219,44 +222,47 @@ impl Replay {
     }
 
     /// Applies the operations of an event already in the graph, superseding the writes that it has seen.
-    fn execute(&mut self, index: usize, event: &Event, role: &Role) {
+    fn apply_operations(&mut self, index: usize, event: &Event, role: &EventRole) {
         let (step, content) = (&self.steps[index], &mut self.content);
-        if *role != Role::Operations || step.incarnation < content.incarnation.max(1) {
+        if *role != EventRole::Operations || step.incarnation < content.incarnation.max(1) {
             return;
         }
         if step.incarnation > content.incarnation {
-            *content = Content { incarnation: step.incarnation, ..Content::default() };
+            *content = IncarnationContent { incarnation: step.incarnation, ..IncarnationContent::default() };
         }
-        let source = Source { stamp: Stamp::of(event), referred: Referred::of(event).into() };
+        let source = StampedOrigin { stamp: Stamp::of(event), referred: RefCountedOrigin::of(event).into() };
         content.count(&source, writes_spec(event));
-        let is_in_seen_snapshot = |write: &Write| {
+        let is_in_seen_snapshot = |write: &SurvivingWrite| {
             let origin = &write.source.referred.origin;
             let mut seen = self.snapshots.iter().filter(|(at, _)| self.clocks.has_seen(index, *at));
             seen.any(|(_, context)| context.reaches(&origin.chain, origin.author_seq))
         };
-        let has_seen = |write: &Write| match (write.step, &step.overwrites) {
+        let has_seen = |write: &SurvivingWrite| match (write.step, &step.overwrites) {
             (Some(earlier), _) => self.clocks.has_seen(index, earlier),
             (None, _) if is_in_seen_snapshot(write) => true,
             (None, Some(ids)) => ids.chunks(4).any(|id| *id == write.source.stamp.id.0[..4]),
             (None, None) => write.source.stamp.lamport <= step.seen_dropped,
         };
         for operation in event.operations() {
-            let value =
-                if let Operation::Put { value, .. } = operation { Some(Arc::clone(value)) } else { None };
+            let value = if let RegisterOperation::Put { value, .. } = operation {
+                Some(Arc::clone(value))
+            } else {
+                None
+            };
             let writes = content.writes.entry(operation.path().into()).or_default();
             writes.retain(|write| !has_seen(write));
-            writes.push(Write { source: source.clone(), step: Some(index), value });
+            writes.push(SurvivingWrite { source: source.clone(), step: Some(index), value });
         }
     }
 }
 
-impl Content {
+impl IncarnationContent {
     /// Loads the registers of a snapshot's state. `indices` maps the surviving events to their steps.
     fn of(base: &DocumentState, indices: &BTreeMap<EventId, usize>) -> Self {
-        let origins: BTreeMap<&EventId, Arc<Referred>> =
+        let origins: BTreeMap<&EventId, Arc<RefCountedOrigin>> =
             base.origins.iter().map(|(id, referred)| (id, referred.clone().into())).collect();
-        let source = |stamp: Stamp| Source { stamp, referred: Arc::clone(&origins[&stamp.id]) };
-        let write = |stamp: Stamp, value| Write {
+        let source = |stamp: Stamp| StampedOrigin { stamp, referred: Arc::clone(&origins[&stamp.id]) };
+        let write = |stamp: Stamp, value| SurvivingWrite {
             source: source(stamp),
             step: indices.get(&stamp.id).copied(),
             value,
@@ -275,7 +281,7 @@ impl Content {
         }
     }
 
-    fn count(&mut self, source: &Source, writes_spec: bool) {
+    fn count(&mut self, source: &StampedOrigin, writes_spec: bool) {
         self.spec_writes = self.spec_writes.saturating_add(u64::from(writes_spec));
         if self.first.as_ref().is_none_or(|(first, _)| source.stamp < first.stamp) {
             self.first = Some((source.clone(), writes_spec));

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::document::ancestry::{Clocks, LANES_MAX};
-use crate::document::role::Role;
-use crate::document::{DocumentState, Effect, Referred, Stamp};
-use crate::event::{Event, Operation};
+use crate::document::ancestry::{LANES_MAX, LaneClocks};
+use crate::document::role::EventRole;
+use crate::document::{DocumentState, Effect, RefCountedOrigin, Stamp};
+use crate::event::{Event, RegisterOperation};
 use crate::ids::EventId;
 
 /// Number of steps by which a window may exceed twice its initial size. This amortises the cost of a new search.
@@ -25,12 +25,12 @@ const BELOW_COMMON: u8 = 4;
 
 /// Vector clocks of an entry's events above a merge base, and their removals that no later write has superseded.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub(crate) struct CausalWindow {
     /// The merge base, whose events are the window's first steps.
     base: Vec<EventId>,
     steps: BTreeMap<EventId, usize>,
-    clocks: Clocks,
-    removals: BTreeMap<String, Vec<(usize, Stamp, Box<Referred>)>>,
+    clocks: LaneClocks,
+    removals: BTreeMap<String, Vec<(usize, Stamp, Box<RefCountedOrigin>)>>,
     incarnation: u32,
     steps_max: usize,
 }
@@ -52,7 +52,7 @@ impl MergeBase {
     /// Starts a search for a window that admits `event` and every event that the `previous` window admitted.
     ///
     /// Otherwise, interleaved events of two branches would each need a new window.
-    pub(crate) fn new(state: &DocumentState, event: &Event, previous: Option<&Window>) -> Self {
+    pub(crate) fn new(state: &DocumentState, event: &Event, previous: Option<&CausalWindow>) -> Self {
         let incarnation = state.incarnation();
         let mut search =
             Self { open: BTreeMap::new(), undecided: 0, base: vec![], above: vec![], incarnation };
@@ -87,14 +87,14 @@ impl MergeBase {
     }
 
     /// Returns the window, or `None` if events are missing or it has too many concurrent branches.
-    pub(crate) fn finish(mut self) -> Option<Window> {
+    pub(crate) fn finish(mut self) -> Option<CausalWindow> {
         if !self.is_done() {
             return None;
         }
         self.base.extend(self.open.iter().filter(|(_, paint)| **paint == COMMON).map(|(id, _)| *id));
-        let mut clocks = Clocks::default();
+        let mut clocks = LaneClocks::default();
         self.base.iter().try_for_each(|_| clocks.add(&[], LANES_MAX))?;
-        let mut window = Window {
+        let mut window = CausalWindow {
             steps: self.base.iter().copied().zip(0..).collect(),
             steps_max: 2 * (self.base.len() + self.above.len()) + GROWTH_STEPS,
             base: self.base,
@@ -110,17 +110,17 @@ impl MergeBase {
 
     fn paint(&mut self, ids: &[EventId], paint: u8) {
         for id in ids {
-            let held = self.open.entry(*id).or_insert_with(|| {
+            let flags = self.open.entry(*id).or_insert_with(|| {
                 self.undecided += 1;
                 0
             });
-            self.undecided -= usize::from(*held & COMMON != COMMON && (*held | paint) & COMMON == COMMON);
-            *held |= paint;
+            self.undecided -= usize::from(*flags & COMMON != COMMON && (*flags | paint) & COMMON == COMMON);
+            *flags |= paint;
         }
     }
 }
 
-impl Window {
+impl CausalWindow {
     /// Returns whether an event descends from the whole base.
     pub(crate) fn admits(&self, event: &Event) -> bool {
         let dependencies = self.dependencies(event);
@@ -128,7 +128,7 @@ impl Window {
     }
 
     /// Returns whether the window can be reused: the incarnation is unchanged, and it has not outgrown its size limit.
-    pub(crate) fn serves(&self, state: &DocumentState) -> bool {
+    pub(crate) fn is_reusable_for(&self, state: &DocumentState) -> bool {
         self.incarnation == state.incarnation() && self.len() <= self.steps_max
     }
 
@@ -145,12 +145,12 @@ impl Window {
         if event.header().incarnation != self.incarnation {
             return Some(step);
         }
-        for operation in Role::of(event, effect).operations(event) {
+        for operation in EventRole::of(event, effect).operations(event) {
             if let Some(removals) = self.removals.get_mut(operation.path()) {
                 removals.retain(|(earlier, ..)| !self.clocks.has_seen(step, *earlier));
             }
-            if let Operation::Delete { path } = operation {
-                let removal = (step, Stamp::of(event), Referred::of(event));
+            if let RegisterOperation::Delete { path } = operation {
+                let removal = (step, Stamp::of(event), RefCountedOrigin::of(event));
                 self.removals.entry(path.clone()).or_default().push(removal);
             }
         }
@@ -163,7 +163,7 @@ impl Window {
     }
 
     /// Returns the removals of a register that are concurrent with the last step, which wrote it.
-    pub(super) fn removals(&self, path: &str, last: usize) -> Vec<(Stamp, Box<Referred>)> {
+    pub(super) fn removals(&self, path: &str, last: usize) -> Vec<(Stamp, Box<RefCountedOrigin>)> {
         let removals = self.removals.get(path).into_iter().flatten().filter(|(step, ..)| *step != last);
         removals.map(|(_, stamp, referred)| (*stamp, referred.clone())).collect()
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use super::Story;
+use super::HistoryBuilder;
 use crate::document::*;
 use crate::event::EXTENSION_CHECKPOINT;
-use crate::event::codec::{self, Reader};
+use crate::event::codec::{self, BinaryReader};
 use crate::event::tests::put;
 
 proptest! {
@@ -17,7 +17,7 @@ proptest! {
 
     #[test]
     fn every_order_gives_the_same_state(actions in history(), keys in prop::collection::vec(any::<u32>(), 60)) {
-        let world = World::play(&actions);
+        let world = DocumentSimulation::play(&actions);
         let expected = world.story.rebuild();
         let mut shuffled: Vec<_> = world.story.members().zip(keys.iter().cycle()).collect();
         shuffled.sort_by_key(|(_, key)| **key);
@@ -29,8 +29,8 @@ proptest! {
     }
 
     #[test]
-    fn linear_and_general_route_agree(actions in history()) {
-        let world = World::play(&actions);
+    fn incremental_apply_equals_rebuild(actions in history()) {
+        let world = DocumentSimulation::play(&actions);
         for writer in &world.writers {
             let known = world.story.members().filter(|(event, _)| writer.known.contains(&event.id()));
             prop_assert_eq!(&DocumentState::rebuild(known).unwrap(), &writer.state);
@@ -38,8 +38,8 @@ proptest! {
     }
 
     #[test]
-    fn covered_events_change_nothing_whether_held_or_not(actions in history()) {
-        let world = World::play(&actions);
+    fn pruning_compacted_events_does_not_change_state(actions in history()) {
+        let world = DocumentSimulation::play(&actions);
         let whole = world.story.rebuild();
         let kept = world.story.members().filter(|(event, _)| {
             !whole.covers(&event.header().chain, event.header().author_seq)
@@ -48,22 +48,22 @@ proptest! {
     }
 
     #[test]
-    fn automerge_gives_what_a_naive_model_gives(actions in history()) {
-        let world = World::play(&actions);
+    fn merge_equals_reference_model(actions in history()) {
+        let world = DocumentSimulation::play(&actions);
         let state = world.story.rebuild();
         let registers: BTreeMap<String, Vec<Stamped>> =
             state.registers().map(|(path, values)| (path.to_owned(), values.to_vec())).collect();
-        let naive = Naive::new(&world.story);
+        let naive = ReferenceDocument::new(&world.story);
         prop_assert_eq!(naive.removals(&registers), state.removals.clone());
         prop_assert_eq!(registers, naive.registers());
     }
 
     #[test]
-    fn states_survive_storage_and_keep_just_the_origins_in_use(actions in history()) {
-        let state = World::play(&actions).story.rebuild();
-        let mut stored = codec::Writer::default();
+    fn state_round_trips_and_retains_only_referenced_origins(actions in history()) {
+        let state = DocumentSimulation::play(&actions).story.rebuild();
+        let mut stored = codec::BinaryWriter::default();
         state.pack(&mut stored);
-        prop_assert_eq!(&DocumentState::unpack(&mut Reader::new(&stored.bytes)).unwrap(), &state);
+        prop_assert_eq!(&DocumentState::unpack(&mut BinaryReader::new(&stored.bytes)).unwrap(), &state);
         let values = state.registers().flat_map(|(_, values)| values).map(|stamped| stamped.stamp);
         let values = values.chain(state.removals.values().flatten().copied());
         let used: BTreeSet<EventId> = values.chain(state.first()).chain(state.last()).map(|s| s.id).collect();
@@ -71,11 +71,11 @@ proptest! {
     }
 
     #[test]
-    fn a_write_of_the_whole_resource_gives_it_and_clears_every_conflict(
+    fn full_resource_write_sets_it_and_resolves_all_conflicts(
         actions in history(),
         wanted in prop::collection::btree_map(0..PATHS.len(), 0..VALUES.len(), 0..5),
     ) {
-        let mut world = World::play(&actions);
+        let mut world = DocumentSimulation::play(&actions);
         let wanted: BTreeMap<String, Arc<str>> =
             wanted.into_iter().map(|(path, value)| (PATHS[path].into(), VALUES[value].into())).collect();
         // Normalises the registers as a resource would: no register has both a value and deeper paths.
@@ -96,7 +96,7 @@ proptest! {
 
 /// The next step of a simulated writer.
 #[derive(Debug, Clone)]
-enum Action {
+enum WriterAction {
     /// Writes with the heads that the writer knows. An operation without a value is a delete.
     Write { who: usize, operations: Vec<(usize, Option<usize>)>, void: bool },
     /// Writes as if the writer had seen only one of its events and that event's ancestors.
@@ -120,80 +120,83 @@ const PATHS: [&str; 7] =
     ["/spec/a", "/spec/a/b", "/spec/a/c", "/spec/d", "/spec/a/b/x", "/metadata/labels/x", "/status/s"];
 const VALUES: [&str; 5] = ["1", "2", "{}", "[1,{\"k\":null}]", "\"x\""];
 
-fn history() -> impl Strategy<Value = Vec<Action>> {
+fn history() -> impl Strategy<Value = Vec<WriterAction>> {
     let who = 0..WRITERS;
     let operations =
         || prop::collection::vec((0..PATHS.len(), prop::option::weighted(0.8, 0..VALUES.len())), 0..4);
     let action = prop_oneof![
         10 => (who.clone(), operations(), prop::bool::weighted(0.15))
-            .prop_map(|(who, operations, void)| Action::Write { who, operations, void }),
+            .prop_map(|(who, operations, void)| WriterAction::Write { who, operations, void }),
         2 => (who.clone(), any::<prop::sample::Index>(), operations())
-            .prop_map(|(who, seen, operations)| Action::Forget { who, seen, operations }),
-        1 => who.clone().prop_map(|who| Action::DeleteDocument { who }),
-        1 => (who.clone(), operations()).prop_map(|(who, operations)| Action::Recreate { who, operations }),
-        1 => who.clone().prop_map(|who| Action::Newer { who }),
-        2 => (who.clone(), prop::bool::weighted(0.1)).prop_map(|(who, void)| Action::Checkpoint { who, void }),
-        1 => who.clone().prop_map(|who| Action::Reboot { who }),
-        8 => (who.clone(), who).prop_map(|(from, to)| Action::Sync { from, to }),
+            .prop_map(|(who, seen, operations)| WriterAction::Forget { who, seen, operations }),
+        1 => who.clone().prop_map(|who| WriterAction::DeleteDocument { who }),
+        1 => (who.clone(), operations()).prop_map(|(who, operations)| WriterAction::Recreate { who, operations }),
+        1 => who.clone().prop_map(|who| WriterAction::Newer { who }),
+        2 => (who.clone(), prop::bool::weighted(0.1)).prop_map(|(who, void)| WriterAction::Checkpoint { who, void }),
+        1 => who.clone().prop_map(|who| WriterAction::Reboot { who }),
+        8 => (who.clone(), who).prop_map(|(from, to)| WriterAction::Sync { from, to }),
     ];
     prop::collection::vec(action, 1..40)
 }
 
 /// Three replicas of one document, and all events that they wrote.
-struct World {
-    story: Story,
+struct DocumentSimulation {
+    story: HistoryBuilder,
     written: Vec<EventId>,
-    writers: Vec<Writer>,
+    writers: Vec<SimulatedWriter>,
 }
 
 #[derive(Default)]
-struct Writer {
+struct SimulatedWriter {
     boot: u8,
     known: BTreeSet<EventId>,
     state: DocumentState,
 }
 
-impl World {
-    fn play(actions: &[Action]) -> Self {
-        let writers = (0..WRITERS).map(|_| Writer::default()).collect();
-        let mut world = Self { story: Story::default(), written: Vec::new(), writers };
+impl DocumentSimulation {
+    fn play(actions: &[WriterAction]) -> Self {
+        let writers = (0..WRITERS).map(|_| SimulatedWriter::default()).collect();
+        let mut world = Self { story: HistoryBuilder::default(), written: Vec::new(), writers };
         actions.iter().for_each(|action| world.act(action));
         world
     }
 
-    fn act(&mut self, action: &Action) {
+    fn act(&mut self, action: &WriterAction) {
         let effect = |void: bool| if void { Effect::Void } else { Effect::Effective };
         match action {
-            Action::Write { who, operations, void } => {
+            WriterAction::Write { who, operations, void } => {
                 let heads = self.heads(*who);
                 let operations = operations_of(operations);
                 self.write(*who, heads, operations, effect(*void), |_| {});
             }
-            Action::Forget { who, seen, operations } => {
+            WriterAction::Forget { who, seen, operations } => {
                 let known: Vec<EventId> = self.writers[*who].known.iter().copied().collect();
                 let heads = if known.is_empty() { vec![] } else { vec![*seen.get(&known)] };
                 self.write(*who, heads, operations_of(operations), Effect::Effective, |_| {});
             }
-            Action::DeleteDocument { who } => {
+            WriterAction::DeleteDocument { who } => {
                 let paths = self.writers[*who].state.registers().map(|(path, _)| path.to_owned());
-                let mut operations: Vec<Operation> =
-                    paths.filter(|path| !path.is_empty()).map(|path| Operation::Delete { path }).collect();
+                let mut operations: Vec<RegisterOperation> = paths
+                    .filter(|path| !path.is_empty())
+                    .map(|path| RegisterOperation::Delete { path })
+                    .collect();
                 operations.push(put(DELETED_PATH, "true"));
                 self.write(*who, self.heads(*who), operations, Effect::Effective, |_| {});
             }
-            Action::Recreate { who, operations } => {
+            WriterAction::Recreate { who, operations } => {
                 let incarnation = self.writers[*who].state.incarnation() + 1;
                 let heads = self.heads(*who);
                 let operations = operations_of(operations);
                 self.write(*who, heads, operations, Effect::Effective, |h| h.incarnation = incarnation);
             }
-            Action::Newer { who } => {
-                let unknown = Operation::Unknown { code: 9, path: "/spec/n".into(), argument: [].into() };
+            WriterAction::Newer { who } => {
+                let unknown =
+                    RegisterOperation::Unknown { code: 9, path: "/spec/n".into(), argument: [].into() };
                 self.write(*who, self.heads(*who), vec![unknown], Effect::Effective, |_| {});
             }
-            Action::Checkpoint { who, void } => self.checkpoint(*who, effect(*void)),
-            Action::Reboot { who } => self.writers[*who].boot += 1,
-            Action::Sync { from, to } => {
+            WriterAction::Checkpoint { who, void } => self.checkpoint(*who, effect(*void)),
+            WriterAction::Reboot { who } => self.writers[*who].boot += 1,
+            WriterAction::Sync { from, to } => {
                 let missing = self.writers[*from].known.difference(&self.writers[*to].known);
                 let missing: BTreeSet<EventId> = missing.copied().collect();
                 let in_order: Vec<EventId> =
@@ -222,7 +225,7 @@ impl World {
         &mut self,
         who: usize,
         heads: Vec<EventId>,
-        operations: Vec<Operation>,
+        operations: Vec<RegisterOperation>,
         effect: Effect,
         change: impl FnOnce(&mut crate::event::Header),
     ) {
@@ -237,7 +240,7 @@ impl World {
         &mut self,
         who: usize,
         heads: Vec<EventId>,
-        operations: Vec<Operation>,
+        operations: Vec<RegisterOperation>,
         change: impl FnOnce(&mut crate::event::Header),
     ) -> Event {
         let boot = self.writers[who].boot;
@@ -268,18 +271,18 @@ impl World {
 
     /// Returns the state of a separate document with `registers`.
     fn with(&self, registers: &BTreeMap<String, Arc<str>>) -> DocumentState {
-        let mut story = Story::default();
+        let mut story = HistoryBuilder::default();
         let operations = registers.iter().map(|(path, value)| put(path, value)).collect();
         story.write("other", &[], operations);
         story.rebuild()
     }
 }
 
-fn operations_of(operations: &[(usize, Option<usize>)]) -> Vec<Operation> {
+fn operations_of(operations: &[(usize, Option<usize>)]) -> Vec<RegisterOperation> {
     let by_path: BTreeMap<usize, Option<usize>> = operations.iter().copied().collect();
     let operation = |(path, value): (usize, Option<usize>)| match value {
         Some(value) => put(PATHS[path], VALUES[value]),
-        None => Operation::Delete { path: PATHS[path].into() },
+        None => RegisterOperation::Delete { path: PATHS[path].into() },
     };
     by_path.into_iter().map(operation).collect()
 }
@@ -288,7 +291,7 @@ fn operations_of(operations: &[(usize, Option<usize>)]) -> Vec<Operation> {
 ///
 /// A value or removal survives unless a descendant event writes its register. Supports only checkpoints that match
 /// their history.
-struct Naive<'a> {
+struct ReferenceDocument<'a> {
     /// Events that no checkpoint has compacted.
     events: BTreeMap<EventId, (&'a Event, Effect)>,
     ancestors: BTreeMap<EventId, BTreeSet<EventId>>,
@@ -296,8 +299,8 @@ struct Naive<'a> {
     incarnation: u32,
 }
 
-impl<'a> Naive<'a> {
-    fn new(story: &'a Story) -> Self {
+impl<'a> ReferenceDocument<'a> {
+    fn new(story: &'a HistoryBuilder) -> Self {
         let all = story.members().map(|(event, effect)| (event.id(), (event, effect)));
         let mut naive = Self {
             events: all.collect(),
@@ -359,7 +362,7 @@ impl<'a> Naive<'a> {
         let mut found: BTreeSet<(String, Stamp, Arc<str>)> = BTreeSet::new();
         for event in self.shown() {
             for operation in event.operations() {
-                if let Operation::Put { path, value } = operation
+                if let RegisterOperation::Put { path, value } = operation
                     && !self.is_superseded(path, &[event.id()])
                 {
                     found.insert((path.clone(), Stamp::of(event), value.clone()));
@@ -379,7 +382,7 @@ impl<'a> Naive<'a> {
         let mut removals: BTreeMap<Arc<str>, Vec<Stamp>> = BTreeMap::new();
         for event in self.shown() {
             for operation in event.operations() {
-                if let Operation::Delete { path } = operation
+                if let RegisterOperation::Delete { path } = operation
                     && registers.contains_key(path)
                     && !self.is_superseded(path, &[event.id()])
                 {

@@ -4,13 +4,13 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::document::Effect;
-use crate::document::tests::Story;
+use crate::document::tests::HistoryBuilder;
 use crate::event::tests::{put, sample_header};
 use crate::ids::EventId;
 
 #[test]
-fn a_resource_has_what_its_name_implies() {
-    let mut story = Story::default();
+fn resource_includes_implied_fields() {
+    let mut story = HistoryBuilder::default();
     story.write("ann", &[], vec![put("/metadata/labels/tier", "\"edge\""), put("/spec/replicas", "2")]);
     let state = story.rebuild();
     let uid = uid(&state.first().unwrap().id);
@@ -33,8 +33,8 @@ fn a_resource_has_what_its_name_implies() {
 }
 
 #[test]
-fn hostile_registers_cannot_pose_as_what_is_implied() {
-    let mut story = Story::default();
+fn registers_cannot_override_implied_fields() {
+    let mut story = HistoryBuilder::default();
     let hostile =
         [put("/kind", "1"), put("/metadata", "5"), put("/metadata/name", "\"x\""), put("/a/b", "1")];
     let operations = [hostile.to_vec(), vec![put("/a", "[1]"), put("/metadata/uid", "\"x\"")]].concat();
@@ -56,7 +56,7 @@ fn keys_may_hold_any_character() {
 }
 
 #[test]
-fn limits_are_named() {
+fn flatten_errors_name_the_exceeded_limit() {
     let deep = |levels: usize| (0..levels).fold(json!(1), |inner, _| Value::from_iter([("k", inner)]));
     let list = |levels: usize| (0..levels).fold(json!(1), |inner, _| json!([inner]));
     let many: Map<String, Value> = (0..20_000).map(|n| (n.to_string(), json!(0))).collect();
@@ -79,36 +79,37 @@ fn limits_are_named() {
 }
 
 #[test]
-fn a_difference_touches_what_differs() {
+fn difference_writes_only_changed_paths() {
     let flat = |resource: Value| flatten(&resource).unwrap();
     let state = shown(&flat(json!({ "spec": { "a": 1, "b": 2, "c": 3, "m": {} } })));
     let wanted = flat(json!({ "spec": { "a": 1, "b": 9, "d": 4, "m": { "x": 1 } } }));
-    let expected = [put("/spec/b", "9"), Operation::Delete { path: "/spec/c".into() }, put("/spec/d", "4")];
+    let expected =
+        [put("/spec/b", "9"), RegisterOperation::Delete { path: "/spec/c".into() }, put("/spec/d", "4")];
     // The empty map is compatible with the path below it and stays.
     assert_eq!(difference(&state, &wanted), [expected.as_slice(), &[put("/spec/m/x", "1")]].concat());
 }
 
 #[test]
-fn a_shadowed_value_that_is_wanted_is_put_again() {
-    let mut story = Story::default();
+fn difference_rewrites_shadowed_value() {
+    let mut story = HistoryBuilder::default();
     story.write("ann", &[], vec![put("/spec/a", "1"), put("/spec/a/b", "2")]);
     let wanted = flatten(&json!({ "spec": { "a": 1 } })).unwrap();
-    let expected = [put("/spec/a", "1"), Operation::Delete { path: "/spec/a/b".into() }];
+    let expected = [put("/spec/a", "1"), RegisterOperation::Delete { path: "/spec/a/b".into() }];
     assert_eq!(difference(&story.rebuild(), &wanted), expected);
 }
 
 #[test]
-fn a_deleted_document_is_created_from_nothing() {
-    let mut story = Story::default();
+fn difference_rewrites_all_values_of_deleted_document() {
+    let mut story = HistoryBuilder::default();
     let base = story.write("ann", &[], vec![put("/spec/a", "1")]);
-    story.write("ann", &[base], vec![put("", "true"), Operation::Delete { path: "/spec/a".into() }]);
+    story.write("ann", &[base], vec![put("", "true"), RegisterOperation::Delete { path: "/spec/a".into() }]);
     let wanted = flatten(&json!({ "spec": { "a": 1 } })).unwrap();
     assert_eq!(difference(&story.rebuild(), &wanted), [put("/spec/a", "1")]);
 }
 
 proptest! {
     #[test]
-    fn a_split_resource_is_shown_unchanged(spec in json_value(), status in json_value(), labels in json_value()) {
+    fn flatten_and_nest_round_trip(spec in json_value(), status in json_value(), labels in json_value()) {
         let given = json!({ "kind": "Any", "metadata": { "name": "any", "labels": labels }, "spec": spec, "status": status });
         let flat = flatten(&given).unwrap();
         let again = resource(&document(), &shown(&flat));
@@ -143,7 +144,7 @@ fn document() -> Document {
 
 /// Returns the state of a new document with these registers.
 fn shown(flat: &BTreeMap<String, Arc<str>>) -> DocumentState {
-    let mut story = Story::default();
+    let mut story = HistoryBuilder::default();
     let id: EventId = story.write("ann", &[], difference(&DocumentState::new(), flat));
     let mut state = DocumentState::new();
     state.apply(story.event(&id), Effect::Effective).unwrap();

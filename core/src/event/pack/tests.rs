@@ -12,7 +12,7 @@ use crate::testing::{self, put};
 ///
 /// It has several authors, chains and scopes, successive writer epochs, and groups of several sizes. It also has pruned
 /// events, with the gaps and partial groups that they leave.
-fn log() -> Vec<(Scope, Entry)> {
+fn log() -> Vec<(Scope, LogEntry)> {
     let enrolled = testing::enrolled(&[("hub-eu", 1)], &[("acme", "store-1", 11)]);
     let mut hub = testing::open(MemoryStore::new(), 1, 1);
     testing::carry(&enrolled, &mut hub);
@@ -30,7 +30,7 @@ fn log() -> Vec<(Scope, Entry)> {
         hub.commit().unwrap();
     }
     let scopes: Vec<Scope> = hub.scopes().cloned().collect();
-    let mut entries: Vec<(Scope, Entry)> = vec![];
+    let mut entries: Vec<(Scope, LogEntry)> = vec![];
     for scope in scopes {
         let read = hub.log(&scope, 0, 1 << 20).unwrap();
         entries.extend(read.entries.into_iter().map(|entry| (scope.clone(), entry)));
@@ -40,9 +40,9 @@ fn log() -> Vec<(Scope, Entry)> {
 }
 
 /// Drops some events of some groups, and all events of others, as pruning does.
-fn thinned(entries: &mut [(Scope, Entry)]) {
+fn thinned(entries: &mut [(Scope, LogEntry)]) {
     for (place, (_, entry)) in entries.iter_mut().enumerate() {
-        let Ok(Record::Group(group)) = Record::decode(testing::fleet(), &entry.bytes) else { continue };
+        let Ok(LogRecord::Group(group)) = LogRecord::decode(testing::fleet(), &entry.bytes) else { continue };
         let record = match place % 5 {
             3 => group.retain(|event| event.header().author_seq % 2 == 0),
             4 => group.retain(|_| false),
@@ -52,16 +52,16 @@ fn thinned(entries: &mut [(Scope, Entry)]) {
     }
 }
 
-fn pack(entries: &[(Scope, Entry)]) -> Pack {
+fn pack(entries: &[(Scope, LogEntry)]) -> Pack {
     Pack::of(entries.iter().map(|(scope, entry)| (scope, entry)))
 }
 
-fn bytes(entries: &[(Scope, Entry)]) -> Vec<Arc<[u8]>> {
+fn bytes(entries: &[(Scope, LogEntry)]) -> Vec<Arc<[u8]>> {
     entries.iter().map(|(_, entry)| entry.bytes.clone()).collect()
 }
 
 #[test]
-fn records_come_out_as_they_went_in() {
+fn records_round_trip_through_pack() {
     let entries = log();
     assert!(entries.len() > 30, "{}", entries.len());
     for part in [1, 7, entries.len()] {
@@ -69,7 +69,7 @@ fn records_come_out_as_they_went_in() {
             let unpacked = pack(entries).records(testing::fleet()).unwrap();
             assert_eq!(unpacked.iter().map(|u| u.bytes.clone()).collect::<Vec<_>>(), bytes(entries));
             for (unpacked, (scope, entry)) in unpacked.iter().zip(entries) {
-                assert_eq!(unpacked.record, Record::decode(testing::fleet(), &entry.bytes).unwrap());
+                assert_eq!(unpacked.record, LogRecord::decode(testing::fleet(), &entry.bytes).unwrap());
                 assert_eq!(unpacked.record.scope(), scope);
             }
         }
@@ -77,7 +77,7 @@ fn records_come_out_as_they_went_in() {
 }
 
 #[test]
-fn a_chain_packs_smaller_than_its_records_alone() {
+fn packed_chain_is_smaller_than_separate_records() {
     let entries: Vec<_> = log().into_iter().filter(|(scope, _)| *scope != Scope::fleet()).collect();
     let alone: usize = entries.iter().map(|entry| pack(std::slice::from_ref(entry)).noise.len()).sum();
     let together = pack(&entries).noise.len();
@@ -85,7 +85,7 @@ fn a_chain_packs_smaller_than_its_records_alone() {
 }
 
 #[test]
-fn records_out_of_order_name_their_place() {
+fn out_of_order_records_round_trip() {
     let mut entries = log();
     entries.reverse();
     let unpacked = pack(&entries).records(testing::fleet()).unwrap();
@@ -95,7 +95,7 @@ fn records_out_of_order_name_their_place() {
 }
 
 #[test]
-fn a_cut_pack_is_refused() {
+fn truncated_pack_is_rejected() {
     let whole = pack(&log()[..20]);
     for cut in 0..whole.plain.len() {
         let plain = whole.plain[..cut].to_vec();
@@ -115,7 +115,7 @@ proptest! {
 
     #[test]
     #[ignore = "second tier: large"]
-    fn nearly_right_bytes_never_panic(edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4)) {
+    fn mutated_pack_never_panics(edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4)) {
         let mut pack = pack(&log()[..12]);
         for (at, byte) in edits {
             let at = at.index(pack.plain.len());

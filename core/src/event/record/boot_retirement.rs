@@ -20,32 +20,35 @@
 
 use ed25519_dalek::{Signer as _, SigningKey};
 
-use super::{BadSignature, GROUP_BYTES_MAX, TYPE_CLOSING};
+use super::{BadSignature, GROUP_BYTES_MAX, TYPE_EPOCH_FENCE};
 use crate::event::ChainId;
-use crate::event::codec::{DecodeError, Reader, Writer};
-use crate::event::version_vector::{Head, Vector};
-use crate::ids::{Author, Boot, EventId, FleetId};
+use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use crate::event::version_vector::{ChainHead, VersionVector};
+use crate::ids::{Author, EventId, FleetId, WriterEpoch};
 use crate::name::{NAME_BYTES_MAX, Scope, ScopeKind};
+
+#[doc(hidden)]
+pub use crate::compat::event_record_boot_retirement::*;
 
 /// An author's signed declaration that its writer epochs from before a time are no longer valid in a site's scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Closing {
+pub struct EpochFence {
     fleet: FleetId,
     author: Author,
     scope: Scope,
     before_ms: u64,
-    held: Vector,
+    version_vector: VersionVector,
     signature: [u8; 64],
 }
 
-impl Closing {
+impl EpochFence {
     /// Signs a fence for the writer epochs of `key` that started before `before_ms`, in milliseconds since 1970.
     ///
     /// `held` is the author's version vector of the scope. It must include checkpoints of everything that those epochs
     /// wrote.
-    pub fn sign(key: &SigningKey, fleet: FleetId, scope: Scope, before_ms: u64, held: Vector) -> Self {
+    pub fn sign(key: &SigningKey, fleet: FleetId, scope: Scope, before_ms: u64, held: VersionVector) -> Self {
         let author = Author(key.verifying_key().to_bytes());
-        let mut closing = Self { fleet, author, scope, before_ms, held, signature: [0; 64] };
+        let mut closing = Self { fleet, author, scope, before_ms, version_vector: held, signature: [0; 64] };
         closing.signature = key.sign(&closing.signed_bytes()).to_bytes();
         closing
     }
@@ -60,7 +63,7 @@ impl Closing {
     }
 
     fn signed_bytes(&self) -> Vec<u8> {
-        let mut writer = Writer { bytes: b"driftless closing v1\0".to_vec() };
+        let mut writer = BinaryWriter { bytes: b"driftless closing v1\0".to_vec() };
         writer.fixed(&self.fleet.0);
         self.encode_body(&mut writer);
         writer.bytes
@@ -82,43 +85,47 @@ impl Closing {
     }
 
     /// Returns the author's version vector of the scope when it signed the fence.
-    pub fn held(&self) -> &Vector {
-        &self.held
+    pub fn held(&self) -> &VersionVector {
+        &self.version_vector
     }
 
     /// Returns the fence's entry in a version vector, which depends only on its author, scope and time.
-    pub fn head(&self) -> Head {
+    pub fn head(&self) -> ChainHead {
         let mut hasher = blake3::Hasher::new_derive_key("driftless closing v1");
         hasher.update(&self.author.0);
         hasher.update(&self.before_ms.to_be_bytes());
         hasher.update(self.scope.as_str().as_bytes());
-        Head { seq: self.before_ms, id: EventId(*hasher.finalize().as_bytes()) }
+        ChainHead { seq: self.before_ms, id: EventId(*hasher.finalize().as_bytes()) }
     }
 
-    pub(crate) fn encode(&self, writer: &mut Writer) {
-        writer.byte(TYPE_CLOSING);
+    pub(crate) fn encode(&self, writer: &mut BinaryWriter) {
+        writer.byte(TYPE_EPOCH_FENCE);
         self.encode_body(writer);
         writer.fixed(&self.signature);
     }
 
-    fn encode_body(&self, writer: &mut Writer) {
+    fn encode_body(&self, writer: &mut BinaryWriter) {
         writer.fixed(&self.author.0);
-        writer.fixed(&Boot::CLOSING.0);
+        writer.fixed(&WriterEpoch::CLOSING.0);
         writer.varint(self.before_ms);
         writer.byte(0);
         writer.text(self.scope.as_str());
-        let mut held = Writer::default();
-        self.held.encode(&mut held);
+        let mut held = BinaryWriter::default();
+        self.version_vector.encode(&mut held);
         writer.blob(&held.bytes);
     }
 
     /// Decodes the output of [`EpochFence::encode`], after the record type byte.
-    pub(crate) fn decode(fleet: FleetId, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(fleet: FleetId, reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
         let author = Author(reader.fixed("closing author")?);
-        let boot = Boot(reader.fixed("closing boot")?);
+        let boot = WriterEpoch(reader.fixed("closing boot")?);
         let before_ms = reader.varint("closing time")?;
         let is_first = reader.byte("closing previous")? == 0;
-        if boot != Boot::CLOSING || !is_first || before_ms == 0 || before_ms > Boot::STARTED_MS_MAX {
+        if boot != WriterEpoch::CLOSING
+            || !is_first
+            || before_ms == 0
+            || before_ms > WriterEpoch::STARTED_MS_MAX
+        {
             return Err(reader.fault("closing"));
         }
         let scope = reader.text(NAME_BYTES_MAX, "closing scope")?.parse::<Scope>();
@@ -126,11 +133,11 @@ impl Closing {
         if !matches!(scope.kind(), ScopeKind::Site { .. }) {
             return Err(reader.fault("closing scope"));
         }
-        let mut held = Reader::new(reader.blob(GROUP_BYTES_MAX, "closing vector")?);
-        let vector = Vector::decode(&mut held)?;
+        let mut held = BinaryReader::new(reader.blob(GROUP_BYTES_MAX, "closing vector")?);
+        let vector = VersionVector::decode(&mut held)?;
         held.end("epoch fence: trailing bytes")?;
         let signature = reader.fixed("closing signature")?;
-        Ok(Self { fleet, author, scope, before_ms, held: vector, signature })
+        Ok(Self { fleet, author, scope, before_ms, version_vector: vector, signature })
     }
 }
 
@@ -138,36 +145,39 @@ impl Closing {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::event::record::Record;
+    use crate::event::record::LogRecord;
     use crate::testing::{author, fleet, key};
 
-    fn closing() -> Closing {
-        let chain = ChainId { author: author(3), boot: Boot::of_site(20, [1; 8]) };
-        let held = [(chain, Head { seq: 4, id: EventId([5; 32]) })].into_iter().collect();
-        Closing::sign(&key(3), fleet(), Scope::site("acme", "store-17"), 20, held)
+    fn closing() -> EpochFence {
+        let chain = ChainId { author: author(3), boot: WriterEpoch::of_site(20, [1; 8]) };
+        let held = [(chain, ChainHead { seq: 4, id: EventId([5; 32]) })].into_iter().collect();
+        EpochFence::sign(&key(3), fleet(), Scope::site("acme", "store-17"), 20, held)
     }
 
     #[test]
-    fn boot_retirements_round_trip_and_count_for_their_author_and_fleet_alone() {
-        let record = Record::Closing(Box::new(closing()));
+    fn epoch_fence_round_trips_and_is_bound_to_author_and_fleet() {
+        let record = LogRecord::Closing(Box::new(closing()));
         let bytes = record.encode();
-        assert_eq!(Record::decode(fleet(), &bytes).unwrap(), record);
+        assert_eq!(LogRecord::decode(fleet(), &bytes).unwrap(), record);
         assert!(closing().verify().is_ok());
-        let Record::Closing(elsewhere) = Record::decode(FleetId([9; 32]), &bytes).unwrap() else { panic!() };
+        let LogRecord::Closing(elsewhere) = LogRecord::decode(FleetId([9; 32]), &bytes).unwrap() else {
+            panic!()
+        };
         assert!(elsewhere.verify().is_err());
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[at] ^= 1;
-            if let Ok(Record::Closing(changed)) = Record::decode(fleet(), &changed) {
+            if let Ok(LogRecord::Closing(changed)) = LogRecord::decode(fleet(), &changed) {
                 assert!(changed.verify().is_err(), "byte {at}");
             }
-            assert!(Record::decode(fleet(), &bytes[..at]).is_err());
+            assert!(LogRecord::decode(fleet(), &bytes[..at]).is_err());
         }
     }
 
     #[test]
-    fn only_scopes_of_sites_have_boot_retirements() {
-        let profiles = Closing::sign(&key(3), fleet(), Scope::profiles("acme"), 20, Vector::default());
-        assert!(Record::decode(fleet(), &Record::Closing(Box::new(profiles)).encode()).is_err());
+    fn epoch_fence_is_valid_only_in_site_scopes() {
+        let profiles =
+            EpochFence::sign(&key(3), fleet(), Scope::profiles("acme"), 20, VersionVector::default());
+        assert!(LogRecord::decode(fleet(), &LogRecord::Closing(Box::new(profiles)).encode()).is_err());
     }
 }

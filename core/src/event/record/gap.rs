@@ -2,8 +2,8 @@
 
 use super::{TYPE_GAP, decode_link, encode_link};
 use crate::event::ChainId;
-use crate::event::codec::{DecodeError, Reader, Writer};
-use crate::event::version_vector::Head;
+use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use crate::event::version_vector::ChainHead;
 use crate::ids::EventId;
 use crate::name::{NAME_BYTES_MAX, Scope};
 
@@ -42,10 +42,10 @@ pub struct Gap {
     /// Id of the event before the gap, if any.
     pub previous: Option<EventId>,
     /// Sequence number and id of the last pruned event.
-    pub last: Head,
+    pub last: ChainHead,
 }
 
-pub(in crate::event) fn encode_gap(writer: &mut Writer, gap: &Gap) {
+pub(in crate::event) fn encode_gap(writer: &mut BinaryWriter, gap: &Gap) {
     writer.byte(TYPE_GAP);
     encode_link(writer, &gap.chain, gap.first_seq, gap.previous);
     writer.text(gap.scope.as_str());
@@ -53,12 +53,12 @@ pub(in crate::event) fn encode_gap(writer: &mut Writer, gap: &Gap) {
     writer.fixed(&gap.last.id.0);
 }
 
-pub(in crate::event) fn decode_gap(reader: &mut Reader<'_>) -> Result<Gap, DecodeError> {
+pub(in crate::event) fn decode_gap(reader: &mut BinaryReader<'_>) -> Result<Gap, DecodeError> {
     let (chain, first_seq, previous) = decode_link(reader)?;
     let scope = reader.text(NAME_BYTES_MAX, "gap scope")?.parse().map_err(|_| reader.fault("gap scope"))?;
     let length = reader.varint("gap length")?;
     let seq = first_seq.checked_add(length).filter(|_| length < GAP_PLACES_MAX);
     let seq = seq.ok_or_else(|| reader.fault("gap length"))?;
     let id = EventId(reader.fixed("gap last")?);
-    Ok(Gap { chain, scope, first_seq, previous, last: Head { seq, id } })
+    Ok(Gap { chain, scope, first_seq, previous, last: ChainHead { seq, id } })
 }

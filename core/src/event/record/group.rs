@@ -15,42 +15,45 @@ use std::sync::Arc;
 use ed25519_dalek::{Signer as _, SigningKey};
 
 use super::gap::Gap;
-use super::{BadSignature, Record, TYPE_GROUP, encode_link};
-use crate::event::codec::{DecodeError, Reader, Writer};
-use crate::event::version_vector::Head;
+use super::{BadSignature, LogRecord, TYPE_GROUP, encode_link};
+use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use crate::event::version_vector::ChainHead;
 use crate::event::{self, ChainId, DEPENDENCIES_MAX, EVENT_BYTES_MAX, Event, Header, LAMPORT_MAX};
-use crate::ids::{Boot, EventId, FleetId};
+use crate::ids::{EventId, FleetId, WriterEpoch};
 use crate::name::{Document, Scope};
-use header::Front;
+use header::GroupHeader;
 
-pub(crate) use header::{lacks_first, may_concern};
+pub(crate) use header::{lacks_first_event, may_contain_document};
 pub use verified::CheckedSignatures;
+
+#[doc(hidden)]
+pub use crate::compat::event_record_group::*;
 
 /// Maximum number of events in one group.
 pub const GROUP_EVENTS_MAX: usize = 64;
 
 /// Up to [`GROUP_EVENTS_MAX`] consecutive events of one chain within one scope, and their signature.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Group {
+pub struct EventGroup {
     chain: ChainId,
     scope: Scope,
     first_seq: u64,
     previous: Option<EventId>,
-    succeeds: Option<(Boot, u64)>,
-    items: Vec<Item>,
+    succeeds: Option<(WriterEpoch, u64)>,
+    items: Vec<GroupItem>,
     signature: [u8; 64],
 }
 
 /// One position in a group: an event, or only its id if the event was dropped from this copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Item {
+pub enum GroupItem {
     /// The full event.
     Event(Arc<Event>),
     /// The id of an event that this copy lacks.
     Missing(EventId),
 }
 
-impl Item {
+impl GroupItem {
     /// Returns the event's id.
     pub fn id(&self) -> EventId {
         match self {
@@ -60,7 +63,7 @@ impl Item {
     }
 }
 
-impl Group {
+impl EventGroup {
     /// Signs consecutive events of one chain in one scope.
     ///
     /// # Panics
@@ -98,7 +101,7 @@ impl Group {
             first_seq: first.author_seq,
             previous: first.previous,
             succeeds: first.succeeds,
-            items: events.into_iter().map(Item::Event).collect(),
+            items: events.into_iter().map(GroupItem::Event).collect(),
             signature: [0; 64],
         }
     }
@@ -158,37 +161,37 @@ impl Group {
     }
 
     /// Returns the items in chain order.
-    pub fn items(&self) -> &[Item] {
+    pub fn items(&self) -> &[GroupItem] {
         &self.items
     }
 
     /// Returns the events that this copy contains.
     pub fn events(&self) -> impl Iterator<Item = &Arc<Event>> {
         self.items.iter().filter_map(|item| match item {
-            Item::Event(event) => Some(event),
-            Item::Missing(_) => None,
+            GroupItem::Event(event) => Some(event),
+            GroupItem::Missing(_) => None,
         })
     }
 
     /// Returns a copy with only the events that `keep` accepts, or a gap if none remains.
-    pub fn retain(&self, keep: impl Fn(&Event) -> bool) -> Record {
-        let items: Vec<Item> = self
+    pub fn retain(&self, keep: impl Fn(&Event) -> bool) -> LogRecord {
+        let items: Vec<GroupItem> = self
             .items
             .iter()
             .map(|item| match item {
-                Item::Event(event) if keep(event) => item.clone(),
-                _ => Item::Missing(item.id()),
+                GroupItem::Event(event) if keep(event) => item.clone(),
+                _ => GroupItem::Missing(item.id()),
             })
             .collect();
-        if items.iter().any(|item| matches!(item, Item::Event(_))) {
-            return Record::Group(Self { items, scope: self.scope.clone(), ..*self });
+        if items.iter().any(|item| matches!(item, GroupItem::Event(_))) {
+            return LogRecord::Group(Self { items, scope: self.scope.clone(), ..*self });
         }
-        Record::Gap(Gap {
+        LogRecord::Gap(Gap {
             chain: self.chain,
             scope: self.scope.clone(),
             first_seq: self.first_seq,
             previous: self.previous,
-            last: Head { seq: self.last_seq(), id: items[items.len() - 1].id() },
+            last: ChainHead { seq: self.last_seq(), id: items[items.len() - 1].id() },
         })
     }
 }
@@ -201,9 +204,9 @@ const DEPENDENCY_PREVIOUS: u64 = 1;
 const DEPENDENCY_ITEM: u64 = 2;
 
 /// Distinct values of the events in a group. The encoding stores each once.
-struct Table<T>(Vec<T>);
+struct InternTable<T>(Vec<T>);
 
-impl<T: PartialEq> Table<T> {
+impl<T: PartialEq> InternTable<T> {
     fn index(&mut self, value: T) -> u64 {
         let index = self.0.iter().position(|held| *held == value).unwrap_or_else(|| {
             self.0.push(value);
@@ -213,9 +216,9 @@ impl<T: PartialEq> Table<T> {
     }
 }
 
-pub(super) fn encode_group(writer: &mut Writer, group: &Group) {
-    let mut documents = Table(vec![]);
-    let mut notes = Table(vec![]);
+pub(super) fn encode_group(writer: &mut BinaryWriter, group: &EventGroup) {
+    let mut documents = InternTable(vec![]);
+    let mut notes = InternTable(vec![]);
     for event in group.events() {
         let header = event.header();
         documents.index(&header.document);
@@ -241,14 +244,14 @@ pub(super) fn encode_group(writer: &mut Writer, group: &Group) {
     }
     writer.varint(group.items.len() as u64);
     let mut time_ms = 0u64;
-    let mut places = BTreeMap::new();
+    let mut indices = BTreeMap::new();
     for (place, item) in group.items.iter().enumerate() {
         match item {
-            Item::Missing(id) => {
+            GroupItem::Missing(id) => {
                 writer.byte(ITEM_MISSING);
                 writer.fixed(&id.0);
             }
-            Item::Event(event) => {
+            GroupItem::Event(event) => {
                 let header = event.header();
                 writer.byte(ITEM_EVENT);
                 writer.varint(u64::from(header.schema));
@@ -256,7 +259,7 @@ pub(super) fn encode_group(writer: &mut Writer, group: &Group) {
                 writer.varint(u64::from(header.incarnation));
                 writer.varint(header.dependencies.len() as u64);
                 for id in &header.dependencies {
-                    match places.get(id) {
+                    match indices.get(id) {
                         Some(place) => writer.varint(DEPENDENCY_ITEM + *place as u64),
                         None if group.previous == Some(*id) => writer.varint(DEPENDENCY_PREVIOUS),
                         None => {
@@ -274,13 +277,13 @@ pub(super) fn encode_group(writer: &mut Writer, group: &Group) {
                 writer.blob(&event.encoded_operations());
             }
         }
-        places.insert(item.id(), place);
+        indices.insert(item.id(), place);
     }
     writer.fixed(&group.signature);
 }
 
-pub(super) fn decode_group(fleet: FleetId, reader: &mut Reader<'_>) -> Result<Group, DecodeError> {
-    let Front { chain, first_seq, previous, succeeds, documents, notes } = Front::decode(reader)?;
+pub(super) fn decode_group(fleet: FleetId, reader: &mut BinaryReader<'_>) -> Result<EventGroup, DecodeError> {
+    let GroupHeader { chain, first_seq, previous, succeeds, documents, notes } = GroupHeader::decode(reader)?;
     let scope = documents.first().map(Document::scope).ok_or_else(|| reader.fault("documents"))?;
     if documents.iter().any(|document| document.scope() != scope) {
         return Err(reader.fault("documents of several scopes"));
@@ -290,34 +293,35 @@ pub(super) fn decode_group(fleet: FleetId, reader: &mut Reader<'_>) -> Result<Gr
         return Err(reader.fault("operator-written document in a site's writer epoch"));
     }
     let count = reader.count(GROUP_EVENTS_MAX, "items")?;
-    let tables = Tables { fleet, chain, documents: &documents, notes: &notes, group_previous: previous };
-    let (mut items, mut time_ms): (Vec<Item>, u64) = (Vec::with_capacity(count), 0);
+    let tables =
+        GroupDictionaries { fleet, chain, documents: &documents, notes: &notes, group_previous: previous };
+    let (mut items, mut time_ms): (Vec<GroupItem>, u64) = (Vec::with_capacity(count), 0);
     for place in 0..count {
         let item = match reader.byte("item type")? {
-            ITEM_MISSING => Item::Missing(EventId(reader.fixed("missing id")?)),
+            ITEM_MISSING => GroupItem::Missing(EventId(reader.fixed("missing id")?)),
             ITEM_EVENT => {
-                let link = Link {
+                let link = ChainLink {
                     author_seq: first_seq + place as u64,
-                    previous: items.last().map_or(previous, |item: &Item| Some(item.id())),
+                    previous: items.last().map_or(previous, |item: &GroupItem| Some(item.id())),
                     succeeds: succeeds.filter(|_| place == 0),
                 };
                 let event = tables.decode_event(reader, link, time_ms, &items)?;
                 time_ms = event.header().time_ms;
-                Item::Event(Arc::new(event))
+                GroupItem::Event(Arc::new(event))
             }
             _ => return Err(reader.fault("item type")),
         };
         items.push(item);
     }
-    if !items.iter().any(|item| matches!(item, Item::Event(_))) {
+    if !items.iter().any(|item| matches!(item, GroupItem::Event(_))) {
         return Err(reader.fault("group without events"));
     }
     let signature = reader.fixed("signature")?;
-    Ok(Group { chain, scope, first_seq, previous, succeeds, items, signature })
+    Ok(EventGroup { chain, scope, first_seq, previous, succeeds, items, signature })
 }
 
 /// The decoded shared values of a group, which its events refer to by index.
-struct Tables<'a> {
+struct GroupDictionaries<'a> {
     fleet: FleetId,
     chain: ChainId,
     documents: &'a [Document],
@@ -326,19 +330,19 @@ struct Tables<'a> {
 }
 
 /// The header fields that link an event into its chain. They follow from its position in the group.
-struct Link {
+struct ChainLink {
     author_seq: u64,
     previous: Option<EventId>,
-    succeeds: Option<(Boot, u64)>,
+    succeeds: Option<(WriterEpoch, u64)>,
 }
 
-impl Tables<'_> {
+impl GroupDictionaries<'_> {
     fn decode_event(
         &self,
-        reader: &mut Reader<'_>,
-        link: Link,
+        reader: &mut BinaryReader<'_>,
+        link: ChainLink,
         time_ms: u64,
-        before: &[Item],
+        before: &[GroupItem],
     ) -> Result<Event, DecodeError> {
         let schema = reader.varint("schema")?;
         let document = self.entry(reader, self.documents, "document")?.clone();
@@ -375,21 +379,25 @@ impl Tables<'_> {
         Event::decode(header, reader.blob(EVENT_BYTES_MAX, "operations")?)
     }
 
-    fn decode_dependency(&self, reader: &mut Reader<'_>, before: &[Item]) -> Result<EventId, DecodeError> {
+    fn decode_dependency(
+        &self,
+        reader: &mut BinaryReader<'_>,
+        before: &[GroupItem],
+    ) -> Result<EventId, DecodeError> {
         match reader.varint("dependency")? {
             DEPENDENCY_ID => Ok(EventId(reader.fixed("dependency")?)),
             DEPENDENCY_PREVIOUS => self.group_previous.ok_or_else(|| reader.fault("dependency")),
             place => usize::try_from(place - DEPENDENCY_ITEM)
                 .ok()
                 .and_then(|place| before.get(place))
-                .map(Item::id)
+                .map(GroupItem::id)
                 .ok_or_else(|| reader.fault("dependency")),
         }
     }
 
     fn entry<'t, T>(
         &self,
-        reader: &mut Reader<'_>,
+        reader: &mut BinaryReader<'_>,
         table: &'t [T],
         what: &'static str,
     ) -> Result<&'t T, DecodeError> {

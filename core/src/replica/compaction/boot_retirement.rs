@@ -9,28 +9,28 @@
 //! values in a newer epoch.
 
 use crate::event::ChainId;
-use crate::event::record::Record;
-use crate::event::version_vector::Vector;
+use crate::event::record::LogRecord;
+use crate::event::version_vector::VersionVector;
 use crate::name::Scope;
 use crate::replica::Replica;
-use crate::replica::held::catalog::is_closed_by;
+use crate::replica::storage::catalog::is_fenced_by;
 use crate::replica::write::WriteError;
 
 /// Maximum number of checkpoints per call of [`Replica::fence_old_epochs`], which is a few milliseconds of work.
-const CHECKPOINTS_AT_ONCE: usize = 32;
+const CHECKPOINTS_PER_CALL: usize = 32;
 
 /// How many of its writer epochs a node leaves unfenced in a site's scope.
 ///
 /// A partitioned clone of the node loses nothing as long as the original restarts no more often than that meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ClosingPolicy {
+pub struct EpochFencePolicy {
     /// Number of unfenced writer epochs above which the oldest are fenced.
     pub boots_max: usize,
     /// Number of most recent writer epochs that stay unfenced then.
     pub boots_kept: usize,
 }
 
-impl Default for ClosingPolicy {
+impl Default for EpochFencePolicy {
     fn default() -> Self {
         Self { boots_max: 32, boots_kept: 8 }
     }
@@ -44,24 +44,24 @@ impl Replica {
     ///
     /// The node must first fetch any of its own events that peers store and its disk lacks, or the fence would drop
     /// them.
-    pub fn close_boots(
+    pub fn fence_old_epochs(
         &mut self,
         scope: &Scope,
-        policy: ClosingPolicy,
+        policy: EpochFencePolicy,
         time_ms: u64,
     ) -> Result<bool, WriteError> {
         self.check_writable()?;
         let author = self.author();
-        let Some(mut before_ms) = self.boots_end(scope, policy) else { return Ok(false) };
+        let Some(mut before_ms) = self.fence_cutoff(scope, policy) else { return Ok(false) };
         // A checkpoint would omit unreadable events, which peers may still have, so they must be repaired first.
         let scrubbed = self.integrity.scrub_scope(&mut self.documents, scope);
-        self.poisoned_by(scrubbed)?;
-        if self.documents.held.missing.has_faults(scope) {
+        self.poison_on_error(scrubbed)?;
+        if self.documents.storage.missing.has_missing(scope) {
             return Ok(false);
         }
         let mut written = 0;
-        for (document, state) in self.documents.uncovered_by(scope, &author, before_ms)? {
-            if written == CHECKPOINTS_AT_ONCE {
+        for (document, state) in self.documents.uncompacted_documents(scope, &author, before_ms)? {
+            if written == CHECKPOINTS_PER_CALL {
                 return Ok(true);
             }
             match self.checkpoint(&document, time_ms) {
@@ -69,38 +69,38 @@ impl Replica {
                 Ok(checkpoint) => written += usize::from(checkpoint.is_some()),
                 // The document is too large for a checkpoint, so the epochs that it depends on stay unfenced.
                 Err(WriteError::Checkpoint(_)) => {
-                    let needed_ms = state.uncovered_before(&author, before_ms).unwrap_or(before_ms);
+                    let needed_ms = state.oldest_uncompacted_epoch(&author, before_ms).unwrap_or(before_ms);
                     before_ms = before_ms.min(needed_ms);
                 }
                 Err(error) => return Err(error),
             }
         }
-        let Some(state) = self.documents.held.catalog.scope(scope) else { return Ok(false) };
-        if !state.vector.iter().any(|(chain, _)| is_closed_by(&chain, &author, before_ms)) {
+        let Some(state) = self.documents.storage.catalog.scope(scope) else { return Ok(false) };
+        if !state.vector.iter().any(|(chain, _)| is_fenced_by(&chain, &author, before_ms)) {
             return Ok(false);
         }
         let stays = |(chain, _): &(ChainId, _)| {
-            chain.boot.started_ms().is_some() && !is_closed_by(chain, &author, before_ms)
+            chain.boot.started_ms().is_some() && !is_fenced_by(chain, &author, before_ms)
         };
-        let held: Vector = state.vector.iter().filter(stays).collect();
-        let closing = self.documents.held.signer.sign_closing(
-            self.documents.held.fleet,
+        let held: VersionVector = state.vector.iter().filter(stays).collect();
+        let closing = self.documents.storage.signer.sign_fence(
+            self.documents.storage.fleet,
             scope.clone(),
             before_ms,
             held,
         );
-        let bytes = Record::Closing(Box::new(closing.clone())).encode().into();
-        self.documents.held.close_group();
-        let taken = self.admission.take_closing(&mut self.documents, &closing, &bytes);
-        self.poisoned_by(taken)?;
+        let bytes = LogRecord::Closing(Box::new(closing.clone())).encode().into();
+        self.documents.storage.close_group();
+        let taken = self.admission.apply_fence(&mut self.documents, &closing, &bytes);
+        self.poison_on_error(taken)?;
         Ok(false)
     }
 
     /// Returns the time before which this node should fence its writer epochs in a scope, or `None` if it has few
     /// enough.
-    fn boots_end(&self, scope: &Scope, policy: ClosingPolicy) -> Option<u64> {
+    fn fence_cutoff(&self, scope: &Scope, policy: EpochFencePolicy) -> Option<u64> {
         let own = self
-            .held()
+            .storage()
             .catalog
             .scope(scope)?
             .vector
@@ -117,7 +117,7 @@ impl Replica {
     ///
     /// It is 0 if the node has fenced none.
     pub fn closed_before(&self, scope: &Scope) -> u64 {
-        self.held().catalog.scope(scope).map_or(0, |state| state.vector.closed_before(&self.author()))
+        self.storage().catalog.scope(scope).map_or(0, |state| state.vector.closed_before(&self.author()))
     }
 }
 

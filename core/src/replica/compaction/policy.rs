@@ -30,12 +30,12 @@ impl CheckpointPolicy {
         let kept = state.kept();
         let much = kept.events >= self.events_max || kept.bytes >= self.bytes_max;
         // The latest checkpoint counts as an event, and on its own must not trigger another.
-        much && kept.events > 1 && kept.bytes >= state.bytes().saturating_mul(STATES_BETWEEN)
+        much && kept.events > 1 && kept.bytes >= state.bytes().saturating_mul(HISTORY_RATIO_MIN)
     }
 }
 
 /// Minimum ratio of a document's history size to its state size for a checkpoint to be worthwhile.
-const STATES_BETWEEN: u64 = 2;
+const HISTORY_RATIO_MIN: u64 = 2;
 
 impl Replica {
     /// Returns whether this node should checkpoint a document now.

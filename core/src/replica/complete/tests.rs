@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::event::record::Record;
+use crate::event::record::LogRecord;
 use crate::name::{Document, Kind};
-use crate::replica::{ChangeRequest, Write};
-use crate::store::{Batch, Faults, MemoryStore, OperationLog, RecordingStore, Store, keys};
+use crate::replica::{ChangeRequest, DocumentWrite};
+use crate::store::{MemoryStore, OperationLog, RecordingStore, ScriptedFailures, Store, WriteBatch, keys};
 use crate::testing::random::{Random, seeds};
 use crate::testing::{carry, enrolled, open, open_site, put};
 
@@ -27,7 +27,7 @@ fn complete_view_equals_a_replica_that_received_only_whole_states() {
                 3..5 => transfer(&hub, &mut edge, 1 + random.below(3) as usize),
                 5 => offered = offered.or_else(|| Some((state_of(&hub), hub.store().fork()))),
                 6 => edge = open(edge.store().fork(), EDGE, 100 + step),
-                _ => edge.settle().unwrap(),
+                _ => edge.flush_to_segments().unwrap(),
             }
             let is_reached = |(mark, _): &mut (Watermark, _)| {
                 mark.iter().all(|(scope, chain, seq)| edge.has_reached(scope, &chain, seq))
@@ -44,14 +44,14 @@ fn complete_view_equals_a_replica_that_received_only_whole_states() {
 }
 
 #[test]
-fn crash_at_any_batch_shows_the_old_state_or_the_new_one() {
+fn crash_at_any_batch_shows_old_or_new_state() {
     let mut hub = node(HUB);
     let disk = node(EDGE).store().fork();
     let before = shown(&hub.latest());
     (0..6).for_each(|step| write_something(&mut hub, &mut Random::new(step), step));
     let (mut old, mut new) = (0, 0);
     for nth in 1..12 {
-        let faults = Faults { apply: Some(nth), ..Faults::default() };
+        let faults = ScriptedFailures { apply: Some(nth), ..ScriptedFailures::default() };
         let mut edge =
             open(RecordingStore::with_faults(disk.fork(), OperationLog::default(), faults), EDGE, 2);
         transfer(&hub, &mut edge, 3);
@@ -88,7 +88,7 @@ fn own_write_exposes_only_the_provisional_events_of_its_document() {
     transfer(&hub, &mut other, usize::MAX);
     let edited = Document::new(Kind::Profile, "acme", "edited").unwrap();
     let patch = ChangeRequest::MergePatch(json!({"spec": {"values": {"more": true}}}));
-    other.write(Write::new(edited.clone(), patch, "ann", 1)).unwrap();
+    other.write(DocumentWrite::new(edited.clone(), patch, "ann", 1)).unwrap();
     other.commit().unwrap();
     let other = open(other.store().fork(), OTHER_HUB, 2);
     assert_eq!(other.complete().names(Kind::Profile, "acme").unwrap(), std::slice::from_ref(&edited));
@@ -114,7 +114,7 @@ fn damaged_record_hides_everything_until_the_next_watermark() {
     set_profile(&mut hub, "base", 1);
     transfer(&hub, &mut edge, usize::MAX);
     edge.commit().unwrap();
-    let (mut disk, mut batch) = (edge.store().fork(), Batch::default());
+    let (mut disk, mut batch) = (edge.store().fork(), WriteBatch::default());
     batch.put(keys::local("provisional"), vec![0xff]);
     disk.apply(batch).unwrap();
     let mut edge = open(disk, EDGE, 2);
@@ -141,7 +141,7 @@ fn write_something(hub: &mut Replica, random: &mut Random, step: u64) {
     let profile = Document::new(Kind::Profile, "acme", &name).unwrap();
     match random.below(5) {
         0 if hub.version(&profile).is_some() => {
-            drop(hub.write(Write::new(profile, ChangeRequest::Delete, "ann", 1)).unwrap());
+            drop(hub.write(DocumentWrite::new(profile, ChangeRequest::Delete, "ann", 1)).unwrap());
         }
         1 => drop(put(hub, Kind::App, "acme", "pos", json!({"spec": {"description": step.to_string()}}))),
         2 => drop(put(
@@ -163,7 +163,7 @@ fn transfer(from: &Replica, to: &mut Replica, limit: usize) {
     let lacking =
         entries.filter(|(scope, entry)| !to.has_reached(scope, &entry.chain, entry.last_seq)).take(limit);
     let unpack = |bytes: std::sync::Arc<[u8]>| Unpacked {
-        record: Record::decode(from.fleet(), &bytes).unwrap(),
+        record: LogRecord::decode(from.fleet(), &bytes).unwrap(),
         bytes,
     };
     let records = lacking.map(|(_, entry)| unpack(entry.bytes)).collect();

@@ -10,15 +10,15 @@ use std::sync::Arc;
 
 use crate::document::{DocumentState, view};
 use crate::event::ChainId;
-use crate::event::record::Record;
-use crate::event::version_vector::{Head, Vector};
+use crate::event::record::LogRecord;
+use crate::event::version_vector::{ChainHead, VersionVector};
 use crate::event::watermark::Watermark;
-use crate::log::Entry;
+use crate::log::LogEntry;
 use crate::name::{Document, Kind, Scope};
 use crate::replica::Replica;
-use crate::replica::held::catalog::label_index::LabelSelector;
-use crate::replica::held::history::HistoryEntry;
-use crate::replica::held::states::View;
+use crate::replica::storage::catalog::label_index::LabelSelector;
+use crate::replica::storage::history::HistoryEntry;
+use crate::replica::storage::states::View;
 use crate::store::StoreError;
 
 /// A read-only view of a replica that leaves out the events beyond a boundary.
@@ -117,10 +117,10 @@ impl<'a> ReplicaView<'a> {
     }
 
     /// Returns the durable version vector of a scope, up to the boundary. Lowered heads have no event id.
-    pub fn vector(&self, scope: &Scope) -> Vector {
-        let lowered = |(chain, head): (ChainId, Head)| match self.boundary.get(scope, &chain) {
+    pub fn vector(&self, scope: &Scope) -> VersionVector {
+        let lowered = |(chain, head): (ChainId, ChainHead)| match self.boundary.get(scope, &chain) {
             Some(0) => None,
-            Some(seq) if seq < head.seq => Some((chain, Head { seq, id: Default::default() })),
+            Some(seq) if seq < head.seq => Some((chain, ChainHead { seq, id: Default::default() })),
             _ => Some((chain, head)),
         };
         self.replica.vector(scope).iter().filter_map(lowered).collect()
@@ -138,12 +138,13 @@ impl<'a> ReplicaView<'a> {
         if let Some(documents) = cell.get() {
             return Ok(Some(documents));
         }
-        let held = self.replica.held();
+        let held = self.replica.storage();
         let affected = self.documents_beyond(scope)?;
         let mut documents = BTreeMap::new();
         for (document, history) in held.histories(scope, &affected.iter().collect())? {
             let history = self.visible(scope, history);
-            let state = (!history.is_empty()).then(|| held.executed_anew(&document, &history)).transpose()?;
+            let state =
+                (!history.is_empty()).then(|| held.replay_history(&document, &history)).transpose()?;
             documents.insert(document, Rewound { history, state });
         }
         Ok(Some(cell.get_or_init(|| documents)))
@@ -151,15 +152,15 @@ impl<'a> ReplicaView<'a> {
 
     /// Finds the documents of a scope that have events beyond the boundary.
     fn documents_beyond(&self, scope: &Scope) -> Result<BTreeSet<Document>, StoreError> {
-        let held = self.replica.held();
+        let held = self.replica.storage();
         let (mut documents, mut outcome) = (BTreeSet::new(), Ok(()));
-        let mut visit = |entry: &Entry| {
+        let mut visit = |entry: &LogEntry| {
             if self.is_beyond(scope, &entry.chain, entry.last_seq) {
                 match held.decode(&entry.bytes) {
-                    Ok(Record::Group(group)) => {
+                    Ok(LogRecord::Group(group)) => {
                         documents.extend(group.events().map(|event| event.header().document.clone()));
                     }
-                    Ok(Record::Gap(_) | Record::Fork(_) | Record::Closing(_)) => {}
+                    Ok(LogRecord::Gap(_) | LogRecord::Fork(_) | LogRecord::Closing(_)) => {}
                     Err(error) => outcome = Err(error),
                 }
             }

@@ -3,8 +3,8 @@
 //! A change is staged together with its event, and published by the commit that makes the event durable.
 
 use crate::name::Scope;
-use crate::replica::held::catalog::Change;
-use crate::replica::held::catalog::scope::Durable;
+use crate::replica::storage::catalog::DocumentChange;
+use crate::replica::storage::catalog::scope::DurableScopeState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
@@ -14,7 +14,7 @@ const CHANGES_MAX: usize = 16_384;
 /// A watch asked for changes that are no longer retained. List the documents again and watch from that position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("changes after position {after} are not kept any more; the oldest kept follow {oldest}")]
-pub struct Expired {
+pub struct WatchExpired {
     /// The position after which the watch asked for changes.
     pub after: u64,
     /// The oldest position from which a watch can still resume.
@@ -25,20 +25,20 @@ pub struct Expired {
 #[derive(Debug)]
 pub(in crate::replica) struct ChangeFeed {
     /// Committed changes that watches can read, oldest first.
-    shown: VecDeque<Change>,
+    published: VecDeque<DocumentChange>,
     /// Position up to which changes have been dropped from the buffer.
     dropped_to: u64,
-    staged: Vec<Change>,
+    staged: Vec<DocumentChange>,
     staged_scopes: BTreeSet<Scope>,
     /// The previous durable state of each scope that the last commit changed.
-    replaced: BTreeMap<Scope, Durable>,
+    replaced: BTreeMap<Scope, DurableScopeState>,
 }
 
 impl ChangeFeed {
     /// Creates an empty feed from which watches can resume at `position` or later.
     pub(in crate::replica) fn new(position: u64) -> Self {
         Self {
-            shown: VecDeque::new(),
+            published: VecDeque::new(),
             dropped_to: position,
             staged: vec![],
             staged_scopes: BTreeSet::new(),
@@ -47,13 +47,13 @@ impl ChangeFeed {
     }
 
     /// Stages a document change for the next commit.
-    pub(in crate::replica) fn stage(&mut self, change: Change) {
+    pub(in crate::replica) fn stage(&mut self, change: DocumentChange) {
         self.staged.push(change);
     }
 
     /// Stages the change from a further event of a split write, merging it with the previous one so that watches see
     /// one change.
-    pub(in crate::replica) fn stage_more(&mut self, mut change: Change) {
+    pub(in crate::replica) fn stage_continuation(&mut self, mut change: DocumentChange) {
         if let Some(before) = self.staged.pop_if(|before| before.document == change.document) {
             change.created |= before.created;
         }
@@ -90,20 +90,20 @@ impl ChangeFeed {
     /// `commit` promotes a scope's staged state to its durable state, and returns the previous one.
     pub(in crate::replica) fn publish(
         &mut self,
-        mut commit: impl FnMut(&Scope) -> Option<Durable>,
+        mut commit: impl FnMut(&Scope) -> Option<DurableScopeState>,
     ) -> BTreeSet<Scope> {
         let scopes = std::mem::take(&mut self.staged_scopes);
         self.replaced = scopes.iter().filter_map(|scope| Some((scope.clone(), commit(scope)?))).collect();
         let mut changes = std::mem::take(&mut self.staged);
         // Watches have already passed earlier positions. A change there comes from a repair and must not be repeated.
-        let told = self.shown.back().map_or(self.dropped_to, |last| last.position);
-        changes.retain(|change| change.position > told);
+        let last_published = self.published.back().map_or(self.dropped_to, |last| last.position);
+        changes.retain(|change| change.position > last_published);
         changes.sort_by_key(|change| change.position);
         for change in changes {
-            if self.shown.len() == CHANGES_MAX {
-                self.dropped_to = self.shown.pop_front().map_or(0, |oldest| oldest.position);
+            if self.published.len() == CHANGES_MAX {
+                self.dropped_to = self.published.pop_front().map_or(0, |oldest| oldest.position);
             }
-            self.shown.push_back(change);
+            self.published.push_back(change);
         }
         scopes
     }
@@ -111,29 +111,32 @@ impl ChangeFeed {
     /// Drops all published changes. Watches can then resume only from `position` or later.
     pub(in crate::replica) fn forget(&mut self, position: u64) {
         self.replaced.clear();
-        self.shown.clear();
+        self.published.clear();
         self.dropped_to = position;
     }
 
     /// Returns a scope's durable state before the last commit, or `None` if that commit did not change the scope.
-    pub(in crate::replica) fn before(&self, scope: &Scope) -> Option<&Durable> {
+    pub(in crate::replica) fn before(&self, scope: &Scope) -> Option<&DurableScopeState> {
         self.replaced.get(scope)
     }
 
     /// Iterates over the committed changes after a position, oldest first.
-    pub(in crate::replica) fn after(&self, after: u64) -> Result<impl Iterator<Item = &Change>, Expired> {
+    pub(in crate::replica) fn after(
+        &self,
+        after: u64,
+    ) -> Result<impl Iterator<Item = &DocumentChange>, WatchExpired> {
         if after < self.dropped_to {
-            return Err(Expired { after, oldest: self.dropped_to });
+            return Err(WatchExpired { after, oldest: self.dropped_to });
         }
-        let start = self.shown.partition_point(|change| change.position <= after);
-        Ok(self.shown.range((Bound::Included(start), Bound::Unbounded)))
+        let start = self.published.partition_point(|change| change.position <= after);
+        Ok(self.published.range((Bound::Included(start), Bound::Unbounded)))
     }
 
     /// Iterates over the committed changes after a position, followed by the staged ones.
     pub(in crate::replica) fn after_with_staged(
         &self,
         after: u64,
-    ) -> Result<impl Iterator<Item = &Change>, Expired> {
+    ) -> Result<impl Iterator<Item = &DocumentChange>, WatchExpired> {
         Ok(self.after(after)?.chain(&self.staged))
     }
 }
@@ -144,13 +147,13 @@ mod tests {
     use super::*;
     use crate::name::{Document, Kind};
 
-    fn change(position: u64) -> Change {
+    fn change(position: u64) -> DocumentChange {
         let document = Document::new(Kind::Profile, "acme", "p").unwrap();
-        Change { position, document, deleted: false, created: false }
+        DocumentChange { position, document, deleted: false, created: false }
     }
 
     #[test]
-    fn a_watch_sees_a_change_once_it_is_durable_and_until_too_many_follow() {
+    fn watch_sees_change_from_commit_until_eviction() {
         let mut feed = ChangeFeed::new(7);
         let shown = |feed: &ChangeFeed, after| feed.after(after).map(Iterator::count);
         feed.stage(change(8));
@@ -159,12 +162,12 @@ mod tests {
         assert_eq!((shown(&feed, 7), shown(&feed, 8), feed.has_staged()), (Ok(1), Ok(0), false));
         (9..9 + CHANGES_MAX as u64).for_each(|position| feed.stage(change(position)));
         feed.publish(|_| None);
-        assert_eq!(shown(&feed, 7), Err(Expired { after: 7, oldest: 8 }));
+        assert_eq!(shown(&feed, 7), Err(WatchExpired { after: 7, oldest: 8 }));
         assert_eq!(shown(&feed, 8), Ok(CHANGES_MAX));
     }
 
     #[test]
-    fn a_repair_behind_what_watches_have_seen_is_no_news() {
+    fn repair_does_not_repeat_watch_events() {
         let mut feed = ChangeFeed::new(7);
         [9, 3].into_iter().for_each(|position| feed.stage(change(position)));
         feed.publish(|_| None);

@@ -4,48 +4,48 @@ use std::sync::Arc;
 
 use crate::document::DocumentState;
 use crate::event::Event;
-use crate::event::version_vector::Head;
+use crate::event::version_vector::ChainHead;
 use crate::ids::EventId;
 use crate::name::{Document, Kind, Scope};
-use crate::replica::documents::Documents;
-use crate::replica::held::history::HistoryEntry;
+use crate::replica::documents::DocumentLayer;
+use crate::replica::storage::history::HistoryEntry;
 use crate::store::StoreError;
 
-impl Documents {
+impl DocumentLayer {
     /// Queues a rebuild of every document in a scope.
     pub(super) fn rebuild_scope(&mut self, scope: &Scope) {
-        let position = self.held.log.assigned();
+        let position = self.storage.log.assigned();
         if scope.is_entries() {
             return self.projection.outdate_scope(scope, position);
         }
-        let Some(state) = self.held.catalog.scope(scope) else { return };
+        let Some(state) = self.storage.catalog.scope(scope) else { return };
         self.projection.rebuild_each(state.listed(scope).map(|(document, _)| (document, position)));
     }
 
     /// Applies an event that entered the log at `position` to its document.
     ///
     /// If it cannot be applied in place, the document is queued for [`DocumentLayer::rebuild_documents`].
-    pub(in crate::replica) fn execute(
+    pub(in crate::replica) fn apply_event(
         &mut self,
         event: &Arc<Event>,
         position: u64,
     ) -> Result<(), StoreError> {
         let document = &event.header().document;
         if document.kind() == Kind::Entry {
-            return self.execute_entry(event, position);
+            return self.apply_entry_event(event, position);
         }
-        self.learn(event, position)?;
-        let effect = self.held.authority.effect_of(event);
-        self.projection.note_author(&self.held.authority, &event.header().chain.author);
-        if self.held.catalog.entry(document).is_some_and(|entry| entry.version >= position) {
+        self.record_declarations(event, position)?;
+        let effect = self.storage.authority.effect_of(event);
+        self.projection.note_author(&self.storage.authority, &event.header().chain.author);
+        if self.storage.catalog.entry(document).is_some_and(|entry| entry.version >= position) {
             return Ok(());
         }
-        if self.projection.is_rebuilt(document) || self.is_outdated(document) {
+        if self.projection.is_queued(document) || self.is_outdated(document) {
             self.projection.rebuild(document.clone(), position);
             return Ok(());
         }
         // Taking the state out of the cache leaves it unshared, so the event is applied without a copy.
-        let mut state = match self.held.catalog.take_state(document) {
+        let mut state = match self.storage.catalog.take_state(document) {
             Some(state) => state,
             None => match self.load(document) {
                 Ok(state) => state.unwrap_or_default(),
@@ -59,7 +59,7 @@ impl Documents {
         match Arc::make_mut(&mut state).apply(event, effect) {
             Ok(_) => self.project(event, state, position),
             Err(_) => {
-                self.held.catalog.keep_state(document, state);
+                self.storage.catalog.keep_state(document, state);
                 self.projection.rebuild(document.clone(), position);
             }
         }
@@ -75,11 +75,15 @@ impl Documents {
         let last = &events[events.len() - 1];
         let header = last.header();
         let scope = header.document.scope();
-        let position = self.held.stage_own(author, &scope, events);
-        self.held.catalog.advance(&scope, header.chain, Head { seq: header.author_seq, id: last.id() });
+        let position = self.storage.stage_own(author, &scope, events);
+        self.storage.catalog.advance(
+            &scope,
+            header.chain,
+            ChainHead { seq: header.author_seq, id: last.id() },
+        );
         self.feed.stage_scope(&scope);
         for (event, position) in events.iter().zip(position..) {
-            self.execute(event, position)?;
+            self.apply_event(event, position)?;
         }
         self.rebuild_documents()?;
         Ok(events[0].id())
@@ -89,7 +93,7 @@ impl Documents {
     ///
     /// A document that cannot be rebuilt keeps its previous state, and the error is logged.
     pub(in crate::replica) fn rebuild_documents(&mut self) -> Result<(), StoreError> {
-        self.look_up_named()?;
+        self.check_pinned_branches()?;
         while let Some((scope, queued)) = self.projection.next_rebuilds() {
             let mut part = vec![];
             for (document, position) in queued {
@@ -98,7 +102,7 @@ impl Documents {
                 }
             }
             let wanted = part.iter().map(|(document, _)| document).collect();
-            let mut histories = self.held.histories(&scope, &wanted)?;
+            let mut histories = self.storage.histories(&scope, &wanted)?;
             for (document, position) in part {
                 let history = histories.remove(&document).unwrap_or_default();
                 if scope.is_entries() {
@@ -108,7 +112,7 @@ impl Documents {
                 }
             }
         }
-        self.begin_walks()
+        self.start_replay_passes()
     }
 
     fn rebuild_document(
@@ -118,11 +122,11 @@ impl Documents {
         position: u64,
     ) -> Result<(), StoreError> {
         let events = history.iter().map(|entry| (&*entry.event, entry.effect));
-        match DocumentState::rebuild_from(self.held.catalog.past(document), events) {
+        match DocumentState::rebuild_from(self.storage.catalog.history_completeness(document), events) {
             Ok(state) => self.project_rebuilt(document, Arc::new(state), position),
             Err(error) => {
                 tracing::error!(%document, %error, "cannot rebuild a document; keeping its previous state");
-                match self.held.load_executed(document) {
+                match self.storage.load_applied(document) {
                     Ok(state) => self.project_rebuilt(document, state.unwrap_or_default(), position),
                     Err(StoreError::Damaged { .. }) => {}
                     Err(error) => return Err(error),
@@ -134,21 +138,21 @@ impl Documents {
 
     /// Discards all document states and rebuilds them from their events, which must give the same result.
     pub(in crate::replica) fn rebuild_all(&mut self) -> Result<(), StoreError> {
-        for (scope, state) in self.held.catalog.scopes() {
+        for (scope, state) in self.storage.catalog.scopes() {
             let listed = state.listed(scope).map(|(document, entry)| (document, entry.version));
             self.projection.rebuild_each(listed);
         }
-        self.held.catalog.drop_states();
+        self.storage.catalog.drop_states();
         self.rebuild_documents()?;
         self.rebuild_all_entries()
     }
 
     /// Records a document's state after the event at `position`, and stages the change for watches.
     fn project(&mut self, event: &Event, state: Arc<DocumentState>, position: u64) {
-        self.held.trims.learn(&event.header().document, &state);
-        let change = self.held.catalog.project(&event.header().document, state, position);
+        self.storage.trims.learn(&event.header().document, &state);
+        let change = self.storage.catalog.project(&event.header().document, state, position);
         if event.continues_write() {
-            self.feed.stage_more(change);
+            self.feed.stage_continuation(change);
         } else {
             self.feed.stage(change);
         }
@@ -161,7 +165,7 @@ impl Documents {
         state: Arc<DocumentState>,
         position: u64,
     ) {
-        self.held.trims.learn(document, &state);
-        self.feed.stage(self.held.catalog.project_rebuilt(document, state, position));
+        self.storage.trims.learn(document, &state);
+        self.feed.stage(self.storage.catalog.project_rebuilt(document, state, position));
     }
 }

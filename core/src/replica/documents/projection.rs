@@ -5,25 +5,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::authority::Authority;
 use crate::ids::Author;
 use crate::name::{Document, Scope};
-use crate::replica::documents::REBUILT_TOGETHER;
-use crate::replica::documents::reexecution::{Cause, Walks};
-use crate::replica::held::Held;
+use crate::replica::documents::REBUILDS_PER_SCAN;
+use crate::replica::documents::reexecution::{ReplayCause, ReplayPasses};
+use crate::replica::storage::ReplicaStorage;
 
 /// The documents that await a rebuild from their full history, either at once or in the background.
 #[derive(Debug)]
-pub(super) struct Projection {
+pub(super) struct RebuildQueue {
     /// Documents to rebuild at once, each with the log position that caused the rebuild.
     rebuilds: BTreeMap<Document, u64>,
     /// Background passes that replay outdated documents.
-    pub(super) walks: Walks,
+    pub(super) passes: ReplayPasses,
     /// Authors that had no known enrolment when the replica saw their stored events.
     unknown: BTreeSet<Author>,
 }
 
-impl Projection {
+impl RebuildQueue {
     /// Creates an empty queue that resumes the replay passes persisted in the store.
-    pub(in crate::replica) fn new(walks: Walks) -> Self {
-        Self { rebuilds: BTreeMap::new(), walks, unknown: BTreeSet::new() }
+    pub(in crate::replica) fn new(walks: ReplayPasses) -> Self {
+        Self { rebuilds: BTreeMap::new(), passes: walks, unknown: BTreeSet::new() }
     }
 
     /// Queues a rebuild of a document from its full history, caused by the event at `position`.
@@ -37,7 +37,7 @@ impl Projection {
     }
 
     /// Returns whether a document is queued for an immediate rebuild.
-    pub(super) fn is_rebuilt(&self, document: &Document) -> bool {
+    pub(super) fn is_queued(&self, document: &Document) -> bool {
         self.rebuilds.contains_key(document)
     }
 
@@ -45,7 +45,7 @@ impl Projection {
     pub(super) fn next_rebuilds(&mut self) -> Option<(Scope, Vec<(Document, u64)>)> {
         let scope = self.rebuilds.first_key_value()?.0.scope();
         let mut part = vec![];
-        while part.len() < REBUILT_TOGETHER
+        while part.len() < REBUILDS_PER_SCAN
             && let Some(next) = self.rebuilds.first_entry().filter(|next| next.key().scope() == scope)
         {
             part.push(next.remove_entry());
@@ -54,19 +54,19 @@ impl Projection {
     }
 
     /// Returns whether a document still awaits replay after a change in the validity of its events.
-    pub(in crate::replica) fn is_outdated(&self, held: &Held, document: &Document) -> bool {
-        self.walks.is_outdated(held, document)
+    pub(in crate::replica) fn is_outdated(&self, storage: &ReplicaStorage, document: &Document) -> bool {
+        self.passes.is_outdated(storage, document)
     }
 
     /// Starts a replay pass over everything written by `key` or its dependent keys, whose validity changed at
     /// `position`.
     pub(super) fn outdate_written_by(&mut self, authority: &Authority, key: Author, position: u64) {
-        self.walks.begin(Cause::Key(key), position, authority.resting_on(&key));
+        self.passes.begin(ReplayCause::Key(key), position, authority.resting_on(&key));
     }
 
     /// Starts a replay pass over a scope whose events may have changed validity at `position`, as after a fork.
     pub(super) fn outdate_scope(&mut self, scope: &Scope, position: u64) {
-        self.walks.begin(Cause::Fork(scope.to_string()), position, BTreeSet::new());
+        self.passes.begin(ReplayCause::Fork(scope.to_string()), position, BTreeSet::new());
     }
 
     /// Notes an author of stored events, and remembers it if it has no known enrolment.
@@ -83,10 +83,10 @@ impl Projection {
 
     /// Restores in-memory state after opening: the authors that each persisted replay pass affects, and the authors of
     /// stored events that have no known enrolment.
-    pub(in crate::replica) fn resume(&mut self, held: &Held) {
-        self.walks.resume(&held.authority);
-        let written = held.catalog.scopes().flat_map(|(_, state)| state.vector.iter());
+    pub(in crate::replica) fn resume(&mut self, storage: &ReplicaStorage) {
+        self.passes.resume(&storage.authority);
+        let written = storage.catalog.scopes().flat_map(|(_, state)| state.vector.iter());
         let authors: BTreeSet<Author> = written.map(|(chain, _)| chain.author).collect();
-        authors.iter().for_each(|author| self.note_author(&held.authority, author));
+        authors.iter().for_each(|author| self.note_author(&storage.authority, author));
     }
 }

@@ -18,17 +18,17 @@ use std::ops::ControlFlow;
 
 use crate::document::DocumentState;
 use crate::event::ChainId;
-use crate::event::record::Record;
+use crate::event::record::LogRecord;
 use crate::ids::EventId;
-use crate::log::Entry;
+use crate::log::LogEntry;
 use crate::name::{Document, Scope};
-use crate::replica::documents::{Documents, REBUILT_TOGETHER};
-use crate::replica::held::Held;
-use crate::replica::held::entries::NameRange;
-use crate::replica::held::record_check::id_at;
-use crate::replica::merge::quarantine::Lost;
-use crate::replica::{Config, OpenError, Replica};
-use crate::store::{Order, OverlayStore, Store, StoreError, keys, scan_around};
+use crate::replica::documents::{DocumentLayer, REBUILDS_PER_SCAN};
+use crate::replica::merge::quarantine::LostRange;
+use crate::replica::storage::ReplicaStorage;
+use crate::replica::storage::entries::NameRange;
+use crate::replica::storage::record_check::id_at;
+use crate::replica::{OpenError, Replica, ReplicaConfig};
+use crate::store::{OverlayStore, ScanOrder, Store, StoreError, keys, scan_around};
 
 /// Number of log bytes read at a time.
 const READ_BYTES: usize = 1 << 20;
@@ -37,7 +37,7 @@ const FINDINGS_MAX: usize = 1_000;
 
 /// The result of `fsck`: how much was checked, and the defects found.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Checked {
+pub struct FsckReport {
     /// Number of store records checked.
     pub records: u64,
     /// Number of scopes checked.
@@ -66,7 +66,7 @@ pub enum Defect {
         key: Vec<u8>,
     },
     /// Events that the store once had and has lost.
-    Lost(Lost),
+    Lost(LostRange),
     /// Quarantined events, which wait for lost events that they depend on.
     SetAside {
         /// The scope of the quarantined events.
@@ -75,7 +75,7 @@ pub enum Defect {
         events: u64,
     },
     /// Events that the version vector includes but the log lacks.
-    Missing(Lost),
+    Missing(LostRange),
     /// A log entry that is invalid or out of order.
     Log {
         /// The scope whose log contains the entry.
@@ -115,7 +115,7 @@ impl Replica {
     /// Every entry must follow its dependencies, so that a new peer can read the log in one pass, and the chains must
     /// end where the version vector says.
     pub fn log_flaws(&self, scope: &Scope) -> Result<Vec<(u64, LogFlaw)>, StoreError> {
-        Followed::flaws(self.held(), scope)
+        LogOrderCheck::flaws(self.storage(), scope)
     }
 }
 
@@ -134,8 +134,8 @@ impl fmt::Display for LogFlaw {
 
 impl fmt::Display for Defect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let places = |f: &mut fmt::Formatter<'_>, lost: &Lost| {
-            let Lost { scope, chain, from_seq, to_seq } = lost;
+        let places = |f: &mut fmt::Formatter<'_>, lost: &LostRange| {
+            let LostRange { scope, chain, from_seq, to_seq } = lost;
             write!(f, "events {from_seq} to {to_seq} of {} in {scope}, boot {}", chain.author, chain.boot)
         };
         match self {
@@ -176,27 +176,30 @@ impl fmt::Display for Defect {
     }
 }
 
-impl Checked {
+impl FsckReport {
     fn note(&mut self, finding: Defect) {
         if self.findings.len() < FINDINGS_MAX { self.findings.push(finding) } else { self.more += 1 }
     }
 
     /// Compares each stored document of a scope with a replay of its events.
-    fn compare_documents(&mut self, documents: &Documents, scope: &Scope) -> Result<(), StoreError> {
+    fn compare_documents(&mut self, documents: &DocumentLayer, scope: &Scope) -> Result<(), StoreError> {
         if scope.is_entries() {
             return self.compare_entries(documents, scope);
         }
-        let Some(state) = documents.held.catalog.scope(scope) else { return Ok(()) };
+        let Some(state) = documents.storage.catalog.scope(scope) else { return Ok(()) };
         let listed = state.listed(scope).map(|(document, _)| document);
         let listed: Vec<Document> = listed.filter(|document| !documents.is_outdated(document)).collect();
-        for part in listed.chunks(REBUILT_TOGETHER) {
-            let mut histories = documents.held.histories(scope, &part.iter().collect())?;
+        for part in listed.chunks(REBUILDS_PER_SCAN) {
+            let mut histories = documents.storage.histories(scope, &part.iter().collect())?;
             for document in part {
                 let history = histories.remove(document).unwrap_or_default();
                 let events = history.iter().map(|entry| (&*entry.event, entry.effect));
-                let executed =
-                    DocumentState::rebuild_from(documents.held.catalog.past(document), events).ok();
-                let held = match recorded(&documents.held, document) {
+                let executed = DocumentState::rebuild_from(
+                    documents.storage.catalog.history_completeness(document),
+                    events,
+                )
+                .ok();
+                let held = match recorded(&documents.storage, document) {
                     Ok(held) => held,
                     Err(StoreError::Damaged { .. }) => None,
                     Err(error) => return Err(error),
@@ -211,20 +214,20 @@ impl Checked {
     }
 
     /// Checks that the records of entries include all their events in the log, and equal a replay of those events.
-    fn compare_entries(&mut self, documents: &Documents, scope: &Scope) -> Result<(), StoreError> {
-        let held = &documents.held;
+    fn compare_entries(&mut self, documents: &DocumentLayer, scope: &Scope) -> Result<(), StoreError> {
+        let held = &documents.storage;
         let (mut wrong, mut after) = (BTreeSet::new(), Some(0));
         while let Some(position) = after {
             let read = held.log.read(scope, position, READ_BYTES)?;
             for entry in &read.entries {
-                if let Ok(record) = Record::decode(held.fleet, &entry.bytes) {
+                if let Ok(record) = LogRecord::decode(held.fleet, &entry.bytes) {
                     wrong.extend(held.stale_entries(entry, &record)?);
                 }
             }
             after = (!read.end).then_some(read.next);
         }
         let mut outcome = Ok(());
-        held.scan_entries(scope, &NameRange::after(None), Order::Ascending, &mut |document, _| {
+        held.scan_entries(scope, &NameRange::after(None), ScanOrder::Ascending, &mut |document, _| {
             self.documents += 1;
             match documents.is_entry_sound(&document) {
                 Ok(true) => {}
@@ -239,13 +242,13 @@ impl Checked {
 }
 
 /// Checks a whole store for defects without changing it. Takes about 100 µs per event.
-pub fn check<S: Store>(store: S, config: Config) -> Result<Checked, OpenError> {
+pub fn check<S: Store>(store: S, config: ReplicaConfig) -> Result<FsckReport, OpenError> {
     check_boxed(Box::new(store), config)
 }
 
-fn check_boxed(store: Box<dyn Store>, config: Config) -> Result<Checked, OpenError> {
-    let mut checked = Checked::default();
-    let _all = scan_around(&*store, (vec![], vec![u8::MAX]), Order::Ascending, &mut |key, value| {
+fn check_boxed(store: Box<dyn Store>, config: ReplicaConfig) -> Result<FsckReport, OpenError> {
+    let mut checked = FsckReport::default();
+    let _all = scan_around(&*store, (vec![], vec![u8::MAX]), ScanOrder::Ascending, &mut |key, value| {
         checked.records += 1;
         if value.is_none() {
             checked.note(Defect::Damaged { key: key.to_vec() });
@@ -265,7 +268,7 @@ fn check_boxed(store: Box<dyn Store>, config: Config) -> Result<Checked, OpenErr
     let listed: BTreeSet<Scope> = replica.scopes().cloned().collect();
     let staged = replica.documents.feed.staged_scopes().clone();
     let mut last = None;
-    while let Some(scope) = replica.documents.list_scope_behind(last.as_ref())? {
+    while let Some(scope) = replica.documents.recover_next_scope(last.as_ref())? {
         let is_behind = replica.documents.feed.staged_scopes().contains(&scope) && !staged.contains(&scope);
         if is_behind || !listed.contains(&scope) {
             checked.note(Defect::Log { scope: scope.clone(), position: 0, what: LogFlaw::Vector });
@@ -282,11 +285,11 @@ fn check_boxed(store: Box<dyn Store>, config: Config) -> Result<Checked, OpenErr
         if let Some(found) = replica.scrub_scope(&scope)? {
             checked.events += found.events;
         }
-        for fault in replica.held().missing.faults(&scope) {
+        for fault in replica.storage().missing.ranges(&scope) {
             let chain = fault.chain;
             let from_seq = fault.from_seq;
             let to_seq = fault.to_seq;
-            checked.note(Defect::Missing(Lost { scope: scope.clone(), chain, from_seq, to_seq }));
+            checked.note(Defect::Missing(LostRange { scope: scope.clone(), chain, from_seq, to_seq }));
         }
     }
     Ok(checked)
@@ -294,17 +297,17 @@ fn check_boxed(store: Box<dyn Store>, config: Config) -> Result<Checked, OpenErr
 
 /// The state of a scan that checks the order and links of a scope's log entries.
 #[derive(Default)]
-struct Followed {
+struct LogOrderCheck {
     position: u64,
     seen: BTreeSet<EventId>,
     heads: BTreeMap<ChainId, (u64, Option<EventId>)>,
     /// The last event of each chain that is present in full, not just as an id.
-    held: BTreeMap<ChainId, (u64, EventId)>,
+    last_present: BTreeMap<ChainId, (u64, EventId)>,
 }
 
-impl Followed {
+impl LogOrderCheck {
     /// Checks a scope's whole log, and returns its flaws with their positions: see [`Replica::log_flaws`].
-    fn flaws(held: &Held, scope: &Scope) -> Result<Vec<(u64, LogFlaw)>, StoreError> {
+    fn flaws(held: &ReplicaStorage, scope: &Scope) -> Result<Vec<(u64, LogFlaw)>, StoreError> {
         let mut followed = Self::default();
         let mut flaws = vec![];
         let mut after = 0;
@@ -319,7 +322,7 @@ impl Followed {
             }
         }
         let vector = held.catalog.vector(scope);
-        for (chain, (seq, id)) in &followed.held {
+        for (chain, (seq, id)) in &followed.last_present {
             let is_so = vector.head(chain).is_some_and(|head| match head.fork_place() {
                 Some(_) => true,
                 // If the log ends before the vector's head, a scrub reports the missing events.
@@ -332,22 +335,24 @@ impl Followed {
         Ok(flaws)
     }
 
-    fn follow(&mut self, held: &Held, scope: &Scope, entry: &Entry) -> Option<LogFlaw> {
-        let Ok(record) = Record::decode(held.fleet, &entry.bytes) else { return Some(LogFlaw::Unreadable) };
+    fn follow(&mut self, held: &ReplicaStorage, scope: &Scope, entry: &LogEntry) -> Option<LogFlaw> {
+        let Ok(record) = LogRecord::decode(held.fleet, &entry.bytes) else {
+            return Some(LogFlaw::Unreadable);
+        };
         let is_placed = entry.last > self.position && entry.last <= held.log.position();
         self.position = entry.last.max(self.position);
         if !is_placed || record.scope() != scope {
             return Some(LogFlaw::Position);
         }
-        if held.catalog.is_closed(scope, &record.chain()) || record.chain().is_closing() {
+        if held.catalog.is_fenced(scope, &record.chain()) || record.chain().is_closing() {
             return None;
         }
-        let parts =
+        let is_forked =
             held.catalog.vector(scope).head(&record.chain()).is_some_and(|head| head.fork_place().is_some());
         let (seq, id) = self.heads.get(&record.chain()).copied().unwrap_or((0, None));
         let mut flaw = match record {
-            Record::Fork(_) => return None,
-            _ if parts => None,
+            LogRecord::Fork(_) => return None,
+            _ if is_forked => None,
             _ if record.first_seq() > seq + 1 => Some(LogFlaw::Jump),
             _ => id.zip(id_at(&record, seq)).filter(|(held, named)| held != named).map(|_| LogFlaw::Link),
         };
@@ -355,11 +360,11 @@ impl Followed {
             let id = id_at(&record, record.last().seq);
             self.heads.insert(record.chain(), (record.last().seq, id));
         }
-        let Record::Group(group) = record else { return flaw };
+        let LogRecord::Group(group) = record else { return flaw };
         if let Some(last) = group.events().last() {
-            self.held.insert(group.chain(), (last.header().author_seq, last.id()));
+            self.last_present.insert(group.chain(), (last.header().author_seq, last.id()));
         }
-        self.seen.extend(group.items().iter().map(crate::event::record::group::Item::id));
+        self.seen.extend(group.items().iter().map(crate::event::record::group::GroupItem::id));
         // Checkpoints prune history, so only operator-written documents must have all their dependencies.
         let mut kept = group.events().filter(|event| !event.header().document.is_site_written());
         if !held.trims.is_trimmed(scope)
@@ -372,7 +377,7 @@ impl Followed {
 }
 
 /// Returns a document's state from its stored record, or from memory if it is dirty. `None` if the record is stale.
-fn recorded(held: &Held, document: &Document) -> Result<Option<DocumentState>, StoreError> {
+fn recorded(held: &ReplicaStorage, document: &Document) -> Result<Option<DocumentState>, StoreError> {
     if let Some(state) = held.catalog.state(document).filter(|_| held.catalog.is_dirty(document)) {
         return Ok(Some(DocumentState::clone(state)));
     }

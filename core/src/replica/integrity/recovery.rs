@@ -17,11 +17,11 @@
 //!
 //! Scope and document records written by an older release are not damage, but are rebuilt in the same way, all at once.
 
-use crate::replica::held::catalog::scope::fleet_record;
-use crate::replica::held::damage::Damage;
-use crate::replica::held::{Held, keep_position};
-use crate::replica::{Config, Replica};
-use crate::store::{Batch, StoreError, keys};
+use crate::replica::storage::catalog::scope::fleet_record;
+use crate::replica::storage::damage::Damage;
+use crate::replica::storage::{ReplicaStorage, keep_position};
+use crate::replica::{Replica, ReplicaConfig};
+use crate::store::{StoreError, WriteBatch, keys};
 
 impl Replica {
     /// Returns the keys of the store records that were unreadable when the replica opened.
@@ -32,13 +32,13 @@ impl Replica {
     }
 
     /// Finishes opening after damage: schedules scrubs of all scopes, and draws a new log tag if positions were lost.
-    pub(in crate::replica) fn conclude_damage(
+    pub(in crate::replica) fn finish_damage_recovery(
         &mut self,
         damage: Damage,
-        config: &Config,
+        config: &ReplicaConfig,
     ) -> Result<(), StoreError> {
         if !damage.keys.is_empty() {
-            let Held { catalog, missing, .. } = &mut self.documents.held;
+            let ReplicaStorage { catalog, missing, .. } = &mut self.documents.storage;
             catalog.scopes().for_each(|(scope, _)| missing.suspect(scope));
         }
         self.integrity.note_damaged(damage.keys);
@@ -47,11 +47,11 @@ impl Replica {
         }
         let (tag, record) = fleet_record(config)?;
         self.tag = tag;
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         batch.put(keys::STORE.to_vec(), record);
-        keep_position(&mut batch, self.documents.held.log.position());
-        self.documents.held.log.store_mut().apply(batch)?;
-        self.documents.held.log.store_mut().flush()
+        keep_position(&mut batch, self.documents.storage.log.position());
+        self.documents.storage.log.store_mut().apply(batch)?;
+        self.documents.storage.log.store_mut().flush()
     }
 }
 

@@ -14,11 +14,11 @@ pub(in crate::replica) mod reorder;
 
 use crate::name::Scope;
 use crate::replica::Replica;
-use crate::replica::documents::Documents;
-use crate::replica::held::catalog::scope::INVALID_SCOPE_RECORD;
-use crate::replica::held::missing::Fault;
-use crate::replica::integrity::Integrity;
-use crate::replica::integrity::repair::reorder::Arrangement;
+use crate::replica::documents::DocumentLayer;
+use crate::replica::integrity::IntegrityState;
+use crate::replica::integrity::repair::reorder::RecoveredRecordMerger;
+use crate::replica::storage::catalog::scope::INVALID_SCOPE_RECORD;
+use crate::replica::storage::missing::MissingRange;
 use crate::store::{StoreError, keys};
 
 /// Scrub and repair statistics since the replica was opened.
@@ -40,53 +40,54 @@ pub struct ScrubCounts {
 
 impl Replica {
     /// Iterates over each scope's missing ranges: lost events, or events after a fork that a revocation pins.
-    pub fn faults(&self) -> impl Iterator<Item = (&Scope, &[Fault])> {
-        let named = self.documents.named.faults().filter(|(scope, _)| !self.held().missing.has_faults(scope));
-        self.held().missing.all_faults().chain(named)
+    pub fn faults(&self) -> impl Iterator<Item = (&Scope, &[MissingRange])> {
+        let named =
+            self.documents.pinned.faults().filter(|(scope, _)| !self.storage().missing.has_missing(scope));
+        self.storage().missing.all_ranges().chain(named)
     }
 
     /// Returns whether any events of a scope are known to be missing.
     pub fn is_faulty(&self, scope: &Scope) -> bool {
-        self.held().missing.has_faults(scope) || self.documents.named.is_searched(scope)
+        self.storage().missing.has_missing(scope) || self.documents.pinned.is_searched(scope)
     }
 
     /// Returns the scrub and repair statistics since the replica was opened.
     pub fn scrub_counts(&self) -> ScrubCounts {
-        ScrubCounts { places_missing: self.held().missing.places_missing(), ..self.integrity.counts }
+        ScrubCounts { places_missing: self.storage().missing.events_missing(), ..self.integrity.counts }
     }
 }
 
-impl Integrity {
+impl IntegrityState {
     /// Inserts a scope's recovered events into its log, if all missing ones have been recovered. Nothing may be staged.
-    pub(in crate::replica) fn mend(
+    pub(in crate::replica) fn repair(
         &mut self,
-        documents: &mut Documents,
+        documents: &mut DocumentLayer,
         scope: &Scope,
     ) -> Result<(), StoreError> {
-        documents.settle()?;
+        documents.flush_to_segments()?;
         // A scrub may have found more missing events in the meantime.
-        let Some(faults) = documents.held.missing.take_complete(scope) else { return Ok(()) };
-        let Some(state) = documents.held.catalog.scope(scope) else { return Ok(()) };
-        let mut arrangement = Arrangement::new(documents.held.fleet, &faults, state);
+        let Some(faults) = documents.storage.missing.take_complete(scope) else { return Ok(()) };
+        let Some(state) = documents.storage.catalog.scope(scope) else { return Ok(()) };
+        let mut arrangement = RecoveredRecordMerger::new(documents.storage.fleet, &faults, state);
         // Make sure that their documents are rebuilt even if the node crashes during the rewrite.
-        let returned = faults.iter().flat_map(Fault::events).map(|event| &event.header().document);
-        documents.held.catalog.outdate(returned, documents.held.log.assigned() + 1);
+        let returned = faults.iter().flat_map(MissingRange::events).map(|event| &event.header().document);
+        documents.storage.catalog.outdate(returned, documents.storage.log.assigned() + 1);
         // All positions change, and the records of entries refer to them.
         let record = |settled| match scope.is_entries() {
             true => Ok(INVALID_SCOPE_RECORD.to_vec()),
-            false => documents.held.catalog.encode_scope(scope, settled),
+            false => documents.storage.catalog.encode_scope(scope, settled),
         };
         let key = keys::SCOPE.key(scope);
-        let settled = documents.held.log.write_anew(
+        let settled = documents.storage.log.rewrite_from(
             scope,
             0,
-            &mut |entry| arrangement.place(entry),
+            &mut |entry| arrangement.arrange(entry),
             (&key, &record),
         )?;
-        documents.held.catalog.note_mended(scope, settled);
+        documents.storage.catalog.note_repaired(scope, settled);
         if scope.is_entries() {
-            documents.held.clear_entries(scope)?;
-            documents.relearn_entries(scope)?;
+            documents.storage.clear_entries(scope)?;
+            documents.rebuild_entry_scope(scope)?;
         }
         for fault in faults {
             self.counts.places_mended += fault.places();
@@ -95,12 +96,12 @@ impl Integrity {
                 "missing events were restored from a peer"
             );
             for event in fault.events().filter(|_| !scope.is_entries()) {
-                documents.learn(event, settled)?;
+                documents.record_declarations(event, settled)?;
                 documents.rebuild(&event.header().document, settled);
             }
         }
         documents.rebuild_documents()?;
-        documents.held.missing.suspect(scope);
+        documents.storage.missing.suspect(scope);
         documents.feed.stage_scope(scope);
         Ok(())
     }

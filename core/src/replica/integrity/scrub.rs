@@ -14,23 +14,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use crate::document::Chains;
+use crate::document::ChainSeqs;
 use crate::event::ChainId;
-use crate::event::record::Record;
-use crate::event::record::group::Item;
-use crate::event::version_vector::Vector;
+use crate::event::record::LogRecord;
+use crate::event::record::group::GroupItem;
+use crate::event::version_vector::VersionVector;
 use crate::ids::{Author, Digest, EventId};
-use crate::log::Entry;
+use crate::log::LogEntry;
 use crate::name::{Document, Kind, Scope};
 use crate::replica::Replica;
-use crate::replica::documents::Documents;
-use crate::replica::held::Held;
-use crate::replica::held::catalog::scope::Scrubbed;
-use crate::replica::held::catalog::{Catalog, document_in};
-use crate::replica::held::missing::{FAULTS_MAX, Fault};
-use crate::replica::held::record_check::{Flaw, checked, covered_to, id_at};
-use crate::replica::integrity::Integrity;
-use crate::replica::integrity::set_hash::HeldHash;
+use crate::replica::documents::DocumentLayer;
+use crate::replica::integrity::IntegrityState;
+use crate::replica::integrity::set_hash::EventSetHash;
+use crate::replica::storage::ReplicaStorage;
+use crate::replica::storage::catalog::scope::ScopeScrubReport;
+use crate::replica::storage::catalog::{ScopeCatalog, document_in};
+use crate::replica::storage::missing::{FAULTS_MAX, MissingRange};
+use crate::replica::storage::record_check::{RecordFlaw, compacted_to, decode_and_verify, id_at};
 use crate::store::StoreError;
 
 /// Number of log bytes for one background scrub step: about 10 ms, mostly for signature checks.
@@ -43,47 +43,47 @@ const DOCUMENTS_PER_STEP: usize = 64;
 pub struct Scrub {
     pub(in crate::replica) scope: Scope,
     /// The scope's durable version vector when the scrub began.
-    pub(in crate::replica) vector: Vector,
+    pub(in crate::replica) vector: VersionVector,
     pub(in crate::replica) until: u64,
-    covered: BTreeMap<(Kind, String), Chains>,
+    covered: BTreeMap<(Kind, String), ChainSeqs>,
     /// The trim horizon: the last event of each chain that a trim drops.
-    horizon: Vector,
+    horizon: VersionVector,
     /// The scope's rewrite count when the scrub began. If it changes, the scrub restarts.
     rewrites: u64,
     pub(in crate::replica) after: u64,
-    walks: BTreeMap<ChainId, Walk>,
-    held: HeldHash,
+    chains: BTreeMap<ChainId, ChainScan>,
+    set_hash: EventSetHash,
     /// For each document, the last sequence number of each chain that was found in the log.
-    met: BTreeMap<(Kind, String), Chains>,
+    seen: BTreeMap<(Kind, String), ChainSeqs>,
     /// Entries whose records lack an event found in the log. Scopes of entries use this instead of `seen`.
     stale_entries: BTreeSet<Document>,
     /// The authors whose epoch fences were found in the log.
-    closings: BTreeSet<Author>,
+    fence_authors: BTreeSet<Author>,
     unreadable: Vec<Vec<u8>>,
-    found: Scrubbed,
+    report: ScopeScrubReport,
     /// The documents that remain to be checked, set once the log has been read.
     documents: Option<Vec<Document>>,
 }
 
 /// How far a scrub has followed one chain.
 #[derive(Debug, Default)]
-struct Walk {
+struct ChainScan {
     /// Sequence number of the last event that is present in full, or 0.
-    held: u64,
+    last_present: u64,
     /// The last sequence number reached, or 0, and its event id.
     seq: u64,
     id: Option<EventId>,
     /// Log position of the entry in which `seq` was reached.
     position: u64,
     /// The ranges whose events have not been found so far, by first sequence number.
-    absent: BTreeMap<u64, Absent>,
+    absent: BTreeMap<u64, AbsentRange>,
 }
 
 /// A range of events that a scrub did not find: either lost, or explicitly omitted by a gap or a partial group.
 #[derive(Debug)]
-struct Absent {
-    fault: Fault,
-    is_told: bool,
+struct AbsentRange {
+    fault: MissingRange,
+    is_omitted: bool,
 }
 
 impl Replica {
@@ -91,23 +91,23 @@ impl Replica {
     ///
     /// Reads about `bytes_max` bytes of log, or the rest of the current scope. Returns a report whenever a scope is
     /// finished.
-    pub fn scrub(&mut self, bytes_max: usize) -> Result<Option<Scrubbed>, StoreError> {
+    pub fn scrub(&mut self, bytes_max: usize) -> Result<Option<ScopeScrubReport>, StoreError> {
         self.integrity.scrub(&mut self.documents, bytes_max)
     }
 
     /// Scrubs a whole scope at once, reading its entire log. Returns `None` if the replica does not store the scope.
-    pub fn scrub_scope(&mut self, scope: &Scope) -> Result<Option<Scrubbed>, StoreError> {
+    pub fn scrub_scope(&mut self, scope: &Scope) -> Result<Option<ScopeScrubReport>, StoreError> {
         self.integrity.scrub_scope(&mut self.documents, scope)
     }
 
     /// Returns the report of a scope's last scrub, if its version vector has not changed since.
-    pub fn scrubbed(&self, scope: &Scope) -> Option<&Scrubbed> {
-        self.held().catalog.scrubbed(scope)
+    pub fn scrubbed(&self, scope: &Scope) -> Option<&ScopeScrubReport> {
+        self.storage().catalog.scrubbed(scope)
     }
 
     /// Starts scrubbing a scope, without reading anything yet. Returns `None` if the replica does not store the scope.
     pub fn begin_scrub(&self, scope: &Scope) -> Option<Scrub> {
-        Scrub::begin(self.held(), scope)
+        Scrub::begin(self.storage(), scope)
     }
 
     /// Advances a scrub by reading about `bytes_max` bytes of log or checking some documents.
@@ -117,19 +117,19 @@ impl Replica {
         &mut self,
         scrub: &mut Scrub,
         bytes_max: usize,
-    ) -> Result<Option<Scrubbed>, StoreError> {
+    ) -> Result<Option<ScopeScrubReport>, StoreError> {
         self.integrity.scrub_part(&mut self.documents, scrub, bytes_max)
     }
 }
 
-impl Integrity {
+impl IntegrityState {
     /// Runs one step of the background scrub over all scopes: see [`Replica::scrub`].
     pub(in crate::replica) fn scrub(
         &mut self,
-        documents: &mut Documents,
+        documents: &mut DocumentLayer,
         bytes_max: usize,
-    ) -> Result<Option<Scrubbed>, StoreError> {
-        documents.held.missing.suspect_each(documents.held.log.take_suspects());
+    ) -> Result<Option<ScopeScrubReport>, StoreError> {
+        documents.storage.missing.suspect_each(documents.storage.log.take_suspects());
         let scrub = match self.scrub.take() {
             None => self.begin_next_scrub(documents)?,
             scrub => scrub,
@@ -143,10 +143,10 @@ impl Integrity {
     /// Scrubs a whole scope at once: see [`Replica::scrub_scope`].
     pub(in crate::replica) fn scrub_scope(
         &mut self,
-        documents: &mut Documents,
+        documents: &mut DocumentLayer,
         scope: &Scope,
-    ) -> Result<Option<Scrubbed>, StoreError> {
-        let Some(mut scrub) = Scrub::begin(&documents.held, scope) else { return Ok(None) };
+    ) -> Result<Option<ScopeScrubReport>, StoreError> {
+        let Some(mut scrub) = Scrub::begin(&documents.storage, scope) else { return Ok(None) };
         loop {
             if let Some(found) = self.scrub_part(documents, &mut scrub, usize::MAX)? {
                 return Ok(Some(found));
@@ -154,52 +154,52 @@ impl Integrity {
         }
     }
 
-    fn begin_next_scrub(&mut self, documents: &mut Documents) -> Result<Option<Scrub>, StoreError> {
-        if let Some(first) = documents.held.missing.next_suspected() {
-            return Ok(Scrub::begin(&documents.held, &first));
+    fn begin_next_scrub(&mut self, documents: &mut DocumentLayer) -> Result<Option<Scrub>, StoreError> {
+        if let Some(first) = documents.storage.missing.next_suspected() {
+            return Ok(Scrub::begin(&documents.storage, &first));
         }
-        documents.list_scope_behind(self.scrubbed_last.clone().as_ref())?;
-        let behind = |last: &Scope| documents.held.catalog.scopes_from(Bound::Excluded(last)).next();
+        documents.recover_next_scope(self.scrubbed_last.clone().as_ref())?;
+        let behind = |last: &Scope| documents.storage.catalog.scopes_from(Bound::Excluded(last)).next();
         let next = self.scrubbed_last.as_ref().and_then(behind);
-        let Some((scope, _)) = next.or_else(|| documents.held.catalog.scopes().next()) else {
+        let Some((scope, _)) = next.or_else(|| documents.storage.catalog.scopes().next()) else {
             return Ok(None);
         };
         self.scrubbed_last = Some(scope.clone());
-        Ok(Scrub::begin(&documents.held, scope))
+        Ok(Scrub::begin(&documents.storage, scope))
     }
 
     /// Advances the scrub of one scope by one step: see [`Replica::scrub_part`].
     fn scrub_part(
         &mut self,
-        documents: &mut Documents,
+        documents: &mut DocumentLayer,
         scrub: &mut Scrub,
         bytes_max: usize,
-    ) -> Result<Option<Scrubbed>, StoreError> {
-        if !scrub.is_current(&documents.held.catalog) {
-            match Scrub::begin(&documents.held, &scrub.scope) {
+    ) -> Result<Option<ScopeScrubReport>, StoreError> {
+        if !scrub.is_current(&documents.storage.catalog) {
+            match Scrub::begin(&documents.storage, &scrub.scope) {
                 Some(restarted) => *scrub = restarted,
                 // The scope has been evicted.
-                None => return Ok(Some(scrub.found.clone())),
+                None => return Ok(Some(scrub.report.clone())),
             }
         }
         if let Some(listed) = &mut scrub.documents {
             let step = listed.split_off(listed.len().saturating_sub(DOCUMENTS_PER_STEP));
             let is_done = listed.is_empty();
-            scrub.found.documents_mended += if scrub.scope.is_entries() {
-                documents.mend_entries(&scrub.scope, &step)?
+            scrub.report.documents_mended += if scrub.scope.is_entries() {
+                documents.repair_entries(&scrub.scope, &step)?
             } else {
-                scrub.mend_documents(documents, step)?
+                scrub.repair_documents(documents, step)?
             };
             return Ok(is_done.then(|| self.end_scrub(documents, scrub)));
         }
-        let read = documents.held.log.inspect(&scrub.scope, scrub.after, bytes_max)?;
+        let read = documents.storage.log.inspect(&scrub.scope, scrub.after, bytes_max)?;
         scrub.unreadable.extend(read.unreadable);
-        scrub.found.bytes += read.bytes as u64;
+        scrub.report.bytes += read.bytes as u64;
         scrub.after = read.next;
         let until = scrub.until;
         for entry in read.entries.iter().filter(|entry| entry.last <= until) {
-            match scrub.follow(documents.held.fleet, entry) {
-                Ok(record) => scrub.stale_entries.extend(documents.held.stale_entries(entry, &record)?),
+            match scrub.follow(documents.storage.fleet, entry) {
+                Ok(record) => scrub.stale_entries.extend(documents.storage.stale_entries(entry, &record)?),
                 Err(flaw) => {
                     tracing::error!(scope = %scrub.scope, position = entry.last, %flaw, "ignoring an invalid entry of the log");
                 }
@@ -211,25 +211,25 @@ impl Integrity {
         Ok(None)
     }
 
-    fn end_scrub(&mut self, documents: &mut Documents, scrub: &Scrub) -> Scrubbed {
-        let found = scrub.found.clone();
+    fn end_scrub(&mut self, documents: &mut DocumentLayer, scrub: &Scrub) -> ScopeScrubReport {
+        let found = scrub.report.clone();
         let counts = &mut self.counts;
         counts.scopes += 1;
         counts.events += found.events;
         counts.runs_dropped += found.runs_dropped;
         counts.documents_mended += found.documents_mended;
-        documents.held.catalog.note_scrubbed(&found);
+        documents.storage.catalog.note_scrubbed(&found);
         // The lost events may include some of a pinned branch.
-        documents.named.look_at_forks(&documents.held, true, |scope, _| *scope == found.scope);
+        documents.pinned.schedule_checks(&documents.storage, true, |scope, _| *scope == found.scope);
         found
     }
 }
 
 impl Scrub {
     /// Starts scrubbing a scope, without reading anything yet. Returns `None` if the replica does not store the scope.
-    pub(in crate::replica) fn begin(held: &Held, scope: &Scope) -> Option<Self> {
+    pub(in crate::replica) fn begin(held: &ReplicaStorage, scope: &Scope) -> Option<Self> {
         let state = held.catalog.scope(scope)?;
-        let found = Scrubbed {
+        let found = ScopeScrubReport {
             scope: scope.clone(),
             digest: state.digest,
             held: Digest::default(),
@@ -244,17 +244,17 @@ impl Scrub {
             scope: scope.clone(),
             vector: state.durable.clone(),
             until: held.log.position(),
-            covered: state.covered.clone(),
+            covered: state.compacted.clone(),
             horizon: held.trims.horizon(scope),
             rewrites: state.rewrites,
             after: 0,
-            walks: BTreeMap::new(),
-            held: HeldHash::default(),
-            met: BTreeMap::new(),
+            chains: BTreeMap::new(),
+            set_hash: EventSetHash::default(),
+            seen: BTreeMap::new(),
             stale_entries: BTreeSet::new(),
-            closings: BTreeSet::new(),
+            fence_authors: BTreeSet::new(),
             unreadable: vec![],
-            found,
+            report: found,
             documents: None,
         })
     }
@@ -262,20 +262,20 @@ impl Scrub {
     /// Records the events that the log lacks, and returns the documents to check next.
     ///
     /// Returns none while events are missing, because the documents could not be rebuilt.
-    fn conclude_log(&mut self, documents: &mut Documents) -> Result<Vec<Document>, StoreError> {
-        self.found.runs_dropped = documents.held.log.drop_unreadable(&self.unreadable)?;
+    fn conclude_log(&mut self, documents: &mut DocumentLayer) -> Result<Vec<Document>, StoreError> {
+        self.report.runs_dropped = documents.storage.log.drop_unreadable(&self.unreadable)?;
         let faults = self.conclude();
         let is_whole = faults.is_empty();
-        documents.held.missing.note_faults(&documents.held.catalog, &self.scope, faults);
-        documents.restore_closings(&self.scope, &self.vector, &self.closings);
-        if self.found.unlisted > 0 {
+        documents.storage.missing.set_ranges(&documents.storage.catalog, &self.scope, faults);
+        documents.restore_epoch_fences(&self.scope, &self.vector, &self.fence_authors);
+        if self.report.unlisted > 0 {
             tracing::error!(scope = %self.scope, "replaying the log of a scope, because the record of the scope is stale");
             documents.replay_log(&self.scope)?;
         }
         if self.scope.is_entries() && is_whole {
             return Ok(std::mem::take(&mut self.stale_entries).into_iter().collect());
         }
-        let listed = documents.held.catalog.scope(&self.scope).filter(|_| is_whole);
+        let listed = documents.storage.catalog.scope(&self.scope).filter(|_| is_whole);
         let listed = listed.into_iter().flat_map(|state| state.documents.keys());
         Ok(listed.filter_map(|(kind, name)| document_in(&self.scope, *kind, name).ok()).collect())
     }
@@ -284,40 +284,44 @@ impl Scrub {
     ///
     /// A record is wrong if it disagrees with memory or the catalog, or lacks an event in the log that could not be
     /// applied while others were missing.
-    fn mend_documents(&self, documents: &mut Documents, listed: Vec<Document>) -> Result<u64, StoreError> {
+    fn repair_documents(
+        &self,
+        documents: &mut DocumentLayer,
+        listed: Vec<Document>,
+    ) -> Result<u64, StoreError> {
         let mut mended = 0;
-        let mut news = None;
+        let mut change_position = None;
         for document in listed {
-            let Some(version) = documents.held.catalog.entry(&document).map(|entry| entry.version) else {
+            let Some(version) = documents.storage.catalog.entry(&document).map(|entry| entry.version) else {
                 continue;
             };
-            let stored = match documents.held.stored(&document) {
+            let stored = match documents.storage.stored(&document) {
                 Ok(stored) => stored.filter(|(stored, _)| *stored >= version).map(|(_, state)| state),
                 Err(StoreError::Damaged { .. }) => None,
                 Err(error) => return Err(error),
             };
-            let held = documents.held.catalog.state(&document);
+            let held = documents.storage.catalog.state(&document);
             // For a dirty document, the state in memory is authoritative.
-            let executed = if documents.held.catalog.is_dirty(&document) {
+            let executed = if documents.storage.catalog.is_dirty(&document) {
                 held.map(|held| &**held)
             } else {
                 stored.as_ref().filter(|stored| held.is_none_or(|held| **held == **stored))
             };
-            let met = self.met.get(&(document.kind(), document.name().to_owned()));
-            let met = met.into_iter().flat_map(Chains::entries);
+            let met = self.seen.get(&(document.kind(), document.name().to_owned()));
+            let met = met.into_iter().flat_map(ChainSeqs::entries);
             let is_whole =
-                executed.is_some_and(|state| met.clone().all(|(chain, seq)| state.has_executed(chain, *seq)));
+                executed.is_some_and(|state| met.clone().all(|(chain, seq)| state.has_applied(chain, *seq)));
             if is_whole {
                 continue;
             }
             tracing::error!(%document, "rebuilding a document, because its record is lost or stale");
             // If watches saw the document without an event, they must see the change at a new position.
-            let position = match (executed.is_some(), news) {
+            let position = match (executed.is_some(), change_position) {
                 (false, _) => version,
                 (true, Some(position)) => position,
-                (true, None) => *news.insert(documents.held.position_without_event()?),
+                (true, None) => *change_position.insert(documents.storage.position_without_event()?),
             };
-            documents.held.catalog.take_state(&document);
+            documents.storage.catalog.take_state(&document);
             documents.rebuild(&document, position);
             mended += 1;
         }
@@ -326,7 +330,7 @@ impl Scrub {
     }
 
     /// Returns whether the scope still exists and its log has not been rewritten since the scrub began.
-    pub(super) fn is_current(&self, catalog: &Catalog) -> bool {
+    pub(super) fn is_current(&self, catalog: &ScopeCatalog) -> bool {
         catalog.scope(&self.scope).is_some_and(|state| state.rewrites == self.rewrites)
     }
 
@@ -334,67 +338,67 @@ impl Scrub {
     pub(in crate::replica) fn follow(
         &mut self,
         fleet: crate::ids::FleetId,
-        entry: &Entry,
-    ) -> Result<Record, Flaw> {
-        let record = checked(fleet, &entry.bytes)?;
-        if let Record::Closing(closing) = &record {
-            self.closings.insert(closing.chain().author);
+        entry: &LogEntry,
+    ) -> Result<LogRecord, RecordFlaw> {
+        let record = decode_and_verify(fleet, &entry.bytes)?;
+        if let LogRecord::Closing(closing) = &record {
+            self.fence_authors.insert(closing.chain().author);
         }
         // Skip records that need not be complete: events after a fork are stored only if others depend on them, and
         // fenced ones only until the log is rewritten.
         let part = self.vector.head(&record.chain()).and_then(|head| head.fork_place());
-        let is_aside = self.vector.is_closed(&record.chain()) || record.chain().is_closing();
-        let is_fork = matches!(record, Record::Fork(_));
-        if is_aside || is_fork || part.is_some_and(|place| record.first_seq() >= place) {
+        let is_fenced = self.vector.is_closed(&record.chain()) || record.chain().is_closing();
+        let is_fork = matches!(record, LogRecord::Fork(_));
+        if is_fenced || is_fork || part.is_some_and(|place| record.first_seq() >= place) {
             return Ok(record);
         }
         let last_place = part.map_or(u64::MAX, |place| place - 1);
-        let walk = self.walks.entry(record.chain()).or_default();
+        let walk = self.chains.entry(record.chain()).or_default();
         let first_seq = record.first_seq();
         let last = record.last();
         if first_seq > walk.seq + 1 {
-            walk.miss(record.chain(), first_seq - 1, record.previous(), false);
+            walk.mark_absent(record.chain(), first_seq - 1, record.previous(), false);
         } else if let Some(id) = walk.id
             && id_at(&record, walk.seq).is_some_and(|found| found != id)
         {
-            return Err(Flaw::Unlinked);
+            return Err(RecordFlaw::Unlinked);
         }
         match &record {
-            Record::Group(group) => {
+            LogRecord::Group(group) => {
                 let places = group.items().iter().zip(first_seq..);
                 for (item, seq) in places.take_while(|(_, seq)| *seq <= last_place) {
-                    self.meet(item, seq, group.chain(), entry.last);
+                    self.visit_item(item, seq, group.chain(), entry.last);
                 }
             }
-            Record::Gap(gap) if last.seq > walk.seq => {
-                walk.miss(gap.chain, last.seq, Some(last.id), true);
+            LogRecord::Gap(gap) if last.seq > walk.seq => {
+                walk.mark_absent(gap.chain, last.seq, Some(last.id), true);
                 walk.position = entry.last;
             }
-            Record::Gap(_) | Record::Fork(_) | Record::Closing(_) => {}
+            LogRecord::Gap(_) | LogRecord::Fork(_) | LogRecord::Closing(_) => {}
         }
         Ok(record)
     }
 
-    fn meet(&mut self, item: &Item, seq: u64, chain: ChainId, position: u64) {
-        let walk = self.walks.entry(chain).or_default();
+    fn visit_item(&mut self, item: &GroupItem, seq: u64, chain: ChainId, position: u64) {
+        let walk = self.chains.entry(chain).or_default();
         let is_next = seq == walk.seq + 1;
         match item {
             // Skip a duplicate, unless an earlier copy of its group omitted this event.
-            Item::Event(_) if !is_next && !walk.find(seq) => return,
-            Item::Event(event) => {
-                self.found.events += 1;
-                walk.held = walk.held.max(seq);
+            GroupItem::Event(_) if !is_next && !walk.mark_present(seq) => return,
+            GroupItem::Event(event) => {
+                self.report.events += 1;
+                walk.last_present = walk.last_present.max(seq);
                 let key = (event.header().document.kind(), event.header().document.name().to_owned());
                 if key.0 != Kind::Entry {
-                    self.met.entry(key.clone()).or_default().raise(chain, seq);
+                    self.seen.entry(key.clone()).or_default().raise(chain, seq);
                 }
                 let is_covered = self.covered.get(&key).is_some_and(|covered| covered.reaches(&chain, seq));
                 if !is_covered && !self.horizon.covers(&chain, seq) {
-                    self.held.add(&event.id());
+                    self.set_hash.add(&event.id());
                 }
             }
-            Item::Missing(id) if is_next => walk.miss(chain, seq, Some(*id), true),
-            Item::Missing(_) => return,
+            GroupItem::Missing(id) if is_next => walk.mark_absent(chain, seq, Some(*id), true),
+            GroupItem::Missing(_) => return,
         }
         if is_next {
             (walk.seq, walk.id, walk.position) = (seq, Some(item.id()), position);
@@ -403,67 +407,70 @@ impl Scrub {
 
     /// Iterates over the last sequence number and id that were reached in each chain.
     pub(in crate::replica) fn ends(&self) -> impl Iterator<Item = (ChainId, u64, Option<EventId>)> {
-        self.walks.iter().map(|(chain, walk)| (*chain, walk.seq, walk.id))
+        self.chains.iter().map(|(chain, walk)| (*chain, walk.seq, walk.id))
     }
 
     /// Compares the ends of the chains with the version vector, and returns the missing ranges.
     ///
     /// Events that a record omits count as missing only beyond what checkpoints compact or a trim drops.
-    pub(in crate::replica) fn conclude(&mut self) -> Vec<Fault> {
+    pub(in crate::replica) fn conclude(&mut self) -> Vec<MissingRange> {
         let mut faults = vec![];
         for (chain, head) in self.vector.iter().filter(|(chain, _)| !chain.is_closing()) {
-            let mut walk = self.walks.remove(&chain).unwrap_or_default();
+            let mut walk = self.chains.remove(&chain).unwrap_or_default();
             let (last_place, id) = match head.fork_place() {
                 Some(_) => (head.last_place(), None),
                 None => (head.seq, Some(head.id)),
             };
-            self.found.unlisted += u64::from(head.fork_place().is_none() && walk.held > last_place);
+            self.report.unlisted += u64::from(head.fork_place().is_none() && walk.last_present > last_place);
             if walk.seq < last_place {
-                walk.miss(chain, last_place, id, false);
+                walk.mark_absent(chain, last_place, id, false);
             }
-            let covered_to = covered_to(&self.covered, &chain).max(self.horizon.seq(&chain));
+            let covered_to = compacted_to(&self.covered, &chain).max(self.horizon.seq(&chain));
             for absent in walk.absent.into_values() {
                 let fault = absent.fault.up_to(head);
-                faults.extend(if absent.is_told {
-                    fault.and_then(|fault| fault.beyond(covered_to)).map(Fault::left_out)
+                faults.extend(if absent.is_omitted {
+                    fault.and_then(|fault| fault.beyond(covered_to)).map(MissingRange::left_out)
                 } else {
                     fault
                 });
             }
         }
-        self.found.missing = faults.iter().map(Fault::places).sum();
-        self.found.unlisted += self.walks.values().filter(|walk| walk.held > 0).count() as u64;
-        self.found.held = self.held.digest();
+        self.report.missing = faults.iter().map(MissingRange::places).sum();
+        self.report.unlisted += self.chains.values().filter(|walk| walk.last_present > 0).count() as u64;
+        self.report.held = self.set_hash.digest();
         faults.truncate(FAULTS_MAX);
         faults
     }
 }
 
-impl Walk {
+impl ChainScan {
     /// Records that the events from the next one up to `to_seq`, whose id is `last`, are absent.
-    fn miss(&mut self, chain: ChainId, to_seq: u64, last: Option<EventId>, is_told: bool) {
+    fn mark_absent(&mut self, chain: ChainId, to_seq: u64, last: Option<EventId>, is_omitted: bool) {
         match self.absent.last_entry() {
-            Some(mut absent) if absent.get().fault.to_seq == self.seq && absent.get().is_told == is_told => {
+            Some(mut absent)
+                if absent.get().fault.to_seq == self.seq && absent.get().is_omitted == is_omitted =>
+            {
                 absent.get_mut().fault.extend(to_seq, last);
             }
             _ => {
-                let fault = Fault::new(chain, (self.seq + 1, self.id), (to_seq, last), self.position);
-                self.absent.insert(self.seq + 1, Absent { fault, is_told });
+                let fault = MissingRange::new(chain, (self.seq + 1, self.id), (to_seq, last), self.position);
+                self.absent.insert(self.seq + 1, AbsentRange { fault, is_omitted });
             }
         }
         (self.seq, self.id) = (to_seq, last);
     }
 
     /// Removes `seq` from the absent ranges. Returns whether it had been considered absent.
-    fn find(&mut self, seq: u64) -> bool {
+    fn mark_present(&mut self, seq: u64) -> bool {
         let before = self.absent.range(..=seq).next_back();
         let Some(from_seq) = before.filter(|(_, absent)| absent.fault.to_seq >= seq).map(|(from, _)| *from)
         else {
             return false;
         };
-        if let Some(Absent { fault, is_told }) = self.absent.remove(&from_seq) {
+        if let Some(AbsentRange { fault, is_omitted: is_told }) = self.absent.remove(&from_seq) {
             let parts = fault.without(seq).into_iter();
-            self.absent.extend(parts.map(|fault| (fault.from_seq, Absent { fault, is_told })));
+            self.absent
+                .extend(parts.map(|fault| (fault.from_seq, AbsentRange { fault, is_omitted: is_told })));
         }
         true
     }

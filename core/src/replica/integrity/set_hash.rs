@@ -12,25 +12,25 @@ const LANES: usize = 1_024;
 
 /// An LtHash over a multiset of event ids: adding an id twice differs from adding it once.
 #[derive(Clone)]
-pub(crate) struct HeldHash {
+pub(crate) struct EventSetHash {
     lanes: Box<[u16; LANES]>,
     expander: blake3::Hasher,
 }
 
-impl std::fmt::Debug for HeldHash {
+impl std::fmt::Debug for EventSetHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "HeldHash({})", self.digest())
     }
 }
 
-impl Default for HeldHash {
+impl Default for EventSetHash {
     fn default() -> Self {
         let expander = blake3::Hasher::new_derive_key("driftless held set lanes v1");
         Self { lanes: Box::new([0; LANES]), expander }
     }
 }
 
-impl HeldHash {
+impl EventSetHash {
     /// Adds an event.
     pub(crate) fn add(&mut self, id: &EventId) {
         let mut expanded = [0; LANES * 2];
@@ -58,10 +58,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_does_not_matter_and_every_event_does() {
+    fn set_hash_ignores_order_and_depends_on_every_event() {
         let ids: Vec<EventId> = (0..5).map(|byte| EventId([byte; 32])).collect();
         let hash = |ids: &mut dyn Iterator<Item = &EventId>| {
-            let mut hash = HeldHash::default();
+            let mut hash = EventSetHash::default();
             ids.for_each(|id| hash.add(id));
             hash.digest()
         };

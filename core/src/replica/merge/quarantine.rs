@@ -18,23 +18,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use crate::event::ChainId;
-use crate::event::codec::{Reader, Writer};
-use crate::event::version_vector::Vector;
-use crate::log::{Entry, lost_runs, park_again, park_runs, park_tail, parked, parked_at, tail_records};
+use crate::event::codec::{BinaryReader, BinaryWriter};
+use crate::event::version_vector::VersionVector;
+use crate::log::{
+    LogEntry, lost_segments, quarantine_segments, quarantine_shared_records, quarantined_positions,
+    read_quarantined, rewrite_quarantined, shared_log_records,
+};
 use crate::name::Scope;
 use crate::replica::Replica;
-use crate::replica::documents::Documents;
-use crate::replica::held::catalog::Catalog;
-use crate::replica::held::catalog::scope::{RECORD_VERSION, read_scope, record_version};
-use crate::replica::held::damage::{Damage, Prepared};
-use crate::replica::held::keep_position;
-use crate::replica::merge::quarantine::dependencies::Waiting;
-use crate::replica::merge::{Admission, MergeError};
-use crate::store::{BATCH_KEYS_MAX, Batch, Order, Store, StoreError, keys, scan_around};
+use crate::replica::documents::DocumentLayer;
+use crate::replica::merge::quarantine::dependencies::QuarantineWaitList;
+use crate::replica::merge::{MergeError, MergeState};
+use crate::replica::storage::catalog::ScopeCatalog;
+use crate::replica::storage::catalog::scope::{RECORD_VERSION, read_scope, record_version};
+use crate::replica::storage::damage::{Damage, RecoveryOutcome};
+use crate::replica::storage::keep_position;
+use crate::store::{BATCH_KEYS_MAX, ScanOrder, Store, StoreError, WriteBatch, keys, scan_around};
 
 /// A range of a chain's events that this store is known to have had, and has lost.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Lost {
+pub struct LostRange {
     /// The scope of the lost events.
     pub scope: Scope,
     /// The chain of the lost events.
@@ -46,26 +49,26 @@ pub struct Lost {
 }
 
 /// Before the log is opened, quarantines the entries that follow lost or abandoned records.
-pub(in crate::replica) fn prepare(
+pub(in crate::replica) fn quarantine_after_losses(
     store: &mut dyn Store,
     position: u64,
     damage: &mut Damage,
-) -> Result<Prepared, StoreError> {
+) -> Result<RecoveryOutcome, StoreError> {
     let mut given_up = given_up(store)?;
-    let mut tail = tail_records(store)?;
+    let mut tail = shared_log_records(store)?;
     let last = tail.last().and_then(|record| record.key.last_chunk().copied()).map_or(0, u64::from_be_bytes);
     for record in &tail {
         if !record.is_readable {
             damage.note(&record.key, "a record of the log's unflushed end");
-        } else if record.is_behind_gap {
+        } else if record.follows_lost_record {
             damage.note(&record.key, "the unflushed part of the log before this record");
         }
     }
     let in_tail = tail.iter().flat_map(|record| record.scopes.iter().cloned()).collect();
-    let first = tail.iter().position(|record| !record.is_readable || record.is_behind_gap);
-    if first.is_some() || !given_up.is_empty() || are_scopes_made_anew(store)? {
+    let first = tail.iter().position(|record| !record.is_readable || record.follows_lost_record);
+    if first.is_some() || !given_up.is_empty() || has_scope_to_rebuild(store)? {
         // A version vector rebuilt from the log would hide a lost segment, and that later entries depend on it.
-        for run in lost_runs(store)? {
+        for run in lost_segments(store)? {
             damage.note(&run.key, "a segment of the log");
             let after = given_up.entry(run.scope).or_insert(run.after);
             *after = run.after.min(*after);
@@ -79,31 +82,31 @@ pub(in crate::replica) fn prepare(
             Err(StoreError::Damaged { .. }) => true,
             mark => mark?.is_some(),
         };
-        return Ok(Prepared { is_anew: is_unfinished, position, in_tail });
+        return Ok(RecoveryOutcome { rebuilds_all: is_unfinished, position, in_shared_log: in_tail });
     }
     let position = position.max(last);
-    keep_told(store)?;
+    save_previous_vectors(store)?;
     change_marks(store, &given_up, |batch, scope, after| {
         batch.put(keys::QUARANTINE.key(scope), after.to_be_bytes())
     })?;
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     batch.put(keys::REBUILD.to_vec(), vec![]);
     keep_position(&mut batch, position);
     store.apply(batch)?;
     let positions = tail.iter().flat_map(|record| record.positions.iter().copied()).collect();
     for (scope, after) in &given_up {
-        park_runs(store, scope, *after, &positions)?;
+        quarantine_segments(store, scope, *after, &positions)?;
     }
-    park_tail(store, &tail)?;
+    quarantine_shared_records(store, &tail)?;
     change_marks(store, &given_up, |batch, scope, _| batch.delete(keys::QUARANTINE.key(scope)))?;
     store.flush()?;
-    Ok(Prepared { is_anew: true, position, in_tail })
+    Ok(RecoveryOutcome { rebuilds_all: true, position, in_shared_log: in_tail })
 }
 
 /// Returns whether any scope record is damaged or was written by an older release, so that scopes will be rebuilt.
-fn are_scopes_made_anew(store: &dyn Store) -> Result<bool, StoreError> {
+fn has_scope_to_rebuild(store: &dyn Store) -> Result<bool, StoreError> {
     let mut found = false;
-    let _last = scan_around(store, keys::SCOPE.all(), Order::Ascending, &mut |key, value| {
+    let _last = scan_around(store, keys::SCOPE.all(), ScanOrder::Ascending, &mut |key, value| {
         let present = keys::SCOPE.scope(key).map_or(RECORD_VERSION, |scope| record_version(&scope));
         found |= value.and_then(|value| value.first()).is_none_or(|version| *version < present);
         if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -112,22 +115,22 @@ fn are_scopes_made_anew(store: &dyn Store) -> Result<bool, StoreError> {
 }
 
 /// Saves the version vectors of all scope records, before a rebuild lowers them, so that losses can be reported.
-fn keep_told(store: &mut dyn Store) -> Result<(), StoreError> {
-    let mut told = read_told(store)?;
-    let _last = scan_around(store, keys::SCOPE.all(), Order::Ascending, &mut |key, value| {
+fn save_previous_vectors(store: &mut dyn Store) -> Result<(), StoreError> {
+    let mut previous = read_previous_vectors(store)?;
+    let _last = scan_around(store, keys::SCOPE.all(), ScanOrder::Ascending, &mut |key, value| {
         // An unreadable record has no vector to save.
         if let Some(Ok((scope, state))) = value.map(|value| read_scope(key, value)) {
-            told.entry(scope).or_default().join(&state.vector);
+            previous.entry(scope).or_default().join(&state.vector);
         }
         ControlFlow::Continue(())
     })?;
-    let told: Vec<(Scope, Vector)> = told.into_iter().collect();
-    for part in told.chunks(BATCH_KEYS_MAX) {
-        let mut batch = Batch::default();
+    let previous: Vec<(Scope, VersionVector)> = previous.into_iter().collect();
+    for part in previous.chunks(BATCH_KEYS_MAX) {
+        let mut batch = WriteBatch::default();
         for (scope, vector) in part {
-            let mut writer = Writer::default();
+            let mut writer = BinaryWriter::default();
             vector.encode(&mut writer);
-            batch.put(keys::HELD_BEFORE.key(scope), writer.bytes);
+            batch.put(keys::VECTOR_BEFORE_QUARANTINE.key(scope), writer.bytes);
         }
         store.apply(batch)?;
     }
@@ -135,21 +138,22 @@ fn keep_told(store: &mut dyn Store) -> Result<(), StoreError> {
 }
 
 /// Reads the version vectors that scopes had before they were rebuilt. Damaged records are skipped.
-fn read_told(store: &dyn Store) -> Result<BTreeMap<Scope, Vector>, StoreError> {
-    let mut told = BTreeMap::new();
-    let _last = scan_around(store, keys::HELD_BEFORE.all(), Order::Ascending, &mut |key, value| {
-        let scope = keys::HELD_BEFORE.scope(key);
-        let vector = value.and_then(|value| Vector::decode(&mut Reader::new(value)).ok());
-        told.extend(scope.zip(vector));
-        ControlFlow::Continue(())
-    })?;
-    Ok(told)
+fn read_previous_vectors(store: &dyn Store) -> Result<BTreeMap<Scope, VersionVector>, StoreError> {
+    let mut previous = BTreeMap::new();
+    let _last =
+        scan_around(store, keys::VECTOR_BEFORE_QUARANTINE.all(), ScanOrder::Ascending, &mut |key, value| {
+            let scope = keys::VECTOR_BEFORE_QUARANTINE.scope(key);
+            let vector = value.and_then(|value| VersionVector::decode(&mut BinaryReader::new(value)).ok());
+            previous.extend(scope.zip(vector));
+            ControlFlow::Continue(())
+        })?;
+    Ok(previous)
 }
 
 /// Reads the markers of scopes whose log must be quarantined after a position.
 fn given_up(store: &dyn Store) -> Result<BTreeMap<Scope, u64>, StoreError> {
     let mut marks = BTreeMap::new();
-    let _last = scan_around(store, keys::QUARANTINE.all(), Order::Ascending, &mut |key, value| {
+    let _last = scan_around(store, keys::QUARANTINE.all(), ScanOrder::Ascending, &mut |key, value| {
         let scope = keys::QUARANTINE.scope(key);
         // If the position is unreadable, the whole log is quarantined.
         let after = value.and_then(|value| value.try_into().ok()).map_or(0, u64::from_be_bytes);
@@ -162,11 +166,11 @@ fn given_up(store: &dyn Store) -> Result<BTreeMap<Scope, u64>, StoreError> {
 fn change_marks(
     store: &mut dyn Store,
     marks: &BTreeMap<Scope, u64>,
-    change: impl Fn(&mut Batch, &Scope, u64),
+    change: impl Fn(&mut WriteBatch, &Scope, u64),
 ) -> Result<(), StoreError> {
     let marks: Vec<_> = marks.iter().collect();
     marks.chunks(BATCH_KEYS_MAX).try_for_each(|part| {
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         part.iter().for_each(|(scope, after)| change(&mut batch, scope, **after));
         store.apply(batch)
     })
@@ -176,13 +180,13 @@ impl Replica {
     /// Returns the events that this store has lost and no peer has restored yet.
     ///
     /// They are inferred from the previous version vectors and from the quarantined records.
-    pub fn lost(&self) -> Vec<Lost> {
-        self.admission.aside.lost(&self.held().catalog)
+    pub fn lost(&self) -> Vec<LostRange> {
+        self.admission.quarantine.lost(&self.storage().catalog)
     }
 
     /// Returns the number of quarantined events in each scope.
     pub fn set_aside(&self) -> BTreeMap<Scope, u64> {
-        self.admission.aside.events(&self.held().catalog)
+        self.admission.quarantine.events(&self.storage().catalog)
     }
 
     /// Abandons a scope's missing events on an operator's request, because no peer has them.
@@ -193,55 +197,61 @@ impl Replica {
     pub fn give_up(&mut self, scope: &Scope) -> Result<(), StoreError> {
         self.check_writable()?;
         self.commit()?;
-        self.settle()?;
-        let Some(after) =
-            self.documents.held.missing.faults(scope).iter().map(crate::replica::Fault::after).min()
+        self.flush_to_segments()?;
+        let Some(after) = self
+            .documents
+            .storage
+            .missing
+            .ranges(scope)
+            .iter()
+            .map(crate::replica::MissingRange::after)
+            .min()
         else {
             return Ok(());
         };
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         batch.put(keys::QUARANTINE.key(scope), after.to_be_bytes().to_vec());
         let marked = self
             .documents
-            .held
+            .storage
             .log
             .store_mut()
             .apply(batch)
-            .and_then(|()| self.documents.held.log.store_mut().flush());
+            .and_then(|()| self.documents.storage.log.store_mut().flush());
         self.poisoned = true;
         marked
     }
 }
 
-impl Admission {
+impl MergeState {
     /// Finishes the recovery that [`quarantine_after_losses`] began, and merges the quarantined records. Returns the
     /// keys of unreadable ones.
-    pub(in crate::replica) fn conclude_aside(
+    pub(in crate::replica) fn finish_quarantine_recovery(
         &mut self,
-        documents: &mut Documents,
-        is_anew: bool,
+        documents: &mut DocumentLayer,
+        rebuilds_all: bool,
     ) -> Result<Vec<Vec<u8>>, StoreError> {
         let mut unreadable = vec![];
-        self.aside.told = read_told(documents.held.log.store())?;
-        for position in parked(documents.held.log.store())? {
-            match parked_at(documents.held.log.store(), position)? {
-                Some(entries) => self.aside.waiting.add(position, &entries),
+        self.quarantine.previous_vectors = read_previous_vectors(documents.storage.log.store())?;
+        for position in quarantined_positions(documents.storage.log.store())? {
+            match read_quarantined(documents.storage.log.store(), position)? {
+                Some(entries) => self.quarantine.waiting.add(position, &entries),
                 None => unreadable.push(keys::quarantined(position)),
             }
         }
-        if is_anew {
-            documents.settle()?;
-            documents.held.write_scopes()?;
-            let mut batch = Batch::default();
+        if rebuilds_all {
+            documents.flush_to_segments()?;
+            documents.storage.write_scopes()?;
+            let mut batch = WriteBatch::default();
             batch.delete(keys::REBUILD.to_vec());
-            documents.held.log.store_mut().apply(batch)?;
-            documents.held.log.store_mut().flush()?;
+            documents.storage.log.store_mut().apply(batch)?;
+            documents.storage.log.store_mut().flush()?;
         }
-        self.merge_aside(documents)?;
+        self.merge_quarantined(documents)?;
         documents.publish();
         documents.forget_changes();
-        self.forget_told(documents)?;
-        for Lost { scope, chain, from_seq, to_seq } in self.aside.lost(&documents.held.catalog) {
+        self.drop_previous_vectors(documents)?;
+        for LostRange { scope, chain, from_seq, to_seq } in self.quarantine.lost(&documents.storage.catalog) {
             tracing::error!(
                 %scope, author = %chain.author, boot = %chain.boot, from = from_seq, to = to_seq,
                 "events that this store held are lost, unless a peer has them"
@@ -251,62 +261,72 @@ impl Admission {
     }
 
     /// Deletes the previous version vectors of scopes that are complete again or have been evicted.
-    fn forget_told(&mut self, documents: &mut Documents) -> Result<(), StoreError> {
+    fn drop_previous_vectors(&mut self, documents: &mut DocumentLayer) -> Result<(), StoreError> {
         let lost: BTreeSet<Scope> =
-            self.aside.lost(&documents.held.catalog).into_iter().map(|lost| lost.scope).collect();
-        let is_over = |scope: &Scope| !lost.contains(scope) || documents.held.catalog.scope(scope).is_none();
-        let over: Vec<Scope> = self.aside.told.keys().filter(|scope| is_over(scope)).cloned().collect();
+            self.quarantine.lost(&documents.storage.catalog).into_iter().map(|lost| lost.scope).collect();
+        let is_over =
+            |scope: &Scope| !lost.contains(scope) || documents.storage.catalog.scope(scope).is_none();
+        let over: Vec<Scope> =
+            self.quarantine.previous_vectors.keys().filter(|scope| is_over(scope)).cloned().collect();
         for part in over.chunks(BATCH_KEYS_MAX) {
-            let mut batch = Batch::default();
-            part.iter().for_each(|scope| batch.delete(keys::HELD_BEFORE.key(scope)));
-            documents.held.log.store_mut().apply(batch)?;
+            let mut batch = WriteBatch::default();
+            part.iter().for_each(|scope| batch.delete(keys::VECTOR_BEFORE_QUARANTINE.key(scope)));
+            documents.storage.log.store_mut().apply(batch)?;
         }
-        self.aside.told.retain(|scope, _| !over.contains(scope));
+        self.quarantine.previous_vectors.retain(|scope, _| !over.contains(scope));
         Ok(())
     }
 
     /// Merges the quarantined records whose prerequisites have arrived, and makes the accepted ones durable.
     ///
     /// Those may in turn unblock other quarantined records.
-    pub(in crate::replica) fn merge_aside(&mut self, documents: &mut Documents) -> Result<(), StoreError> {
-        documents.held.catalog.take_closed().iter().for_each(|scope| self.aside.waiting.meet_closing(scope));
-        self.aside.waiting.meet_authors(|author| documents.held.authority.is_enrolled(author));
-        if self.aside.waiting.wants_all() {
-            self.aside.waiting.try_all(parked(documents.held.log.store())?);
+    pub(in crate::replica) fn merge_quarantined(
+        &mut self,
+        documents: &mut DocumentLayer,
+    ) -> Result<(), StoreError> {
+        documents
+            .storage
+            .catalog
+            .take_newly_fenced()
+            .iter()
+            .for_each(|scope| self.quarantine.waiting.on_fence(scope));
+        self.quarantine.waiting.on_enrolments(|author| documents.storage.authority.is_enrolled(author));
+        if self.quarantine.waiting.needs_full_retry() {
+            self.quarantine.waiting.try_all(quarantined_positions(documents.storage.log.store())?);
         }
         let mut done = vec![];
-        while let Some(position) = self.aside.waiting.next() {
-            let entries = parked_at(documents.held.log.store(), position)?.unwrap_or_default();
+        while let Some(position) = self.quarantine.waiting.next() {
+            let entries = read_quarantined(documents.storage.log.store(), position)?.unwrap_or_default();
             let mut is_done = !entries.is_empty();
             for (scope, entry) in entries {
-                if !self.is_taken(documents, &scope, &entry) {
+                if !self.is_resolved(documents, &scope, &entry) {
                     self.merge_entry(documents, position, &entry.bytes)?;
-                    is_done &= self.is_taken(documents, &scope, &entry);
+                    is_done &= self.is_resolved(documents, &scope, &entry);
                 }
             }
             if is_done {
                 done.push(keys::quarantined(position));
             }
         }
-        if !documents.held.log.staged().is_empty() {
-            documents.held.log.commit()?;
+        if !documents.storage.log.staged().is_empty() {
+            documents.storage.log.commit()?;
         }
         for keys in done.chunks(BATCH_KEYS_MAX) {
-            let mut batch = Batch::default();
+            let mut batch = WriteBatch::default();
             keys.iter().for_each(|key| batch.delete(key.clone()));
-            documents.held.log.store_mut().apply(batch)?;
+            documents.storage.log.store_mut().apply(batch)?;
         }
         Ok(())
     }
 
     fn merge_entry(
         &mut self,
-        documents: &mut Documents,
+        documents: &mut DocumentLayer,
         position: u64,
         bytes: &[u8],
     ) -> Result<(), StoreError> {
         match self.merge_one(documents, bytes) {
-            Ok(merged) => self.aside.waiting.wait(position, merged.wanted),
+            Ok(merged) => self.quarantine.waiting.wait(position, merged.wanted),
             Err(MergeError::Violation(error)) => {
                 tracing::error!(%error, "a quarantined record is invalid");
             }
@@ -316,21 +336,21 @@ impl Admission {
     }
 
     /// Returns whether a quarantined entry is no longer needed: it is back in the log, or its site was decommissioned.
-    fn is_taken(&self, documents: &Documents, scope: &Scope, entry: &Entry) -> bool {
-        let state = documents.held.catalog.scope(scope);
+    fn is_resolved(&self, documents: &DocumentLayer, scope: &Scope, entry: &LogEntry) -> bool {
+        let state = documents.storage.catalog.scope(scope);
         state.is_some_and(|state| state.vector.covers(&entry.chain, entry.last_seq))
-            || documents.held.is_past(scope, &entry.chain)
+            || documents.storage.is_of_earlier_era(scope, &entry.chain)
     }
 }
 
 /// The quarantined records, and the version vectors that scopes had before they were rebuilt.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Aside {
-    pub(in crate::replica) waiting: Waiting,
-    told: BTreeMap<Scope, Vector>,
+pub(in crate::replica) struct QuarantineState {
+    pub(in crate::replica) waiting: QuarantineWaitList,
+    previous_vectors: BTreeMap<Scope, VersionVector>,
 }
 
-impl Aside {
+impl QuarantineState {
     /// Deletes a scope's quarantined entries and forgets its previous version vector.
     ///
     /// If the scope has such entries, this reads all quarantined records.
@@ -339,15 +359,15 @@ impl Aside {
         store: &mut dyn Store,
         scope: &Scope,
     ) -> Result<(), StoreError> {
-        self.told.remove(scope);
+        self.previous_vectors.remove(scope);
         if self.waiting.forget(scope) {
-            for position in parked(store)? {
-                let mut entries = parked_at(store, position)?.unwrap_or_default();
+            for position in quarantined_positions(store)? {
+                let mut entries = read_quarantined(store, position)?.unwrap_or_default();
                 let before = entries.len();
                 entries.retain(|(of, _)| of != scope);
                 if entries.len() < before {
-                    let mut batch = Batch::default();
-                    park_again(position, &entries, &mut batch);
+                    let mut batch = WriteBatch::default();
+                    rewrite_quarantined(position, &entries, &mut batch);
                     store.apply(batch)?;
                 }
             }
@@ -356,14 +376,14 @@ impl Aside {
     }
 
     /// Computes the ranges of events that the store has lost and no peer has restored yet.
-    fn lost(&self, catalog: &Catalog) -> Vec<Lost> {
-        let told = self.told.iter().flat_map(|(scope, vector)| {
+    fn lost(&self, catalog: &ScopeCatalog) -> Vec<LostRange> {
+        let previous = self.previous_vectors.iter().flat_map(|(scope, vector)| {
             let chains = vector.iter().filter(|(chain, _)| !chain.is_closing());
             chains.map(move |(chain, head)| (scope.clone(), chain, head.last_place()))
         });
         let mut last: BTreeMap<(Scope, ChainId), u64> = BTreeMap::new();
         for (scope, chain, to_seq) in
-            told.chain(self.waiting.chains().filter(|(_, chain, _)| !chain.is_closing()))
+            previous.chain(self.waiting.chains().filter(|(_, chain, _)| !chain.is_closing()))
         {
             let seq = last.entry((scope, chain)).or_default();
             *seq = to_seq.max(*seq);
@@ -371,21 +391,26 @@ impl Aside {
         let lost = last.into_iter().flat_map(|((scope, chain), to_seq)| {
             let mut from_seq = catalog.durable_to(&scope, &chain).saturating_add(1);
             let mut stretches = vec![];
-            for (first_seq, last_seq) in self.waiting.places(&scope, &chain) {
+            for (first_seq, last_seq) in self.waiting.ranges(&scope, &chain) {
                 stretches.push((from_seq, to_seq.min(first_seq - 1)));
                 from_seq = from_seq.max(last_seq + 1);
             }
             stretches.push((from_seq, to_seq));
             let stretches = stretches.into_iter().filter(|(from_seq, to_seq)| from_seq <= to_seq);
-            stretches.map(move |(from_seq, to_seq)| Lost { scope: scope.clone(), chain, from_seq, to_seq })
+            stretches.map(move |(from_seq, to_seq)| LostRange {
+                scope: scope.clone(),
+                chain,
+                from_seq,
+                to_seq,
+            })
         });
         lost.collect()
     }
 
     /// Counts the events that are still quarantined in each scope.
-    fn events(&self, catalog: &Catalog) -> BTreeMap<Scope, u64> {
+    fn events(&self, catalog: &ScopeCatalog) -> BTreeMap<Scope, u64> {
         let mut events = BTreeMap::new();
-        for (scope, chain, first_seq, last_seq) in self.waiting.all_places() {
+        for (scope, chain, first_seq, last_seq) in self.waiting.all_ranges() {
             let first_seq = first_seq.max(catalog.durable_to(scope, chain).saturating_add(1));
             if first_seq <= last_seq {
                 *events.entry(scope.clone()).or_default() += last_seq - first_seq + 1;

@@ -6,15 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::authority::Claim;
+use crate::authority::KeyClaim;
 use crate::event::Event;
-use crate::event::record::Record;
-use crate::event::record::group::Group;
+use crate::event::record::LogRecord;
+use crate::event::record::group::EventGroup;
 use crate::ids::{Author, EventId};
 use crate::name::{Kind, Scope};
-use crate::replica::documents::Documents;
-use crate::replica::merge::context::{Check, Known};
-use crate::replica::merge::{Admission, MergeError, Merged, ProtocolViolation, Want};
+use crate::replica::documents::DocumentLayer;
+use crate::replica::merge::context::{EventVerdict, MergeContext};
+use crate::replica::merge::{
+    MergeError, MergeState, MissingPrerequisite, ProtocolViolation, ReplicaMergeOutcome,
+};
 use crate::store::StoreError;
 
 /// Limits of the stray buffer, in events and in bytes. The oldest strays are evicted first.
@@ -23,18 +25,18 @@ const STRAYS_BYTES_MAX: usize = 8 << 20;
 
 /// Bounded in-memory buffer of events from forked branches, which later events may depend on.
 #[derive(Debug, Default)]
-pub(super) struct Strays {
+pub(super) struct StrayBuffer {
     events: BTreeMap<EventId, (Arc<Event>, Arc<[u8]>)>,
     /// Event ids in insertion order, oldest first.
     order: VecDeque<EventId>,
     bytes: usize,
     /// Scopes in which a received event depends on a forked branch that the replica lacks.
-    needy: BTreeSet<Scope>,
+    scopes_missing_branches: BTreeSet<Scope>,
 }
 
-impl Strays {
+impl StrayBuffer {
     /// Buffers one event of a group, and evicts the oldest strays if a limit is exceeded.
-    fn keep(&mut self, group: &Group, event: &Arc<Event>) {
+    fn insert(&mut self, group: &EventGroup, event: &Arc<Event>) {
         if self.events.contains_key(&event.id()) {
             return;
         }
@@ -56,29 +58,29 @@ impl Strays {
 
     /// Returns whether peers should be asked for all events of the scope's forked chains.
     pub(super) fn are_needed(&self, scope: &Scope) -> bool {
-        self.needy.contains(scope)
+        self.scopes_missing_branches.contains(scope)
     }
 
     /// Stops requesting a scope's forked chains. Called when an event of the scope was accepted, so its dependencies
     /// are stored.
-    pub(super) fn served(&mut self, scope: &Scope) {
-        self.needy.remove(scope);
+    pub(super) fn clear_request(&mut self, scope: &Scope) {
+        self.scopes_missing_branches.remove(scope);
     }
 }
 
-impl Admission {
+impl MergeState {
     /// Handles a group of a chain that forks at `fork_seq`: buffers its events from the fork on as strays, and appends
     /// those that the replica is missing to the log.
-    pub(in crate::replica) fn pass_by(
+    pub(in crate::replica) fn receive_forked_group(
         &mut self,
-        documents: &mut Documents,
-        group: &Group,
-        place: u64,
-        merged: &mut Merged,
-        known: &mut Known,
+        documents: &mut DocumentLayer,
+        group: &EventGroup,
+        fork_seq: u64,
+        merged: &mut ReplicaMergeOutcome,
+        known: &mut MergeContext,
     ) -> Result<(), MergeError> {
         let is_suspect = self.is_suspect(group);
-        if group.last_seq() < place && !is_suspect {
+        if group.last_seq() < fork_seq && !is_suspect {
             merged.duplicates += group.events().count() as u64;
             return Ok(());
         }
@@ -87,10 +89,10 @@ impl Admission {
             return Ok(());
         }
         merged.duplicates += group.events().count() as u64;
-        for event in group.events().filter(|event| event.header().author_seq >= place) {
-            self.strays.keep(group, event);
+        for event in group.events().filter(|event| event.header().author_seq >= fork_seq) {
+            self.strays.insert(group, event);
         }
-        self.search_in(documents, group, known, merged)?;
+        self.admit_missing_strays(documents, group, known, merged)?;
         Ok(())
     }
 
@@ -100,54 +102,57 @@ impl Admission {
     /// Peers store what the author wrote before the fork was known, so they also store its enrolment.
     pub(super) fn stray_enrolling(
         &mut self,
-        documents: &mut Documents,
+        documents: &mut DocumentLayer,
         scope: &Scope,
         author: &Author,
     ) -> Option<EventId> {
         let enrols = |event: &Event| {
-            let said = documents.held.authority.statements(event);
-            said.iter().any(|said| said.key == *author && matches!(said.claim, Claim::Enrolled(_)))
-                && event.header().document.scope() == *scope
+            let statements = documents.storage.authority.statements(event);
+            statements.iter().any(|statements| {
+                statements.key == *author && matches!(statements.claim, KeyClaim::Enrolled(_))
+            }) && event.header().document.scope() == *scope
         };
         let found = self.strays.events.iter().find(|(_, (event, _))| enrols(event)).map(|(id, _)| *id);
         if found.is_none() {
-            self.need_strays(documents, scope);
+            self.request_strays(documents, scope);
         }
         found
     }
 
     /// Marks a scope so that peers are asked for all events of its forked chains, if it has any.
-    fn need_strays(&mut self, documents: &mut Documents, scope: &Scope) {
-        let state = documents.held.catalog.scope(scope);
+    fn request_strays(&mut self, documents: &mut DocumentLayer, scope: &Scope) {
+        let state = documents.storage.catalog.scope(scope);
         if state.is_some_and(|state| state.vector.iter().any(|(_, head)| head.fork_place().is_some())) {
-            self.strays.needy.insert(scope.clone());
+            self.strays.scopes_missing_branches.insert(scope.clone());
         }
     }
 
     /// Appends a stray to the log, preceded by the strays it depends on, because an accepted event needs it.
     ///
     /// Returns false if one of them is not buffered or fails its checks.
-    pub(super) fn take_stray(
+    pub(super) fn admit_stray(
         &mut self,
-        documents: &mut Documents,
+        documents: &mut DocumentLayer,
         scope: &Scope,
         id: EventId,
-        known: &mut Known,
-        merged: &mut Merged,
+        known: &mut MergeContext,
+        merged: &mut ReplicaMergeOutcome,
     ) -> Result<bool, StoreError> {
         let mut open = vec![id];
         while let Some(next) = open.last().copied() {
             let Some((event, _)) = self.strays.events.get(&next).cloned() else {
-                self.need_strays(documents, scope);
+                self.request_strays(documents, scope);
                 return Ok(false);
             };
-            match known.check(&documents.held, &event)? {
-                Check::Ok => {
+            match known.check(&documents.storage, &event)? {
+                EventVerdict::Ok => {
                     self.stage_stray(documents, next, known, merged)?;
                     open.pop();
                 }
-                Check::Want(Want::Event { id, .. }) if !open.contains(&id) => open.push(id),
-                Check::Want(_) | Check::Refuse(_) => return Ok(false),
+                EventVerdict::Want(MissingPrerequisite::Event { id, .. }) if !open.contains(&id) => {
+                    open.push(id)
+                }
+                EventVerdict::Want(_) | EventVerdict::Refuse(_) => return Ok(false),
             }
         }
         Ok(true)
@@ -155,23 +160,23 @@ impl Admission {
 
     fn stage_stray(
         &mut self,
-        documents: &mut Documents,
+        documents: &mut DocumentLayer,
         id: EventId,
-        known: &mut Known,
-        merged: &mut Merged,
+        known: &mut MergeContext,
+        merged: &mut ReplicaMergeOutcome,
     ) -> Result<(), StoreError> {
         let Some((event, bytes)) = self.strays.take(&id) else { return Ok(()) };
-        let Ok(record) = Record::decode(documents.held.fleet, &bytes) else { return Ok(()) };
+        let Ok(record) = LogRecord::decode(documents.storage.fleet, &bytes) else { return Ok(()) };
         let document = event.header().document.clone();
-        documents.named.meet(&event);
+        documents.pinned.note_appended(&event);
         let places = record.last().seq - record.first_seq() + 1;
         let entry = documents.stage(&document.scope(), places, bytes);
         let position = entry.position(event.header().author_seq);
-        known.add(&event, &documents.held);
-        documents.learn_of_keys(&event, position)?;
+        known.add(&event, &documents.storage);
+        documents.record_key_statements(&event, position)?;
         if document.kind() == Kind::Entry {
             // The event has to enter the entry's index first.
-            documents.execute(&event, position)?;
+            documents.apply_event(&event, position)?;
         }
         documents.rebuild(&document, position);
         merged.accepted += 1;
@@ -180,22 +185,22 @@ impl Admission {
     }
 
     /// Appends to the log the buffered strays of this group's chain that the replica is missing beyond the fork.
-    fn search_in(
+    fn admit_missing_strays(
         &mut self,
-        documents: &mut Documents,
-        group: &Group,
-        known: &mut Known,
-        merged: &mut Merged,
+        documents: &mut DocumentLayer,
+        group: &EventGroup,
+        known: &mut MergeContext,
+        merged: &mut ReplicaMergeOutcome,
     ) -> Result<(), StoreError> {
         let scope = group.scope();
         let chain = group.chain();
-        documents.named.pass_by(group);
+        documents.pinned.observe_group(group);
         // Terminates because `meet` removes each admitted event from the missing ones.
-        while let Some(next) = documents.named.next_missing(scope, chain)
+        while let Some(next) = documents.pinned.next_missing(scope, chain)
             && self.strays.events.contains_key(&next)
         {
-            let is_taken = self.take_stray(documents, scope, next, known, merged)?;
-            known.conclude(true);
+            let is_taken = self.admit_stray(documents, scope, next, known, merged)?;
+            known.finish_group(true);
             if !is_taken {
                 break;
             }
@@ -215,7 +220,7 @@ mod tests {
     use crate::testing::put;
 
     #[test]
-    fn the_oldest_strays_go_when_their_bytes_exceed_the_limit() {
+    fn oldest_strays_are_evicted_above_the_byte_limit() {
         let (mut hub, ..) = fleet();
         for number in 0..300 {
             let values = json!({"text": format!("{number:x<30000}")});
@@ -223,14 +228,14 @@ mod tests {
             put(&mut hub, Kind::Profile, "acme", "large", json!({"spec": spec}));
             hub.commit().unwrap();
         }
-        let mut strays = Strays::default();
+        let mut strays = StrayBuffer::default();
         let mut kept = vec![];
         for entry in hub.log(&Scope::profiles("acme"), 0, usize::MAX).unwrap().entries {
-            let Ok(Record::Group(group)) = Record::decode(hub.fleet(), &entry.bytes) else {
+            let Ok(LogRecord::Group(group)) = LogRecord::decode(hub.fleet(), &entry.bytes) else {
                 panic!("no group")
             };
             for event in group.events() {
-                strays.keep(&group, event);
+                strays.insert(&group, event);
                 kept.push(event.id());
             }
         }

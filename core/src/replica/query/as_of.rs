@@ -15,13 +15,13 @@ use crate::document::{self, DELETED_PATH, DocumentState, Effect, RebuildError};
 use crate::ids::EventId;
 use crate::name::{Document, Kind};
 use crate::replica::Replica;
-use crate::replica::held::history::HistoryEntry;
-use crate::replica::held::states::View;
-use crate::replica::query::writes::names;
+use crate::replica::query::writes::write_ids;
+use crate::replica::storage::history::HistoryEntry;
+use crate::replica::storage::states::View;
 
 /// A past state of a document.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Past {
+pub struct PastState {
     /// The CRDT state at that point.
     pub state: DocumentState,
     /// Position in this replica's log of the last event that contributed to the state.
@@ -50,15 +50,15 @@ impl Replica {
         if kind == Kind::Entry {
             let mut names = vec![];
             super::or_logged(
-                self.held().visit_entries(namespace, "", &mut |document, _| names.push(document)),
+                self.storage().visit_entries(namespace, "", &mut |document, _| names.push(document)),
             );
             return names;
         }
-        self.held().catalog.names_ever(kind, namespace)
+        self.storage().catalog.names_ever(kind, namespace)
     }
 }
 
-impl Past {
+impl PastState {
     /// Returns the resource view of this state, or `None` if the document did not exist or was deleted.
     pub fn view(&self, document: &Document) -> Option<View> {
         self.state.is_live().then(|| View {
@@ -72,16 +72,16 @@ impl Past {
 /// Returns a document's state at `time_ms` (milliseconds since 1970), or `None` if it had no events yet.
 ///
 /// `history` must contain all stored events of the document, in log order.
-pub fn as_of(history: &[HistoryEntry], time_ms: u64) -> Result<Option<Past>, PastError> {
-    let times = times(history);
+pub fn as_of(history: &[HistoryEntry], time_ms: u64) -> Result<Option<PastState>, PastError> {
+    let times = effective_times(history);
     let included = |entry: &HistoryEntry| times[&entry.event.id()] <= time_ms;
-    check_kept(history, &times, &included, time_ms)?;
-    executed(history, &included)
+    check_not_compacted(history, &times, &included, time_ms)?;
+    replay_attributed(history, &included)
 }
 
 /// Returns the state on which `event` was written: the result of its transitive dependencies. `None` if it has none.
-pub fn before(history: &[HistoryEntry], event: &EventId) -> Result<Option<Past>, PastError> {
-    let times = times(history);
+pub fn before(history: &[HistoryEntry], event: &EventId) -> Result<Option<PastState>, PastError> {
+    let times = effective_times(history);
     let by_id: BTreeMap<EventId, &HistoryEntry> =
         history.iter().map(|entry| (entry.event.id(), entry)).collect();
     let dependencies =
@@ -95,33 +95,33 @@ pub fn before(history: &[HistoryEntry], event: &EventId) -> Result<Option<Past>,
     }
     let time_ms = by_id.get(event).map_or(0, |entry| entry.event.header().time_ms);
     let included = |entry: &HistoryEntry| seen.contains(&entry.event.id());
-    check_kept(history, &times, &included, time_ms)?;
+    check_not_compacted(history, &times, &included, time_ms)?;
     // Without a snapshot, a missing cause belongs to an entry that a trim dropped as a whole.
     let has_snapshot = history.iter().any(|entry| entry.effect.is_effective() && entry.event.is_snapshot());
-    if past_of(history) == document::Past::Trimmed
+    if replay_mode(history) == document::HistoryCompleteness::Trimmed
         && !has_snapshot
         && seen.iter().any(|id| !by_id.contains_key(id))
     {
         return Err(PastError::Forgotten { since_ms: time_ms });
     }
-    executed(history, &included)
+    replay_attributed(history, &included)
 }
 
 /// Replays the events of `history` that `included` selects and returns the state, or `None` if it selects none.
 ///
 /// The selection must contain the dependencies of its events, as far as the history has them; any prefix of the history
-/// does. Fails with [`PastError::Forgotten`] if it omits the snapshot of a trim. Values are attributed to individual
+/// does. Fails with [`PastError::HistoryCompacted`] if it omits the snapshot of a trim. Values are attributed to individual
 /// events, not to whole writes.
 pub fn state_from(
     history: &[HistoryEntry],
     included: &dyn Fn(&HistoryEntry) -> bool,
-) -> Result<Option<Past>, PastError> {
+) -> Result<Option<PastState>, PastError> {
     check_snapshot(history, included)?;
     let events = history.iter().filter(|entry| included(entry));
     let Some(version) = events.clone().map(|entry| entry.position).max() else { return Ok(None) };
     let state =
-        DocumentState::rebuild_from(past_of(history), events.map(|entry| (&*entry.event, entry.effect)))?;
-    Ok(Some(Past { state, version }))
+        DocumentState::rebuild_from(replay_mode(history), events.map(|entry| (&*entry.event, entry.effect)))?;
+    Ok(Some(PastState { state, version }))
 }
 
 /// Returns the state that a document would have if `event` had no effect. The first event of a multi-event write
@@ -134,7 +134,7 @@ pub fn without(history: &[HistoryEntry], event: &EventId) -> Result<DocumentStat
     let incarnation = undone.map(|entry| entry.event.header().incarnation);
     let is_deletion =
         |entry: &&HistoryEntry| entry.event.operations().iter().any(|op| op.path() == DELETED_PATH);
-    let names = names(history);
+    let names = write_ids(history);
     let parts = names.iter().filter(|(_, name)| *name == event).map(|(part, _)| *part);
     let mut without: BTreeSet<EventId> = parts.chain([*event]).collect();
     if undone.filter(is_deletion).is_some() {
@@ -149,20 +149,20 @@ pub fn without(history: &[HistoryEntry], event: &EventId) -> Result<DocumentStat
     let effect =
         |entry: &HistoryEntry| if without.contains(&entry.event.id()) { Effect::Void } else { entry.effect };
     let state = DocumentState::rebuild_from(
-        past_of(history),
+        replay_mode(history),
         history.iter().map(|entry| (&*entry.event, effect(entry))),
     )?;
-    Ok(state.renamed(&names))
+    Ok(state.with_mapped_ids(&names))
 }
 
 /// Returns an event's effective time in milliseconds since 1970, from which [`as_of`] includes it. `None` if it is not
 /// in `history`.
 pub fn counts_from(history: &[HistoryEntry], event: &EventId) -> Option<u64> {
-    times(history).get(event).copied()
+    effective_times(history).get(event).copied()
 }
 
 /// Computes the effective time of each event, as defined in the module documentation.
-fn times(history: &[HistoryEntry]) -> BTreeMap<EventId, u64> {
+fn effective_times(history: &[HistoryEntry]) -> BTreeMap<EventId, u64> {
     let own = |entry: &HistoryEntry| (entry.event.id(), entry.event.header().time_ms);
     let mut times: BTreeMap<EventId, u64> = history.iter().map(own).collect();
     for entry in history.iter().rev() {
@@ -191,7 +191,7 @@ pub(crate) fn is_far_ahead(cause_ms: u64, effect_ms: u64) -> bool {
 }
 
 /// Fails if a checkpoint outside the selection has compacted events that the requested state needs.
-fn check_kept(
+fn check_not_compacted(
     history: &[HistoryEntry],
     times: &BTreeMap<EventId, u64>,
     included: &dyn Fn(&HistoryEntry) -> bool,
@@ -215,12 +215,12 @@ fn check_kept(
 }
 
 /// Replays the included events, and attributes each value to the first event of its write.
-fn executed(
+fn replay_attributed(
     history: &[HistoryEntry],
     included: &dyn Fn(&HistoryEntry) -> bool,
-) -> Result<Option<Past>, PastError> {
+) -> Result<Option<PastState>, PastError> {
     let past = state_from(history, included)?;
-    Ok(past.map(|past| Past { state: past.state.renamed(&names(history)), ..past }))
+    Ok(past.map(|past| PastState { state: past.state.with_mapped_ids(&write_ids(history)), ..past }))
 }
 
 /// Fails if the selection omits the newest snapshot, because its trim dropped the earlier events.
@@ -231,7 +231,7 @@ fn check_snapshot(
     let snapshots = history.iter().filter(|entry| entry.effect.is_effective() && entry.event.is_snapshot());
     match snapshots.max_by_key(|entry| (entry.event.snapshot_epoch(), entry.event.header().lamport)) {
         Some(newest) if !included(newest) => {
-            Err(PastError::Forgotten { since_ms: times(history)[&newest.event.id()] })
+            Err(PastError::Forgotten { since_ms: effective_times(history)[&newest.event.id()] })
         }
         _ => Ok(()),
     }
@@ -239,9 +239,9 @@ fn check_snapshot(
 
 /// Returns the replay mode for a history. Entries always use the mode for trimmed histories, which gives the same state
 /// if nothing was trimmed.
-fn past_of(history: &[HistoryEntry]) -> document::Past {
+fn replay_mode(history: &[HistoryEntry]) -> document::HistoryCompleteness {
     let is_entry = history.first().is_some_and(|entry| entry.event.header().document.kind() == Kind::Entry);
-    if is_entry { document::Past::Trimmed } else { document::Past::Whole }
+    if is_entry { document::HistoryCompleteness::Trimmed } else { document::HistoryCompleteness::Whole }
 }
 
 #[cfg(test)]
@@ -251,7 +251,7 @@ mod tests {
 
     use super::*;
     use crate::replica::tests::{document, fleet};
-    use crate::replica::{ChangeRequest, Write};
+    use crate::replica::{ChangeRequest, DocumentWrite};
     use crate::testing::carry;
 
     fn profile(replicas: u64) -> Value {
@@ -261,7 +261,7 @@ mod tests {
 
     fn put(node: &mut Replica, replicas: u64, time_ms: u64) -> EventId {
         let change = ChangeRequest::Put(profile(replicas));
-        let write = Write::new(document(Kind::Profile, "store-base"), change, "mia", time_ms);
+        let write = DocumentWrite::new(document(Kind::Profile, "store-base"), change, "mia", time_ms);
         let event = node.write(write).unwrap().event.unwrap();
         node.commit().unwrap();
         event
@@ -272,13 +272,13 @@ mod tests {
     }
 
     /// Returns the value of `replicas` in a past state.
-    fn replicas(past: Result<Option<Past>, PastError>) -> Option<Value> {
+    fn replicas(past: Result<Option<PastState>, PastError>) -> Option<Value> {
         let view = past.unwrap()?.view(&document(Kind::Profile, "store-base"))?;
         view.resource.pointer("/spec/values/replicas").cloned()
     }
 
     #[test]
-    fn an_event_from_2099_dates_no_later_one_and_one_from_1970_follows_its_causes() {
+    fn effective_time_corrects_clocks_far_ahead_and_far_behind() {
         let (mut a, ..) = fleet();
         let (now, in_2099) = (1_790_000_000_000, 4_070_000_000_000);
         for (replicas, time_ms) in [(1, now), (2, in_2099), (3, now + 2_000), (4, 5), (5, now + 4_000)] {
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_is_shown_as_of_a_time_the_same_wherever_its_events_are() {
+    fn state_as_of_a_time_is_equal_on_all_replicas() {
         let (mut a, mut b, _) = fleet();
         put(&mut a, 2, 1_000);
         carry(&a, &mut b);
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_before_an_event_is_what_its_author_had() {
+    fn state_before_an_event_results_from_its_dependencies() {
         let (mut a, mut b, _) = fleet();
         let first = put(&mut a, 2, 1_000);
         carry(&a, &mut b);
@@ -347,13 +347,14 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_ends_the_past_and_says_where() {
+    fn checkpoint_limits_past_reads_and_reports_the_earliest_time() {
         let (_, _, mut edge) = fleet();
         let machine = document(Kind::Machine, "store-17.till-1");
         let mut write = |cpu: &str, time_ms| {
             let resource = json!({"apiVersion": "driftless.dev/v1", "kind": "Machine",
                 "metadata": {"name": "store-17.till-1"}, "spec": {"capacity": {"cpu": cpu}}});
-            edge.write(Write::new(machine.clone(), ChangeRequest::Put(resource), "node", time_ms)).unwrap();
+            edge.write(DocumentWrite::new(machine.clone(), ChangeRequest::Put(resource), "node", time_ms))
+                .unwrap();
             edge.commit().unwrap();
         };
         write("1", 1_000);
@@ -378,7 +379,7 @@ mod tests {
             put(&mut a, replicas, 1_000 + replicas);
         }
         let base = document(Kind::Profile, "store-base");
-        a.write(Write::new(base.clone(), ChangeRequest::Delete, "mia", 2_000)).unwrap();
+        a.write(DocumentWrite::new(base.clone(), ChangeRequest::Delete, "mia", 2_000)).unwrap();
         a.commit().unwrap();
         let mut after = 0;
         let mut pages = 0;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use crate::document::DocumentState;
 use crate::name::{Document, Scope};
-use crate::replica::held::entries::{EntryRecord, NameRange};
+use crate::replica::storage::entries::{EntryRecord, NameRange};
 use crate::replica::{LabelSelector, Replica};
-use crate::store::{Order, StoreError};
+use crate::store::{ScanOrder, StoreError};
 
 /// The registers of an entry, which may be deleted.
 #[derive(Debug, Clone)]
@@ -34,7 +34,7 @@ pub struct EntryRange {
 impl Replica {
     /// Returns the state of an entry, or `None` if the replica has no event of it. Costs at most one read.
     pub fn entry(&self, document: &Document) -> Result<Option<StoredEntry>, StoreError> {
-        match self.held().peek_entry(document) {
+        match self.storage().peek_entry(document) {
             Ok(None) => Ok(None),
             Ok(record) => self.up_to_date(document, record),
             Err(StoreError::Damaged { .. }) => self.up_to_date(document, None),
@@ -48,12 +48,12 @@ impl Replica {
     pub fn entries(
         &self,
         range: &EntryRange,
-        order: Order,
+        order: ScanOrder,
         limit: usize,
     ) -> Result<Vec<(Document, StoredEntry)>, StoreError> {
         let names = NameRange::with_prefix(&range.prefix).within(range.start.as_ref(), range.end.as_ref());
-        let mut scopes = self.held().entry_scopes(Some(&range.namespace), &range.prefix);
-        if order == Order::Descending {
+        let mut scopes = self.storage().entry_scopes(Some(&range.namespace), &range.prefix);
+        if order == ScanOrder::Descending {
             scopes.reverse();
         }
         let (mut entries, mut outcome) = (vec![], Ok(()));
@@ -61,7 +61,7 @@ impl Replica {
             if entries.len() == limit || outcome.is_err() {
                 break;
             }
-            self.held().scan_entries(&scope, &names, order, &mut |document, record| {
+            self.storage().scan_entries(&scope, &names, order, &mut |document, record| {
                 match self.up_to_date(&document, record) {
                     Ok(Some(entry)) if entry.state.is_live() => entries.push((document, entry)),
                     Ok(_) => {}
@@ -83,12 +83,12 @@ impl Replica {
         prefix: &str,
         labels: &LabelSelector,
     ) -> Result<Vec<Document>, StoreError> {
-        self.held().select_entries(Some(namespace), prefix, labels)
+        self.storage().select_entries(Some(namespace), prefix, labels)
     }
 
     /// Returns the entries, deleted or not, whose names begin with `prefix` and that may have conflicts, by name.
     pub fn conflicted_entries(&self, namespace: &str, prefix: &str) -> Result<Vec<Document>, StoreError> {
-        self.held().conflicted_entries(Some(namespace), prefix, DocumentState::is_contested)
+        self.storage().conflicted_entries(Some(namespace), prefix, DocumentState::may_have_conflicts)
     }
 
     /// Returns up to `limit` live entries that follow a namespace and a name.
@@ -99,13 +99,13 @@ impl Replica {
         limit: usize,
     ) -> Result<Vec<Document>, StoreError> {
         let mut names = vec![];
-        for scope in self.held().entry_scopes(None, "") {
+        for scope in self.storage().entry_scopes(None, "") {
             if names.len() == limit || scope.namespace() < Some(namespace) {
                 continue;
             }
             let range = NameRange::after((scope.namespace() == Some(namespace)).then_some(name));
-            self.held().scan_entries(&scope, &range, Order::Ascending, &mut |document, record| {
-                let record = record.or_else(|| self.held().load_entry(&document).ok().flatten());
+            self.storage().scan_entries(&scope, &range, ScanOrder::Ascending, &mut |document, record| {
+                let record = record.or_else(|| self.storage().load_entry(&document).ok().flatten());
                 names.extend(record.filter(|record| record.state.is_live()).map(|_| document));
                 if names.len() == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
@@ -116,7 +116,7 @@ impl Replica {
     /// Counts the entries of a scope, deleted ones included.
     pub(super) fn entries_in(&self, scope: &Scope) -> Result<usize, StoreError> {
         let mut count = 0;
-        self.held().scan_entries(scope, &NameRange::after(None), Order::Ascending, &mut |_, _| {
+        self.storage().scan_entries(scope, &NameRange::after(None), ScanOrder::Ascending, &mut |_, _| {
             count += 1;
             ControlFlow::Continue(())
         })?;
@@ -129,10 +129,10 @@ impl Replica {
         document: &Document,
         record: Option<Arc<EntryRecord>>,
     ) -> Result<Option<StoredEntry>, StoreError> {
-        let record = if record.is_some() { record } else { self.held().load_entry(document)? };
+        let record = if record.is_some() { record } else { self.storage().load_entry(document)? };
         let Some(record) = record else { return Ok(None) };
         let state = if self.documents.is_outdated(document) {
-            self.held().load_anew(document)?
+            self.storage().load_by_replay(document)?
         } else {
             Arc::clone(&record.state)
         };

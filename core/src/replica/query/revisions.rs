@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::document::{DocumentState, RebuildError, Stamp};
 use crate::ids::EventId;
-use crate::replica::held::history::HistoryEntry;
+use crate::replica::storage::history::HistoryEntry;
 
 /// Maximum number of intermediate states cached so that their successors need no replay from the start.
-const STATES_KEPT_MAX: usize = 64;
+const CACHED_STATES_MAX: usize = 64;
 /// Maximum number of events replayed from the start, summed over all states. Beyond it, states that need a full replay
 /// are skipped. Only a document with years of concurrent writes reaches it.
 const EVENTS_REBUILT_MAX: usize = 16_384;
@@ -26,12 +26,12 @@ pub fn each_state(
     let mut events: Vec<&HistoryEntry> = history.iter().collect();
     // Stamp order is a topological order: a dependency has the smaller stamp.
     events.sort_by_key(|entry| Stamp::of(&entry.event));
-    let places: BTreeMap<EventId, usize> =
-        events.iter().enumerate().map(|(place, entry)| (entry.event.id(), place)).collect();
+    let indexes: BTreeMap<EventId, usize> =
+        events.iter().enumerate().map(|(index, entry)| (entry.event.id(), index)).collect();
     let causes: Vec<Vec<usize>> = events
         .iter()
         .map(|entry| {
-            entry.event.header().dependencies.iter().filter_map(|id| places.get(id)).copied().collect()
+            entry.event.header().dependencies.iter().filter_map(|id| indexes.get(id)).copied().collect()
         })
         .collect();
     // The intermediate states of a multi-event write were never visible.
@@ -40,80 +40,86 @@ pub fn each_state(
         .filter(|entry| entry.event.continues_write())
         .filter_map(|entry| entry.event.header().previous)
         .collect();
-    let mut walk = Walk { awaited: vec![0; events.len()], events, causes, kept: BTreeMap::new(), rebuilt: 0 };
+    let mut walk = RevisionWalk {
+        pending_successors: vec![0; events.len()],
+        events,
+        causes,
+        cached: BTreeMap::new(),
+        rebuilt: 0,
+    };
     for causes in &walk.causes {
         if let [one] = causes[..] {
-            walk.awaited[one] += 1;
+            walk.pending_successors[one] += 1;
         }
     }
-    for place in 0..walk.events.len() {
-        let Some(mut state) = walk.before(place)? else { continue };
-        if walk.causes[place].len() > 1 {
+    for index in 0..walk.events.len() {
+        let Some(mut state) = walk.before(index)? else { continue };
+        if walk.causes[index].len() > 1 {
             visit(&state);
         }
-        let entry = walk.events[place];
+        let entry = walk.events[index];
         if state.apply(&entry.event, entry.effect).is_err() {
-            let Some(rebuilt) = walk.rebuild(&[place])? else { continue };
+            let Some(rebuilt) = walk.rebuild(&[index])? else { continue };
             state = rebuilt;
         }
         if !continued.contains(&entry.event.id()) {
             visit(&state);
         }
-        walk.keep(place, state);
+        walk.cache(index, state);
     }
     Ok(())
 }
 
-struct Walk<'h> {
+struct RevisionWalk<'h> {
     /// The events, sorted by stamp.
     events: Vec<&'h HistoryEntry>,
     /// For each event, the indexes of its dependencies in `events`.
     causes: Vec<Vec<usize>>,
     /// For each event, the number of unvisited events that have it as their only dependency.
-    awaited: Vec<usize>,
+    pending_successors: Vec<usize>,
     /// Cached state after each event that has pending successors, by index.
-    kept: BTreeMap<usize, DocumentState>,
+    cached: BTreeMap<usize, DocumentState>,
     rebuilt: usize,
 }
 
-impl Walk<'_> {
+impl RevisionWalk<'_> {
     /// Returns the state on which the event at `index` was written, or `None` if the replay budget is exhausted.
-    fn before(&mut self, place: usize) -> Result<Option<DocumentState>, RebuildError> {
-        let [one] = self.causes[place][..] else {
-            let causes = self.causes[place].clone();
+    fn before(&mut self, index: usize) -> Result<Option<DocumentState>, RebuildError> {
+        let [one] = self.causes[index][..] else {
+            let causes = self.causes[index].clone();
             return self.rebuild(&causes);
         };
-        self.awaited[one] -= 1;
-        match (self.awaited[one], self.kept.get(&one)) {
-            (0, Some(_)) => Ok(self.kept.remove(&one)),
+        self.pending_successors[one] -= 1;
+        match (self.pending_successors[one], self.cached.get(&one)) {
+            (0, Some(_)) => Ok(self.cached.remove(&one)),
             (_, Some(state)) => Ok(Some(state.clone())),
             (_, None) => self.rebuild(&[one]),
         }
     }
 
-    fn keep(&mut self, place: usize, state: DocumentState) {
-        if self.awaited[place] > 0 {
-            self.kept.insert(place, state);
+    fn cache(&mut self, index: usize, state: DocumentState) {
+        if self.pending_successors[index] > 0 {
+            self.cached.insert(index, state);
         }
-        if self.kept.len() > STATES_KEPT_MAX {
-            self.kept.pop_first();
+        if self.cached.len() > CACHED_STATES_MAX {
+            self.cached.pop_first();
         }
     }
 
     /// Replays the given events and all their ancestors. Returns `None` if the replay budget is exhausted.
-    fn rebuild(&mut self, places: &[usize]) -> Result<Option<DocumentState>, RebuildError> {
-        let mut open = places.to_vec();
+    fn rebuild(&mut self, indexes: &[usize]) -> Result<Option<DocumentState>, RebuildError> {
+        let mut open = indexes.to_vec();
         let mut seen = BTreeSet::new();
-        while let Some(place) = open.pop() {
-            if seen.insert(place) {
-                open.extend_from_slice(&self.causes[place]);
+        while let Some(index) = open.pop() {
+            if seen.insert(index) {
+                open.extend_from_slice(&self.causes[index]);
             }
         }
         self.rebuilt = self.rebuilt.saturating_add(seen.len());
         if self.rebuilt > EVENTS_REBUILT_MAX {
             return Ok(None);
         }
-        let events = seen.into_iter().map(|place| self.events[place]);
+        let events = seen.into_iter().map(|index| self.events[index]);
         DocumentState::rebuild(events.map(|entry| (&*entry.event, entry.effect))).map(Some)
     }
 }
@@ -126,7 +132,7 @@ mod tests {
     use super::*;
     use crate::name::Kind;
     use crate::replica::tests::{document, fleet};
-    use crate::replica::{ChangeRequest, Replica, Write};
+    use crate::replica::{ChangeRequest, DocumentWrite, Replica};
     use crate::testing::carry;
 
     fn set(node: &mut Replica, key: &str, value: u64) {
@@ -136,7 +142,7 @@ mod tests {
             None => ChangeRequest::Put(json!({"spec": {"priority": 1, "selector": {"matchAll": true},
                 "values": {key: value}}})),
         };
-        node.write(Write::new(document, change, "mia", 1)).unwrap();
+        node.write(DocumentWrite::new(document, change, "mia", 1)).unwrap();
         node.commit().unwrap();
     }
 
@@ -176,16 +182,16 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_keeps_the_newest_states_up_to_its_limit() {
-        let places = STATES_KEPT_MAX + 10;
-        let mut walk = Walk {
+    fn walk_caches_the_newest_states_up_to_its_limit() {
+        let indexes = CACHED_STATES_MAX + 10;
+        let mut walk = RevisionWalk {
             events: vec![],
             causes: vec![],
-            awaited: vec![1; places],
-            kept: BTreeMap::new(),
+            pending_successors: vec![1; indexes],
+            cached: BTreeMap::new(),
             rebuilt: 0,
         };
-        (0..places).for_each(|place| walk.keep(place, DocumentState::default()));
-        assert!(walk.kept.keys().copied().eq(10..places));
+        (0..indexes).for_each(|index| walk.cache(index, DocumentState::default()));
+        assert!(walk.cached.keys().copied().eq(10..indexes));
     }
 }

@@ -12,7 +12,7 @@ use crate::event::Event;
 use crate::ids::EventId;
 use crate::name::{Document, Scope};
 use crate::replica::Replica;
-use crate::replica::held::history::HistoryEntry;
+use crate::replica::storage::history::HistoryEntry;
 use crate::store::StoreError;
 
 impl Replica {
@@ -20,7 +20,7 @@ impl Replica {
     ///
     /// Returns `None` if there is no such event or it was pruned. Costs one read.
     pub fn write_at(&self, scope: &Scope, position: u64) -> Result<Option<HistoryEntry>, StoreError> {
-        let record = self.held().record_at(scope, position)?;
+        let record = self.storage().record_at(scope, position)?;
         if !record.iter().any(|entry| entry.position == position) {
             return Ok(None);
         }
@@ -63,12 +63,12 @@ pub fn whole_writes(entries: Vec<HistoryEntry>) -> Vec<HistoryEntry> {
 /// `history` must contain the document's events in log order. The result is for display only: do not apply further
 /// events to it.
 pub fn attributed(state: Arc<DocumentState>, history: &[HistoryEntry]) -> Arc<DocumentState> {
-    let names = names(history);
-    if names.is_empty() { state } else { Arc::new(Arc::unwrap_or_clone(state).renamed(&names)) }
+    let names = write_ids(history);
+    if names.is_empty() { state } else { Arc::new(Arc::unwrap_or_clone(state).with_mapped_ids(&names)) }
 }
 
 /// Maps each continuation event to the first event of its write.
-pub(super) fn names(history: &[HistoryEntry]) -> BTreeMap<EventId, EventId> {
+pub(super) fn write_ids(history: &[HistoryEntry]) -> BTreeMap<EventId, EventId> {
     let mut names = BTreeMap::new();
     for pair in history.windows(2) {
         let before = pair[0].event.id();

@@ -12,9 +12,9 @@
 use std::collections::BTreeMap;
 
 use crate::authority::site_tombstone::{Decommission, deletion};
-use crate::authority::{Claim, Enrolment, site_tombstone};
-use crate::event::record::Record;
-use crate::event::version_vector::Vector;
+use crate::authority::{Enrolment, KeyClaim, site_tombstone};
+use crate::event::record::LogRecord;
+use crate::event::version_vector::VersionVector;
 use crate::event::{
     ChainId, EXTENSION_BYTES_MAX, EXTENSION_DECOMMISSION, Event, Header, NOTE_BYTES_MAX, SCHEMA_VERSION,
 };
@@ -22,30 +22,30 @@ use crate::ids::Author;
 use crate::name::{Kind, Scope};
 use crate::replica::Replica;
 use crate::replica::merge::MergeError;
-use crate::replica::merge::decommissions::{Unknown, unknown_changes};
-use crate::replica::write::{Write, WriteError};
+use crate::replica::merge::decommissions::{DiscardedChanges, discarded_changes};
+use crate::replica::write::{DocumentWrite, WriteError};
 use crate::store::StoreError;
 
 impl Replica {
     /// Returns whether the replica stores any data of a site other than its decommission tombstone.
     pub fn holds_site(&self, scope: &Scope) -> bool {
-        self.held().catalog.holds_site(scope)
+        self.storage().catalog.has_site_events(scope)
     }
 
     /// Returns the era of a site's scope: the number of times a site of that name was decommissioned.
     pub fn era(&self, scope: &Scope) -> u16 {
-        self.held().catalog.era(scope)
+        self.storage().catalog.era(scope)
     }
 
     /// Returns whether a chain belongs to an earlier era of the scope, and so was dropped when that site was
     /// decommissioned.
     pub fn is_past(&self, scope: &Scope, chain: &ChainId) -> bool {
-        self.held().is_past(scope, chain)
+        self.storage().is_of_earlier_era(scope, chain)
     }
 
     /// Restricts a peer's version vector to the scope's current era. A vector of an earlier era becomes empty.
-    pub fn without_past(&self, scope: &Scope, vector: Vector) -> Vector {
-        self.held().catalog.without_past(scope, vector)
+    pub fn without_past(&self, scope: &Scope, vector: VersionVector) -> VersionVector {
+        self.storage().catalog.ignore_earlier_era(scope, vector)
     }
 
     /// Decommissions a site: deletes all its data, here and on every replica that receives the tombstone, and revokes
@@ -53,9 +53,9 @@ impl Replica {
     ///
     /// `write` supplies the `Site`, the user, the time and the reason; its `change` is ignored. The tombstone is staged
     /// until [`Replica::commit`]. Returns the number of events that the scope had.
-    pub fn decommission(&mut self, write: &Write) -> Result<u64, WriteError> {
+    pub fn decommission(&mut self, write: &DocumentWrite) -> Result<u64, WriteError> {
         self.check_writable()?;
-        let author = self.index_for(Some(self.fleet().into()))?;
+        let author = self.signer_index(Some(self.fleet().into()))?;
         if write.document.kind() != Kind::Site {
             return Err(WriteError::Forbidden(write.document.clone()));
         }
@@ -66,25 +66,25 @@ impl Replica {
             return Err(WriteError::TooLarge { what, limit, found: note });
         }
         let scope = write.document.scope();
-        let era = self.documents.held.catalog.era(&scope);
+        let era = self.documents.storage.catalog.era(&scope);
         let state = self
             .documents
-            .held
+            .storage
             .catalog
             .scope(&scope)
-            .filter(|_| self.documents.held.catalog.holds_site(&scope));
+            .filter(|_| self.documents.storage.catalog.has_site_events(&scope));
         let Some(state) = state else { return Err(WriteError::NotFound(write.document.clone())) };
         let keys = state.statements.iter().filter_map(|statement| match &statement.claim {
-            Claim::Enrolled(Enrolment::Site { node, .. }) => Some((statement.key, node.clone())),
-            Claim::Enrolled(Enrolment::Hub { .. }) | Claim::Revoked(_) => None,
+            KeyClaim::Enrolled(Enrolment::Site { node, .. }) => Some((statement.key, node.clone())),
+            KeyClaim::Enrolled(Enrolment::Hub { .. }) | KeyClaim::Revoked(_) => None,
         });
         // An enrolment may name any key. Keys of hubs and of other sites' nodes must not be revoked with this site.
-        let is_others = |key: &Author| {
+        let is_foreign = |key: &Author| {
             let elsewhere = |what: &Enrolment| !matches!(what, Enrolment::Site { namespace, site, .. } if Scope::site(namespace, site) == scope);
-            self.documents.held.authority.outlives_sites(key)
-                || self.documents.held.authority.counted(key).any(elsewhere)
+            self.documents.storage.authority.outlives_sites(key)
+                || self.documents.storage.authority.counted(key).any(elsewhere)
         };
-        let keys: BTreeMap<Author, String> = keys.filter(|(key, _)| !is_others(key)).collect();
+        let keys: BTreeMap<Author, String> = keys.filter(|(key, _)| !is_foreign(key)).collect();
         let events = state.vector.events();
         let record = Decommission::new(&state.vector, keys).encode();
         if record.len() > EXTENSION_BYTES_MAX {
@@ -92,14 +92,17 @@ impl Replica {
             let limit = EXTENSION_BYTES_MAX;
             return Err(WriteError::TooLarge { what, limit, found: record.len() });
         }
-        let boot =
-            site_tombstone::boot_in(&scope, era.saturating_add(1), &self.documents.held.signer.boot(author));
+        let boot = site_tombstone::epoch_in_era(
+            &scope,
+            era.saturating_add(1),
+            &self.documents.storage.signer.epoch(author),
+        );
         let header = Header {
             schema: SCHEMA_VERSION,
-            fleet: self.documents.held.fleet,
+            fleet: self.documents.storage.fleet,
             document: write.document.clone(),
             incarnation: 1,
-            chain: ChainId { author: self.documents.held.fleet.into(), boot },
+            chain: ChainId { author: self.documents.storage.fleet.into(), boot },
             author_seq: 1,
             previous: None,
             succeeds: None,
@@ -110,8 +113,8 @@ impl Replica {
             reason: write.reason.clone(),
             extensions: [(EXTENSION_DECOMMISSION, record)].into_iter().collect(),
         };
-        let record = Record::Group(
-            self.documents.held.signer.sign_alone(author, Event::new(header, vec![deletion()])),
+        let record = LogRecord::Group(
+            self.documents.storage.signer.sign_alone(author, Event::new(header, vec![deletion()])),
         );
         match self.merge(&[record.encode()]) {
             Ok(_) => Ok(events),
@@ -124,8 +127,8 @@ impl Replica {
 
     /// Returns, by scope, the user changes that were dropped with a site although the decommissioning hub had not seen
     /// them.
-    pub fn unknown_when_decommissioned(&self) -> Result<Vec<(Scope, Unknown)>, StoreError> {
-        unknown_changes(self.store())
+    pub fn unknown_when_decommissioned(&self) -> Result<Vec<(Scope, DiscardedChanges)>, StoreError> {
+        discarded_changes(self.store())
     }
 }
 

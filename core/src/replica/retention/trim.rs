@@ -9,17 +9,17 @@ use std::sync::Arc;
 
 use crate::document::entry::SNAPSHOT_BYTES_MAX;
 use crate::document::view::difference;
-use crate::event::version_vector::{Head, Vector};
+use crate::event::version_vector::{ChainHead, VersionVector};
 use crate::event::{ChainId, EXTENSION_SNAPSHOT, Event};
-use crate::log::Entry;
+use crate::log::LogEntry;
 use crate::name::{Document, Scope};
 use crate::replica::Replica;
-use crate::replica::held::entries::{EntryRecord, NameRange};
-use crate::replica::held::record_check::id_at;
-use crate::replica::held::trims::TrimStatement;
-use crate::replica::write::draft::{Draft, continuation, too_large};
-use crate::replica::write::{ChangeRequest, Write, WriteError};
-use crate::store::{Order, StoreError};
+use crate::replica::storage::entries::{EntryRecord, NameRange};
+use crate::replica::storage::record_check::id_at;
+use crate::replica::storage::trims::TrimStatement;
+use crate::replica::write::draft::{ChangeDraft, continuation, too_large};
+use crate::replica::write::{ChangeRequest, DocumentWrite, WriteError};
+use crate::store::{ScanOrder, StoreError};
 
 /// Budget of one trim step, both for log bytes read and for value bytes snapshotted.
 const STEP_BYTES: usize = 1 << 20;
@@ -35,12 +35,12 @@ pub struct Trim {
     rewrites: Option<u64>,
     /// Last log position of the prefix read so far.
     cut: u64,
-    horizon: Vector,
-    phase: Phase,
+    horizon: VersionVector,
+    phase: TrimPhase,
 }
 
 #[derive(Debug)]
-enum Phase {
+enum TrimPhase {
     /// Reads the prefix of the log.
     Horizon,
     /// Writes snapshots of the entries after this one.
@@ -60,10 +60,10 @@ impl Replica {
     pub fn begin_trim(&mut self, scope: &Scope, through_position: u64) -> Result<Trim, WriteError> {
         assert!(scope.is_entries(), "only entries are trimmed");
         self.check_writable()?;
-        self.index_for(Some(self.fleet().into()))?;
+        self.signer_index(Some(self.fleet().into()))?;
         let through_position = through_position.min(self.position());
-        let (scope, horizon) = (scope.clone(), Vector::default());
-        Ok(Trim { scope, through_position, rewrites: None, cut: 0, horizon, phase: Phase::Horizon })
+        let (scope, horizon) = (scope.clone(), VersionVector::default());
+        Ok(Trim { scope, through_position, rewrites: None, cut: 0, horizon, phase: TrimPhase::Horizon })
     }
 
     /// Performs one bounded step of a trim, which the caller commits. Other writes and merges may run between steps.
@@ -74,7 +74,7 @@ impl Replica {
     /// damaged.
     pub fn trim_step(&mut self, trim: &mut Trim, by: &str, time_ms: u64) -> Result<bool, WriteError> {
         self.check_writable()?;
-        if matches!(trim.phase, Phase::Done) {
+        if matches!(trim.phase, TrimPhase::Done) {
             return Ok(true);
         }
         // Finish pending replays first: a snapshot must not preserve values that a revocation or an earlier trim
@@ -84,62 +84,62 @@ impl Replica {
             return Ok(false);
         }
         if self.is_trim_pending(&trim.scope) {
-            trim.phase = Phase::Done;
+            trim.phase = TrimPhase::Done;
             return Ok(true);
         }
-        if self.held().has_holes(&trim.scope) {
+        if self.storage().has_holes(&trim.scope) {
             let reason =
                 format!("events of {} are missing; trim it after a peer has restored them", trim.scope);
             return Err(StoreError::Damaged { key: None, reason }.into());
         }
-        let rewrites = self.held().catalog.scope(&trim.scope).map(|state| state.rewrites);
+        let rewrites = self.storage().catalog.scope(&trim.scope).map(|state| state.rewrites);
         if trim.rewrites != rewrites {
             *trim = Trim { rewrites, ..self.begin_trim(&trim.scope, trim.through_position)? };
         }
-        let origin = |document: Document| Write::new(document, ChangeRequest::Delete, by, time_ms);
+        let origin = |document: Document| DocumentWrite::new(document, ChangeRequest::Delete, by, time_ms);
         match &trim.phase {
-            Phase::Horizon => self.extend_horizon(trim)?,
-            Phase::Snapshots(after) => {
+            TrimPhase::Horizon => self.extend_horizon(trim)?,
+            TrimPhase::Snapshots(after) => {
                 trim.phase = match self.write_snapshots(trim, after.as_ref(), &origin)? {
-                    Some(last) => Phase::Snapshots(Some(last)),
-                    None => self.write_statement(trim, &origin).map(|()| Phase::Done)?,
+                    Some(last) => TrimPhase::Snapshots(Some(last)),
+                    None => self.write_statement(trim, &origin).map(|()| TrimPhase::Done)?,
                 };
             }
-            Phase::Done => {}
+            TrimPhase::Done => {}
         }
-        Ok(matches!(trim.phase, Phase::Done))
+        Ok(matches!(trim.phase, TrimPhase::Done))
     }
 
     /// Returns the greatest position whose event a trim has dropped here or replaced by a gap, or 0 if there is none.
     ///
     /// A reader of [`Replica::events`] whose cursor is smaller has missed events.
     pub fn trimmed_through(&self, scope: &Scope) -> u64 {
-        self.held().trims.trimmed_through(scope)
+        self.storage().trims.trimmed_through(scope)
     }
 
     /// Returns the number of the last trim of a scope that has taken effect here, or 0.
     pub fn trim_epoch(&self, scope: &Scope) -> u64 {
-        self.held().trims.epoch(scope)
+        self.storage().trims.epoch(scope)
     }
 
     /// Returns whether a trim of a scope is announced, and some of its snapshots have yet to arrive.
     pub fn is_trim_pending(&self, scope: &Scope) -> bool {
-        self.held().trims.is_pending(scope)
+        self.storage().trims.is_pending(scope)
     }
 
     /// Iterates over the scopes for which the authority has announced a trim.
     pub fn trimmed_scopes(&self) -> impl Iterator<Item = &Scope> {
-        self.held().trims.scopes()
+        self.storage().trims.scopes()
     }
 
     /// Reads the next part of the log prefix, and advances the trim's horizon over it.
     fn extend_horizon(&self, trim: &mut Trim) -> Result<(), StoreError> {
-        let held = self.held();
+        let held = self.storage();
         let read = held.log.read(&trim.scope, trim.cut, STEP_BYTES)?;
         // Stop before a fork, because replicas store different events beyond it.
         let limit =
             |chain: &ChainId| held.authority.fork(&trim.scope, chain).map_or(u64::MAX, |place| place - 1);
-        let mut last: BTreeMap<ChainId, &Entry> = BTreeMap::new();
+        let mut last: BTreeMap<ChainId, &LogEntry> = BTreeMap::new();
         for entry in read.entries.iter().take_while(|entry| entry.last <= trim.through_position) {
             trim.cut = entry.last;
             let is_further = last.get(&entry.chain).is_none_or(|last| last.last_seq < entry.last_seq);
@@ -150,13 +150,13 @@ impl Replica {
         for (chain, entry) in last {
             let seq = entry.last_seq.min(limit(&chain));
             if let Some(id) = id_at(&held.decode(&entry.bytes)?, seq) {
-                trim.horizon.advance(chain, Head { seq, id });
+                trim.horizon.advance(chain, ChainHead { seq, id });
             }
         }
         if read.end || trim.cut < read.next {
             let earlier = held.trims.horizon(&trim.scope);
             trim.horizon.join(&earlier);
-            trim.phase = if trim.horizon == earlier { Phase::Done } else { Phase::Snapshots(None) };
+            trim.phase = if trim.horizon == earlier { TrimPhase::Done } else { TrimPhase::Snapshots(None) };
         }
         Ok(())
     }
@@ -166,11 +166,11 @@ impl Replica {
         &mut self,
         trim: &Trim,
         after: Option<&Document>,
-        origin: &dyn Fn(Document) -> Write,
+        origin: &dyn Fn(Document) -> DocumentWrite,
     ) -> Result<Option<Document>, WriteError> {
         let (mut part, mut bytes) = (vec![], 0);
         let range = NameRange::after(after.map(Document::name));
-        self.held().scan_entries(&trim.scope, &range, Order::Ascending, &mut |document, record| {
+        self.storage().scan_entries(&trim.scope, &range, ScanOrder::Ascending, &mut |document, record| {
             bytes += record.as_ref().map_or(0, |record| record.state.bytes() as usize);
             part.push((document, record));
             if part.len() < STEP_ENTRIES && bytes < STEP_BYTES {
@@ -181,7 +181,7 @@ impl Replica {
         })?;
         let last = part.last().map(|(document, _)| document.clone());
         for (document, record) in part {
-            let record = if record.is_some() { record } else { self.held().load_entry(&document)? };
+            let record = if record.is_some() { record } else { self.storage().load_entry(&document)? };
             if let Some(record) = record.filter(|record| needs_snapshot(record, trim.cut)) {
                 self.write_snapshot(&trim.scope, record, &origin(document))?;
             }
@@ -193,49 +193,54 @@ impl Replica {
         &mut self,
         scope: &Scope,
         record: Arc<EntryRecord>,
-        origin: &Write,
+        origin: &DocumentWrite,
     ) -> Result<(), WriteError> {
-        let author = self.index_for(Some(self.fleet().into()))?;
+        let author = self.signer_index(Some(self.fleet().into()))?;
         let state = Arc::unwrap_or_clone(record).state;
         let parts = state.to_snapshot(self.next_epoch(scope));
         let mut parts =
             parts.map_err(|bytes| too_large("bytes in one entry", SNAPSHOT_BYTES_MAX, bytes))?.into_iter();
         let extensions = parts.next().map(|part| (EXTENSION_SNAPSHOT, part)).into_iter().collect();
-        let draft = Draft { incarnation: state.incarnation(), operations: vec![], extensions };
-        let mut events = draft.events(self.held(), author, origin, state)?;
+        let draft = ChangeDraft { incarnation: state.incarnation(), operations: vec![], extensions };
+        let mut events = draft.events(self.storage(), author, origin, state)?;
         for part in parts {
             let mut header = continuation(&events[events.len() - 1], vec![]).header().clone();
             header.extensions.insert(EXTENSION_SNAPSHOT, part);
             events.push(Arc::new(Event::new(header, vec![])));
         }
         let appended = self.documents.append(author, &events);
-        Ok(self.poisoned_by(appended).map(drop)?)
+        Ok(self.poison_on_error(appended).map(drop)?)
     }
 
-    fn write_statement(&mut self, trim: &Trim, origin: &dyn Fn(Document) -> Write) -> Result<(), WriteError> {
-        let author = self.index_for(Some(self.fleet().into()))?;
+    fn write_statement(
+        &mut self,
+        trim: &Trim,
+        origin: &dyn Fn(Document) -> DocumentWrite,
+    ) -> Result<(), WriteError> {
+        let author = self.signer_index(Some(self.fleet().into()))?;
         let document = TrimStatement::document(&trim.scope).expect("a scope of entries has valid names");
-        let held = self.held().catalog.scope(&trim.scope).into_iter().flat_map(|state| state.vector.iter());
+        let held =
+            self.storage().catalog.scope(&trim.scope).into_iter().flat_map(|state| state.vector.iter());
         let end =
             held.filter(|(chain, _)| !chain.is_closing()).map(|(chain, head)| (chain, head.last_place()));
         // A restored authority may have learnt of an earlier trim since it chose the horizon.
-        let mut horizon = self.held().trims.horizon(&trim.scope);
+        let mut horizon = self.storage().trims.horizon(&trim.scope);
         horizon.join(&trim.horizon);
         let statement = TrimStatement { epoch: self.next_epoch(&trim.scope), horizon, end: end.collect() };
         let state = self.documents.load(&document)?.unwrap_or_default();
         let incarnation = state.incarnation() + u32::from(!state.is_live());
-        let draft = Draft {
+        let draft = ChangeDraft {
             incarnation,
             operations: difference(&state, &statement.registers()),
             extensions: BTreeMap::new(),
         };
-        let events = draft.events(self.held(), author, &origin(document), state)?;
+        let events = draft.events(self.storage(), author, &origin(document), state)?;
         let appended = self.documents.append(author, &events);
-        Ok(self.poisoned_by(appended).map(drop)?)
+        Ok(self.poison_on_error(appended).map(drop)?)
     }
 
     fn next_epoch(&self, scope: &Scope) -> u64 {
-        let trims = &self.held().trims;
+        let trims = &self.storage().trims;
         trims.statement(scope).map_or(0, |statement| statement.epoch).max(trims.epoch(scope)) + 1
     }
 }

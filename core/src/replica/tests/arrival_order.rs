@@ -7,7 +7,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::*;
-use crate::authority::Standing;
+use crate::authority::RevocationCutoffs;
 use crate::document::Effect;
 
 /// Key numbers: the authority, two hubs, a node that hub A enrols, one that the authority enrols, one that hub
@@ -16,7 +16,7 @@ const KEYS: [u16; 6] = [crate::testing::AUTHORITY, HUB_A, HUB_B, EDGE, 4, 5];
 const NODES: usize = KEYS.len();
 
 #[derive(Debug, Clone)]
-enum Act {
+enum AuthorityAction {
     Profile {
         hub: usize,
         value: u8,
@@ -44,24 +44,25 @@ enum Act {
     },
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn act() -> impl Strategy<Value = AuthorityAction> {
     let hub = 1..3usize;
     let edge = 3..NODES;
     prop_oneof![
-        4 => (hub.clone(), any::<u8>()).prop_map(|(hub, value)| Act::Profile { hub, value }),
-        4 => (edge.clone(), any::<u8>()).prop_map(|(edge, value)| Act::Machine { edge, value }),
-        2 => edge.clone().prop_map(|edge| Act::Checkpoint { edge }),
-        2 => (hub, edge).prop_map(|(hub, edge)| Act::Enrol { hub, edge }),
-        2 => (1..NODES, prop::option::of(0..3u64)).prop_map(|(who, back)| Act::Revoke { who, back }),
-        6 => (0..NODES, 0..NODES).prop_map(|(from, to)| Act::Carry { from, to }),
+        4 => (hub.clone(), any::<u8>()).prop_map(|(hub, value)| AuthorityAction::Profile { hub, value }),
+        4 => (edge.clone(), any::<u8>()).prop_map(|(edge, value)| AuthorityAction::Machine { edge, value }),
+        2 => edge.clone().prop_map(|edge| AuthorityAction::Checkpoint { edge }),
+        2 => (hub, edge).prop_map(|(hub, edge)| AuthorityAction::Enrol { hub, edge }),
+        2 => (1..NODES, prop::option::of(0..3u64)).prop_map(|(who, back)| AuthorityAction::Revoke { who, back }),
+        6 => (0..NODES, 0..NODES).prop_map(|(from, to)| AuthorityAction::Carry { from, to }),
     ]
 }
 
-type Nodes = Vec<Replica<MemoryStore>>;
+type MemoryReplicas = Vec<Replica<MemoryStore>>;
 
-fn nodes() -> Nodes {
+fn nodes() -> MemoryReplicas {
     let authority = enrolled(&[("hub-a", HUB_A), ("hub-b", HUB_B)], &[("acme", "store-17", 4)]);
-    let mut nodes: Nodes = KEYS.map(|number| open(MemoryStore::new(), number, 50 + u64::from(number))).into();
+    let mut nodes: MemoryReplicas =
+        KEYS.map(|number| open(MemoryStore::new(), number, 50 + u64::from(number))).into();
     nodes.iter_mut().for_each(|node| drop(carry(&authority, node)));
     enrol(&mut nodes[1], EDGE);
     carry_between(&mut nodes, 1, 3);
@@ -74,14 +75,14 @@ fn enrol(hub: &mut Replica<MemoryStore>, edge: u16) {
     let resource = json!({"apiVersion": "driftless.dev/v1", "kind": "Member",
         "metadata": {"name": name, "namespace": "acme"}, "spec": spec});
     let outcome =
-        hub.write(Write::new(document(Kind::Member, &name), ChangeRequest::Put(resource), "hub", 1));
+        hub.write(DocumentWrite::new(document(Kind::Member, &name), ChangeRequest::Put(resource), "hub", 1));
     assert!(matches!(outcome, Ok(_) | Err(WriteError::Forbidden(_))), "{outcome:?}");
     hub.commit().unwrap();
 }
 
 fn revoke(authority: &mut Replica<MemoryStore>, key: u16, back: Option<u64>, name: &str) {
     let key = author(key);
-    let mut stands = Standing::default();
+    let mut stands = RevocationCutoffs::default();
     for scope in authority.scopes().cloned().collect::<Vec<_>>() {
         for (chain, head) in authority.vector(&scope).iter().filter(|(chain, _)| chain.author == key) {
             let Some(back) = back else { continue };
@@ -97,29 +98,31 @@ fn revoke(authority: &mut Replica<MemoryStore>, key: u16, back: Option<u64>, nam
     }
 }
 
-fn carry_between(nodes: &mut Nodes, from: usize, to: usize) {
+fn carry_between(nodes: &mut MemoryReplicas, from: usize, to: usize) {
     if let Ok([from, to]) = nodes.get_disjoint_mut([from, to]) {
         carry(from, to);
     }
 }
 
-fn take(nodes: &mut Nodes, act: &Act, number: usize) {
+fn perform(nodes: &mut MemoryReplicas, act: &AuthorityAction, number: usize) {
     match *act {
-        Act::Profile { hub, value } => {
+        AuthorityAction::Profile { hub, value } => {
             let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"a": value}});
             may_write(&mut nodes[hub], Kind::Profile, "p", json!({ "spec": spec }));
         }
-        Act::Machine { edge, value } => {
+        AuthorityAction::Machine { edge, value } => {
             let spec = json!({"spec": {"labels": {format!("of-{edge}"): value.to_string()}}});
             may_write(&mut nodes[edge], Kind::Machine, "store-17.m", spec);
         }
-        Act::Checkpoint { edge } => {
+        AuthorityAction::Checkpoint { edge } => {
             nodes[edge].checkpoint(&document(Kind::Machine, "store-17.m"), 1).unwrap();
             nodes[edge].commit().unwrap();
         }
-        Act::Enrol { hub, edge } => enrol(&mut nodes[hub], KEYS[edge]),
-        Act::Revoke { who, back } => revoke(&mut nodes[0], KEYS[who], back, &format!("r{number}")),
-        Act::Carry { from, to } => carry_between(nodes, from, to),
+        AuthorityAction::Enrol { hub, edge } => enrol(&mut nodes[hub], KEYS[edge]),
+        AuthorityAction::Revoke { who, back } => {
+            revoke(&mut nodes[0], KEYS[who], back, &format!("r{number}"))
+        }
+        AuthorityAction::Carry { from, to } => carry_between(nodes, from, to),
     }
 }
 
@@ -127,7 +130,8 @@ fn may_write(node: &mut Replica<MemoryStore>, kind: Kind, name: &str, mut resour
     resource["apiVersion"] = json!("driftless.dev/v1");
     resource["kind"] = json!(kind.name());
     resource["metadata"] = json!({"name": name, "namespace": "acme"});
-    let outcome = node.write(Write::new(document(kind, name), ChangeRequest::Put(resource), "ann", 1));
+    let outcome =
+        node.write(DocumentWrite::new(document(kind, name), ChangeRequest::Put(resource), "ann", 1));
     assert!(matches!(outcome, Ok(_) | Err(WriteError::Forbidden(_))), "{outcome:?}");
     node.commit().unwrap();
 }
@@ -170,7 +174,7 @@ proptest! {
     ) {
         let mut nodes = nodes();
         for (number, act) in acts.iter().enumerate() {
-            take(&mut nodes, act, number);
+            perform(&mut nodes, act, number);
         }
         for from in 1..NODES {
             carry_between(&mut nodes, from, 0);
@@ -185,7 +189,7 @@ proptest! {
         backwards.reverse();
         let orders = [delivered(&records, &[0], 90), delivered(&records, &ranks, 91), delivered(&backwards, &[0], 92)];
         for node in &orders {
-            same(collected, node);
+            assert_converged(collected, node);
             let profile = document(Kind::Profile, "p");
             prop_assert_eq!(effects(collected, &profile), effects(node, &profile));
         }

@@ -3,25 +3,25 @@
 //! Each attack targets a hub that stores the enrolments, a profile and a machine. Afterwards the hub must show
 //! unchanged documents, accept honest writes, reopen, and converge with another hub.
 
-use crate::event::record::Record;
+use crate::event::record::LogRecord;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::*;
 use crate::event::record::fork::Fork;
 use crate::event::record::gap::Gap;
-use crate::event::record::group::Group;
-use crate::event::version_vector::Head;
+use crate::event::record::group::EventGroup;
+use crate::event::version_vector::ChainHead;
 use crate::event::{ChainId, EXTENSION_CHECKPOINT, Event, Header, LAMPORT_MAX};
-use crate::ids::{Boot, EventId, FleetId};
+use crate::ids::{EventId, FleetId, WriterEpoch};
 
 /// Key of a node at another site. `UNENROLLED` is a key without an enrolment.
 const OTHER_SITE: u16 = 4;
-const STRANGER: u16 = 9;
+const UNENROLLED: u16 = 9;
 
 /// How the hub handles an attacker's record.
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
-enum Expected {
+enum AttackVerdict {
     /// The sender violated the protocol, which ends the session.
     Violation,
     /// The event is rejected, and its author is reported.
@@ -33,16 +33,16 @@ enum Expected {
     /// The record is dropped without blaming the sender.
     Ignored,
 }
-use Expected::*;
+use AttackVerdict::*;
 
 /// The hub under attack, with helpers to forge events for it.
-struct Stage {
+struct AttackFixture {
     hub: Replica<MemoryStore>,
     header: Header,
 }
 
-impl Stage {
-    fn set() -> Self {
+impl AttackFixture {
+    fn new() -> Self {
         let authority = enrolled(
             &[("hub-a", HUB_A), ("hub-b", HUB_B)],
             &[("acme", "store-17", EDGE), ("acme", "store-18", OTHER_SITE)],
@@ -102,11 +102,11 @@ impl Stage {
     }
 }
 
-fn put_at(path: &str, value: &str) -> crate::event::Operation {
-    crate::event::Operation::Put { path: path.into(), value: value.into() }
+fn put_at(path: &str, value: &str) -> crate::event::RegisterOperation {
+    crate::event::RegisterOperation::Put { path: path.into(), value: value.into() }
 }
 
-fn worse() -> Vec<crate::event::Operation> {
+fn worse() -> Vec<crate::event::RegisterOperation> {
     vec![put_at("/spec/values/pos/replicas", "99"), put_at("/spec/os", "\"worse\"")]
 }
 
@@ -114,15 +114,18 @@ fn signed(key: u16, header: Header) -> Vec<u8> {
     signed_with(key, header, worse())
 }
 
-fn signed_with(key: u16, header: Header, operations: Vec<crate::event::Operation>) -> Vec<u8> {
-    Record::Group(Group::sign(&crate::testing::key(key), vec![Arc::new(Event::new(header, operations))]))
-        .encode()
+fn signed_with(key: u16, header: Header, operations: Vec<crate::event::RegisterOperation>) -> Vec<u8> {
+    LogRecord::Group(EventGroup::sign(
+        &crate::testing::key(key),
+        vec![Arc::new(Event::new(header, operations))],
+    ))
+    .encode()
 }
 
-type Attack = fn(&Stage) -> Vec<u8>;
+type AttackFn = fn(&AttackFixture) -> Vec<u8>;
 
 /// Each attack's description, expected outcome and record builder.
-const ATTACKS: &[(&str, Expected, Attack)] = &[
+const ATTACKS: &[(&str, AttackVerdict, AttackFn)] = &[
     // Events signed by a key that may not write the document.
     ("a node writes a profile", Refused, |s| signed(EDGE, s.profile(EDGE))),
     ("a node writes its own labels", Refused, |s| signed(EDGE, s.next(Kind::Site, "acme", "store-17", EDGE))),
@@ -138,7 +141,7 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
     }),
     ("a node publishes a release", Refused, |s| signed(EDGE, s.next(Kind::Release, "acme", "pos.7", EDGE))),
     ("a node enrols a node", Refused, |s| {
-        let key = vec![put_at("/spec/key", &format!("\"{}\"", author(STRANGER)))];
+        let key = vec![put_at("/spec/key", &format!("\"{}\"", author(UNENROLLED)))];
         signed_with(EDGE, s.next(Kind::Member, "acme", "store-17.n9", EDGE), key)
     }),
     ("a node makes itself a hub", Refused, |s| {
@@ -150,7 +153,7 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
         signed_with(EDGE, s.next(Kind::Revocation, "", "r1", EDGE), key)
     }),
     ("a hub makes another hub", Refused, |s| {
-        let key = vec![put_at("/spec/key", &format!("\"{}\"", author(STRANGER)))];
+        let key = vec![put_at("/spec/key", &format!("\"{}\"", author(UNENROLLED)))];
         signed_with(HUB_B, s.next(Kind::Hub, "", "hub-x", HUB_B), key)
     }),
     ("a hub revokes another hub", Refused, |s| {
@@ -178,11 +181,11 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
         signed_with(OTHER_SITE, header, vec![])
     }),
     // Unknown or wrong signers.
-    ("an author without an enrolment writes", Wanted, |s| signed(STRANGER, s.profile(STRANGER))),
+    ("an author without an enrolment writes", Wanted, |s| signed(UNENROLLED, s.profile(UNENROLLED))),
     ("a group says that a hub signed it", Violation, |s| {
         let event = Event::new(s.profile(EDGE), worse());
         let mut bytes =
-            Record::Group(Group::sign(&crate::testing::key(EDGE), vec![Arc::new(event)])).encode();
+            LogRecord::Group(EventGroup::sign(&crate::testing::key(EDGE), vec![Arc::new(event)])).encode();
         bytes[1..33].copy_from_slice(&author(HUB_B).0);
         bytes
     }),
@@ -324,26 +327,26 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
     ("a gap where everything is kept", Violation, |s| {
         let chain = s.profile(HUB_B).chain;
         let scope = document(Kind::App, "anything").scope();
-        let last = Head { seq: 1_000_000, id: EventId([7; 32]) };
-        Record::Gap(Gap { chain, scope, first_seq: 1, previous: None, last }).encode()
+        let last = ChainHead { seq: 1_000_000, id: EventId([7; 32]) };
+        LogRecord::Gap(Gap { chain, scope, first_seq: 1, previous: None, last }).encode()
     }),
     ("a gap of an author without an enrolment", Wanted, |s| {
-        let chain = s.machine(STRANGER).chain;
-        let scope = s.machine(STRANGER).document.scope();
-        let last = Head { seq: 1_000_000, id: EventId([7; 32]) };
-        Record::Gap(Gap { chain, scope, first_seq: 1, previous: None, last }).encode()
+        let chain = s.machine(UNENROLLED).chain;
+        let scope = s.machine(UNENROLLED).document.scope();
+        let last = ChainHead { seq: 1_000_000, id: EventId([7; 32]) };
+        LogRecord::Gap(Gap { chain, scope, first_seq: 1, previous: None, last }).encode()
     }),
     ("a gap that nothing proves", Ignored, |s| {
         let chain = s.machine(EDGE).chain;
         let scope = s.machine(EDGE).document.scope();
-        let last = Head { seq: 1_000_000, id: EventId([7; 32]) };
-        Record::Gap(Gap { chain, scope, first_seq: 1, previous: None, last }).encode()
+        let last = ChainHead { seq: 1_000_000, id: EventId([7; 32]) };
+        LogRecord::Gap(Gap { chain, scope, first_seq: 1, previous: None, last }).encode()
     }),
     ("a gap without an end", Violation, |s| {
         let chain = s.profile(HUB_B).chain;
         let scope = document(Kind::Profile, "store-base").scope();
-        let last = Head { seq: u64::MAX / 2, id: EventId([7; 32]) };
-        Record::Gap(Gap { chain, scope, first_seq: 1, previous: None, last }).encode()
+        let last = ChainHead { seq: u64::MAX / 2, id: EventId([7; 32]) };
+        LogRecord::Gap(Gap { chain, scope, first_seq: 1, previous: None, last }).encode()
     }),
     ("a fork of one event and itself", Violation, |s| {
         let group = signed(HUB_B, s.profile(HUB_B));
@@ -359,8 +362,8 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
         fork_bytes(&s.profile(HUB_B).chain, 1, &inner, &inner)
     }),
     ("a fork with a forged signature", Violation, |s| {
-        let decode = |bytes: &[u8]| match Record::decode(crate::testing::fleet(), bytes).unwrap() {
-            Record::Group(group) => group,
+        let decode = |bytes: &[u8]| match LogRecord::decode(crate::testing::fleet(), bytes).unwrap() {
+            LogRecord::Group(group) => group,
             other => panic!("{other:?}"),
         };
         let mut other = s.profile(HUB_B);
@@ -369,23 +372,23 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
         let last = forged.len() - 1;
         forged[last] ^= 1;
         let fork = Fork::of(&decode(&signed(HUB_B, s.profile(HUB_B))), &decode(&forged), 1).unwrap();
-        Record::Fork(Box::new(fork)).encode()
+        LogRecord::Fork(Box::new(fork)).encode()
     }),
     ("a fork of an author without an enrolment", Wanted, |s| {
-        let decode = |bytes: &[u8]| match Record::decode(crate::testing::fleet(), bytes).unwrap() {
-            Record::Group(group) => group,
+        let decode = |bytes: &[u8]| match LogRecord::decode(crate::testing::fleet(), bytes).unwrap() {
+            LogRecord::Group(group) => group,
             other => panic!("{other:?}"),
         };
-        let mut other = s.profile(STRANGER);
+        let mut other = s.profile(UNENROLLED);
         other.reason = "another".into();
-        let one = signed(STRANGER, s.profile(STRANGER));
-        let other = signed(STRANGER, other);
-        Record::Fork(Box::new(Fork::of(&decode(&one), &decode(&other), 1).unwrap())).encode()
+        let one = signed(UNENROLLED, s.profile(UNENROLLED));
+        let other = signed(UNENROLLED, other);
+        LogRecord::Fork(Box::new(Fork::of(&decode(&one), &decode(&other), 1).unwrap())).encode()
     }),
 ];
 
 fn fork_bytes(chain: &ChainId, place: u64, one: &[u8], other: &[u8]) -> Vec<u8> {
-    let mut writer = crate::event::codec::Writer::default();
+    let mut writer = crate::event::codec::BinaryWriter::default();
     writer.byte(3);
     writer.fixed(&chain.author.0);
     writer.fixed(&chain.boot.0);
@@ -397,7 +400,7 @@ fn fork_bytes(chain: &ChainId, place: u64, one: &[u8], other: &[u8]) -> Vec<u8> 
 }
 
 /// Merges a record and classifies the hub's response.
-fn outcome(hub: &mut Replica<MemoryStore>, record: &[u8]) -> Expected {
+fn outcome(hub: &mut Replica<MemoryStore>, record: &[u8]) -> AttackVerdict {
     match hub.merge(&[record]) {
         Err(MergeError::Violation(_)) => Violation,
         Err(error) => panic!("{error}"),
@@ -424,29 +427,29 @@ fn shown(hub: &Replica<MemoryStore>) -> Vec<Option<Arc<Value>>> {
 }
 
 #[test]
-fn no_attack_of_the_table_has_an_effect_or_stops_anybody() {
+fn no_attack_changes_state_or_blocks_a_replica() {
     for (attack, expected, make) in ATTACKS {
-        let mut stage = Stage::set();
+        let mut stage = AttackFixture::new();
         let before = shown(&stage.hub);
         let record = make(&stage);
         let hub = &mut stage.hub;
         assert_eq!(outcome(hub, &record), *expected, "{attack}");
         hub.commit().unwrap();
         assert_eq!(shown(hub), before, "{attack}");
-        for key in [STRANGER, EDGE, OTHER_SITE] {
+        for key in [UNENROLLED, EDGE, OTHER_SITE] {
             let is_hub = |enrolment: &crate::authority::Enrolment| {
                 matches!(enrolment, crate::authority::Enrolment::Hub { .. })
             };
             assert!(!hub.authority().counted(&author(key)).any(is_hub), "{attack}");
         }
         assert!(![HUB_A, HUB_B].iter().any(|key| hub.authority().is_revoked(&author(*key))), "{attack}");
-        assert!(!hub.authority().is_enrolled(&author(STRANGER)), "{attack}");
+        assert!(!hub.authority().is_enrolled(&author(UNENROLLED)), "{attack}");
         patch(hub, "store-base", json!({"spec": {"values": {"pos": {"replicas": 3}}}}));
         assert_eq!(value(hub, "store-base", "/spec/values/pos/replicas"), json!(3), "{attack}");
         let mut other = open(MemoryStore::new(), HUB_B, 2);
         assert_eq!(carry(hub, &mut other).wanted, [], "{attack}");
-        same(hub, &other);
-        same(hub, &open(hub.store().fork(), HUB_A, 2));
+        assert_converged(hub, &other);
+        assert_converged(hub, &open(hub.store().fork(), HUB_A, 2));
         if *expected == Void {
             let scopes: Vec<Scope> = hub.scopes().cloned().collect();
             let rows = scopes.iter().flat_map(|scope| hub.events(scope, 0, usize::MAX).unwrap().entries);
@@ -458,8 +461,8 @@ fn no_attack_of_the_table_has_an_effect_or_stops_anybody() {
 }
 
 #[test]
-fn a_bad_copy_does_not_keep_the_good_one_out() {
-    let mut stage = Stage::set();
+fn corrupt_copy_does_not_block_the_valid_event() {
+    let mut stage = AttackFixture::new();
     let good = signed_with(HUB_B, stage.profile(HUB_B), vec![put_at("/spec/priority", "7")]);
     for at in good.len() - 64..good.len() {
         let mut bad = good.clone();
@@ -472,8 +475,8 @@ fn a_bad_copy_does_not_keep_the_good_one_out() {
 }
 
 #[test]
-fn no_flipped_bit_of_an_event_is_ever_taken() {
-    let mut stage = Stage::set();
+fn event_with_a_flipped_bit_is_never_accepted() {
+    let mut stage = AttackFixture::new();
     let good = signed_with(HUB_B, stage.profile(HUB_B), vec![put_at("/spec/priority", "7")]);
     let before = shown(&stage.hub);
     let positions = stage.hub.position();
@@ -491,32 +494,33 @@ fn no_flipped_bit_of_an_event_is_ever_taken() {
 }
 
 #[test]
-fn keys_that_enrol_each_other_come_to_nothing() {
-    let mut stage = Stage::set();
-    let claims = [(HUB_B, STRANGER), (STRANGER, 10), (10, STRANGER), (EDGE, 10)];
+fn mutual_enrolments_grant_no_rights() {
+    let mut stage = AttackFixture::new();
+    let claims = [(HUB_B, UNENROLLED), (UNENROLLED, 10), (10, UNENROLLED), (EDGE, 10)];
     for (number, (issuer, key)) in claims.into_iter().enumerate() {
         let name = format!("store-17.x{number}");
         let mut header = stage.next(Kind::Member, "acme", &name, issuer);
-        header.chain.boot = Boot([number as u8 + 1; 16]);
+        header.chain.boot = WriterEpoch([number as u8 + 1; 16]);
         let says = vec![put_at("/spec/key", &format!("\"{}\"", author(key)))];
         stage.hub.merge(&[&signed_with(issuer, header, says)]).unwrap();
         stage.hub.commit().unwrap();
     }
-    assert!(stage.hub.authority().is_enrolled(&author(STRANGER)), "a hub enrolled it as a node");
+    assert!(stage.hub.authority().is_enrolled(&author(UNENROLLED)), "a hub enrolled it as a node");
     assert!(!stage.hub.authority().is_enrolled(&author(10)), "and nodes enrol no key");
 }
 
 /// A site's node sends a gap for a hub's events about the site, and its own checkpoint that claims to compact them.
 #[test]
-fn a_node_covers_nothing_that_operators_wrote_about_its_site() {
-    let mut stage = Stage::set();
+fn edge_cannot_compact_operator_writes_to_its_site() {
+    let mut stage = AttackFixture::new();
     let mut other = open(MemoryStore::new(), HUB_B, 2);
     carry(&stage.hub, &mut other);
     let mut header = stage.machine(EDGE);
     let scope = header.document.scope();
     let chain = ChainId { author: author(HUB_A), boot: stage.hub.boot() };
-    let last = Head { seq: 1, id: EventId([7; 32]) };
-    let gap = Record::Gap(Gap { chain, scope: scope.clone(), first_seq: 1, previous: None, last }).encode();
+    let last = ChainHead { seq: 1, id: EventId([7; 32]) };
+    let gap =
+        LogRecord::Gap(Gap { chain, scope: scope.clone(), first_seq: 1, previous: None, last }).encode();
     let state = stage.hub.state(&header.document).unwrap().unwrap();
     let mut checkpoint = crate::document::checkpoint::Checkpoint::of(&state).unwrap();
     checkpoint.covered.raise(chain, 1);
@@ -530,13 +534,13 @@ fn a_node_covers_nothing_that_operators_wrote_about_its_site() {
     stage.hub.commit().unwrap();
     let merged = carry(&stage.hub, &mut other);
     assert_eq!((merged.wanted, merged.refused), (vec![], vec![]));
-    same(&stage.hub, &other);
+    assert_converged(&stage.hub, &other);
 }
 
 /// The document exceeds the record size of every store, but stays within the node's burst quota.
 #[test]
-fn a_node_that_writes_one_huge_document_stops_no_hub() {
-    let mut stage = Stage::set();
+fn oversized_document_from_an_edge_does_not_stop_a_hub() {
+    let mut stage = AttackFixture::new();
     let mut header = stage.machine(EDGE);
     for seq in 1..=140 {
         let value = format!("\"{}\"", "x".repeat(31 << 10));
@@ -544,14 +548,14 @@ fn a_node_that_writes_one_huge_document_stops_no_hub() {
         let event = Arc::new(Event::new(header.clone(), values.into()));
         (header.author_seq, header.previous) = (seq + 1, Some(event.id()));
         (header.dependencies, header.lamport) = (vec![event.id()], header.lamport + 1);
-        let group = Group::sign(&crate::testing::key(EDGE), vec![event]);
-        assert_eq!(stage.hub.merge(&[Record::Group(group).encode()]).unwrap().accepted, 1);
+        let group = EventGroup::sign(&crate::testing::key(EDGE), vec![event]);
+        assert_eq!(stage.hub.merge(&[LogRecord::Group(group).encode()]).unwrap().accepted, 1);
     }
     stage.hub.commit().unwrap();
-    stage.hub.settle().unwrap();
+    stage.hub.flush_to_segments().unwrap();
     stage.hub.flush_store().unwrap();
     let mut again = open(stage.hub.store().fork(), HUB_A, 2);
-    same(&stage.hub, &again);
+    assert_converged(&stage.hub, &again);
     patch(&mut again, "store-base", json!({"spec": {"values": {"pos": {"replicas": 3}}}}));
-    again.settle().unwrap();
+    again.flush_to_segments().unwrap();
 }

@@ -1,13 +1,13 @@
 //! Bounded history: checkpoints keep the storage for a site's frequent status writes constant over time.
 
-use crate::event::record::Record;
+use crate::event::record::LogRecord;
 use std::ops::ControlFlow;
 
 use super::*;
 use crate::document::Effect;
 use crate::replica::CheckpointPolicy;
-use crate::replica::integrity::scrub::tests::give_back;
-use crate::store::Order;
+use crate::replica::integrity::scrub::tests::restore_from_peer;
+use crate::store::ScanOrder;
 
 const POLICY: CheckpointPolicy = CheckpointPolicy { events_max: 16, bytes_max: 32 << 10 };
 
@@ -15,14 +15,14 @@ fn machine() -> Document {
     document(Kind::Machine, "store-17.m1")
 }
 
-fn says(node: &mut Replica, name: &str, model: &str) {
+fn report(node: &mut Replica, name: &str, model: &str) {
     put(node, Kind::Machine, "acme", name, json!({"spec": {"model": model}}));
     node.commit().unwrap();
 }
 
 /// Writes a machine's model, then a checkpoint if one is due. Returns whether it wrote a checkpoint.
-fn goes_on(node: &mut Replica, name: &str, model: &str, policy: CheckpointPolicy) -> bool {
-    says(node, name, model);
+fn report_and_checkpoint(node: &mut Replica, name: &str, model: &str, policy: CheckpointPolicy) -> bool {
+    report(node, name, model);
     let document = document(Kind::Machine, name);
     let due = node.is_checkpoint_due(&document, policy).unwrap();
     if due {
@@ -37,21 +37,21 @@ fn model(node: &Replica, name: &str) -> Value {
 }
 
 /// Counts the events of a scope that remain in the log.
-fn held(node: &Replica, scope: &Scope) -> usize {
+fn stored_events(node: &Replica, scope: &Scope) -> usize {
     let entries = node.log(scope, 0, usize::MAX).unwrap().entries;
     let groups = entries.iter().filter_map(|entry| {
-        match Record::decode(crate::testing::fleet(), &entry.bytes).unwrap() {
-            Record::Group(group) => Some(group.events().count()),
-            Record::Gap(_) | Record::Fork(_) | Record::Closing(_) => None,
+        match LogRecord::decode(crate::testing::fleet(), &entry.bytes).unwrap() {
+            LogRecord::Group(group) => Some(group.events().count()),
+            LogRecord::Gap(_) | LogRecord::Fork(_) | LogRecord::Closing(_) => None,
         }
     });
     groups.sum()
 }
 
-fn stored(node: &Replica<MemoryStore>) -> usize {
+fn stored_bytes(node: &Replica<MemoryStore>) -> usize {
     let mut bytes = 0;
     node.store()
-        .scan(&[], &[0xff], Order::Ascending, &mut |key, value| {
+        .scan(&[], &[0xff], ScanOrder::Ascending, &mut |key, value| {
             bytes += key.len() + value.len();
             ControlFlow::Continue(())
         })
@@ -60,7 +60,7 @@ fn stored(node: &Replica<MemoryStore>) -> usize {
 }
 
 #[test]
-fn a_busy_site_keeps_as_much_history_as_its_policy_says_at_all_nodes() {
+fn checkpoint_policy_bounds_a_busy_sites_history_on_all_nodes() {
     let (mut a, mut b, mut edge) = fleet();
     let mut most_events = vec![];
     let mut most_bytes = vec![];
@@ -69,15 +69,15 @@ fn a_busy_site_keeps_as_much_history_as_its_policy_says_at_all_nodes() {
         let mut bytes = 0;
         for round in 0..200 {
             let name = format!("store-17.m{}", round % 4);
-            goes_on(&mut edge, &name, &format!("{part}-{round}"), POLICY);
+            report_and_checkpoint(&mut edge, &name, &format!("{part}-{round}"), POLICY);
             assert!(edge.state(&document(Kind::Machine, &name)).unwrap().unwrap().kept().events <= 16);
             if round % 10 == 0 {
                 carry(&edge, &mut a);
                 carry(&a, &mut b);
                 for node in [&mut a, &mut b, &mut edge] {
-                    while node.settle_some().unwrap() {}
-                    events = events.max(held(node, &machine().scope()));
-                    bytes = bytes.max(stored(node));
+                    while node.flush_oldest().unwrap() {}
+                    events = events.max(stored_events(node, &machine().scope()));
+                    bytes = bytes.max(stored_bytes(node));
                 }
             }
             if round % 70 == 0 {
@@ -98,8 +98,8 @@ fn a_busy_site_keeps_as_much_history_as_its_policy_says_at_all_nodes() {
     for node in [&mut a, &mut b, &mut edge] {
         node.compact().unwrap();
     }
-    same(&edge, &a);
-    same(&edge, &b);
+    assert_converged(&edge, &a);
+    assert_converged(&edge, &b);
     assert_eq!(model(&b, "store-17.m3"), "3-199");
 }
 
@@ -108,7 +108,8 @@ fn checkpoints_count_bytes_and_do_not_repeat_large_documents_for_small_changes()
     let (_, _, mut edge) = fleet();
     let policy = CheckpointPolicy { events_max: 1_000, bytes_max: 32 << 10 };
     let large = |round: usize| format!("{round}{}", "x".repeat(8 << 10));
-    let checkpoints = (0..40).filter(|round| goes_on(&mut edge, "store-17.m1", &large(*round), policy));
+    let checkpoints =
+        (0..40).filter(|round| report_and_checkpoint(&mut edge, "store-17.m1", &large(*round), policy));
     let checkpoints = checkpoints.count();
     assert!((5..=14).contains(&checkpoints), "{checkpoints} of 40 events of 8 KiB");
 
@@ -128,13 +129,13 @@ fn checkpoints_count_bytes_and_do_not_repeat_large_documents_for_small_changes()
 }
 
 #[test]
-fn covered_events_are_dropped_wherever_they_come_from_and_never_taken_again() {
+fn compacted_events_are_pruned_and_never_accepted_again() {
     let (mut a, mut b, mut edge) = fleet();
     // A second node of the site and an offline hub both have all events but no checkpoint.
     let mut twin = open(MemoryStore::new(), EDGE, 77);
     let mut dark = open(MemoryStore::new(), HUB_B, 78);
     for round in 0..50 {
-        says(&mut edge, "store-17.m1", &round.to_string());
+        report(&mut edge, "store-17.m1", &round.to_string());
     }
     for node in [&mut twin, &mut dark, &mut a] {
         carry(&edge, node);
@@ -144,7 +145,7 @@ fn covered_events_are_dropped_wherever_they_come_from_and_never_taken_again() {
     edge.checkpoint(&machine(), 1).unwrap().unwrap();
     edge.commit().unwrap();
     edge.compact().unwrap();
-    let whole = held(&edge, &scope);
+    let whole = stored_events(&edge, &scope);
     // Sync directly from the site, through a hub that never had the events, and from a replica that still has them.
     carry(&edge, &mut b);
     carry(&b, &mut twin);
@@ -153,20 +154,20 @@ fn covered_events_are_dropped_wherever_they_come_from_and_never_taken_again() {
     carry(&dark, &mut a);
     for node in [&mut a, &mut b, &mut twin, &mut dark, &mut edge] {
         node.compact().unwrap();
-        assert_eq!(held(node, &scope), whole);
-        let before = stored(node);
+        assert_eq!(stored_events(node, &scope), whole);
+        let before = stored_bytes(node);
         for entry in &late {
             let merged = node.merge(&[&entry.bytes]).unwrap();
             assert_eq!((merged.accepted, merged.wanted), (0, vec![]));
         }
         node.commit().unwrap();
         node.compact().unwrap();
-        assert_eq!(stored(node), before);
+        assert_eq!(stored_bytes(node), before);
         assert_eq!(node.history(&machine()).unwrap().len(), 1);
         assert_eq!(node.scrub_scope(&scope).unwrap().unwrap().missing, 0);
     }
     for node in [&a, &b, &twin, &dark] {
-        same(&edge, node);
+        assert_converged(&edge, node);
     }
     // A replica that receives the events before the checkpoint reaches the same state.
     let mut newcomer = open(MemoryStore::new(), 9, 99);
@@ -177,16 +178,16 @@ fn covered_events_are_dropped_wherever_they_come_from_and_never_taken_again() {
     newcomer.commit().unwrap();
     carry(&a, &mut newcomer);
     newcomer.compact().unwrap();
-    assert_eq!(held(&newcomer, &scope), whole);
-    same(&edge, &newcomer);
+    assert_eq!(stored_events(&newcomer, &scope), whole);
+    assert_converged(&edge, &newcomer);
 }
 
 /// A running edge is cloned, and both copies write checkpoints in the same writer epoch.
 #[test]
-fn checkpoints_beyond_a_fork_cover_nothing_and_what_was_dropped_for_them_comes_back() {
+fn checkpoints_beyond_a_fork_are_void_and_pruned_events_are_restored() {
     let (mut a, mut b, mut edge) = fleet();
     for round in 0..20 {
-        says(&mut edge, "store-17.m1", &format!("before-{round}"));
+        report(&mut edge, "store-17.m1", &format!("before-{round}"));
     }
     carry(&edge, &mut a);
     carry(&edge, &mut b);
@@ -194,7 +195,7 @@ fn checkpoints_beyond_a_fork_cover_nothing_and_what_was_dropped_for_them_comes_b
     for (copy, hub, word) in [(&mut one, &mut a, "one"), (&mut other, &mut b, "other")] {
         // Use different timestamps, so that the checkpoints are distinct events.
         copy.checkpoint(&machine(), 1_800_000_000_000 + word.len() as u64).unwrap().unwrap();
-        says(copy, "store-17.m1", &format!("{word} after"));
+        report(copy, "store-17.m1", &format!("{word} after"));
         copy.compact().unwrap();
         carry(copy, hub);
         hub.compact().unwrap();
@@ -219,11 +220,11 @@ fn checkpoints_beyond_a_fork_cover_nothing_and_what_was_dropped_for_them_comes_b
     for node in [&mut a, &mut b] {
         let missing = node.scrub_scope(&scope).unwrap().unwrap().missing;
         assert!(missing > 0);
-        give_back(&dark, node, &scope);
+        restore_from_peer(&dark, node, &scope);
         assert_eq!(node.scrub_scope(&scope).unwrap().unwrap().missing, 0);
     }
     for node in [&a, &b] {
-        same(&dark, node);
+        assert_converged(&dark, node);
         assert_eq!(model(node, "store-17.m1"), "before-19");
         let rows = node.history(&machine()).unwrap();
         assert_eq!(rows.iter().filter(|row| row.effect == Effect::Effective).count(), 20);
@@ -234,7 +235,7 @@ fn checkpoints_beyond_a_fork_cover_nothing_and_what_was_dropped_for_them_comes_b
         carry(&dark, &mut again);
         again.scrub_scope(&scope).unwrap();
     }
-    says(&mut again, "store-17.m1", "again");
+    report(&mut again, "store-17.m1", "again");
     again.checkpoint(&machine(), 1).unwrap().unwrap();
     again.commit().unwrap();
     for _ in 0..3 {
@@ -245,23 +246,23 @@ fn checkpoints_beyond_a_fork_cover_nothing_and_what_was_dropped_for_them_comes_b
     for node in [&mut a, &mut b, &mut dark, &mut again] {
         node.compact().unwrap();
         assert_eq!(model(node, "store-17.m1"), "again");
-        assert!(held(node, &scope) <= 8, "{} events", held(node, &scope));
+        assert!(stored_events(node, &scope) <= 8, "{} events", stored_events(node, &scope));
         assert_eq!(node.scrub_scope(&scope).unwrap().unwrap().missing, 0);
     }
     for node in [&b, &dark, &again] {
-        same(&a, node);
+        assert_converged(&a, node);
     }
 }
 
 /// Each start of an edge begins a chain. The compacted parts of finished chains are sent as gaps.
 #[test]
-fn a_newcomer_takes_a_site_that_was_started_hundreds_of_times() {
+fn new_replica_syncs_a_site_with_hundreds_of_restarts() {
     const STARTS: u64 = 300;
     let (mut hub, _, mut edge) = fleet();
     for start in 0..STARTS {
         edge = open(edge.store().fork(), EDGE, 1_000 + start);
-        says(&mut edge, "store-17.m1", &start.to_string());
-        edge.settle().unwrap();
+        report(&mut edge, "store-17.m1", &start.to_string());
+        edge.flush_to_segments().unwrap();
         edge.flush_store().unwrap();
     }
     edge.checkpoint(&machine(), 1).unwrap().unwrap();
@@ -271,31 +272,35 @@ fn a_newcomer_takes_a_site_that_was_started_hundreds_of_times() {
     for source in [&edge, &hub] {
         let mut newcomer = open(MemoryStore::new(), 9, 99);
         assert_eq!(carry(source, &mut newcomer).wanted, []);
-        same(source, &newcomer);
+        assert_converged(source, &newcomer);
         assert_eq!(model(&newcomer, "store-17.m1"), (STARTS - 1).to_string());
     }
 }
 
 /// The gaps and events that a checkpoint compacts are sent before it, however much later checkpoints have compacted.
 #[test]
-fn an_empty_peer_takes_a_log_with_several_checkpoints_in_one_pass() {
+fn empty_peer_syncs_a_log_with_several_checkpoints_in_one_pass() {
     let (_, _, mut edge) = fleet();
     let mut twin = open(edge.store().fork(), EDGE, 77);
     for name in ["store-17.m1", "store-17.m2", "store-17.m3"] {
-        says(&mut twin, name, "x");
+        report(&mut twin, name, "x");
         carry(&twin, &mut edge);
-        says(&mut edge, name, "y");
+        report(&mut edge, name, "y");
         edge.checkpoint(&document(Kind::Machine, name), 1).unwrap().unwrap();
         edge.commit().unwrap();
         carry(&edge, &mut twin);
     }
     edge.compact().unwrap();
-    assert_eq!(held(&edge, &machine().scope()), 3 + 2, "the checkpoints, and who belongs to the site");
-    serves_a_newcomer(&edge);
+    assert_eq!(
+        stored_events(&edge, &machine().scope()),
+        3 + 2,
+        "the checkpoints, and who belongs to the site"
+    );
+    assert_log_is_causally_ordered(&edge);
 }
 
 /// Asserts that an empty replica can merge `node`'s log entry by entry without ever requesting a missing dependency.
-fn serves_a_newcomer(node: &Replica<MemoryStore>) {
+fn assert_log_is_causally_ordered(node: &Replica<MemoryStore>) {
     let mut newcomer = open(MemoryStore::new(), HUB_B, 78);
     for scope in [Scope::fleet(), machine().scope()] {
         for entry in node.log(&scope, 0, usize::MAX).unwrap().entries {
@@ -303,51 +308,55 @@ fn serves_a_newcomer(node: &Replica<MemoryStore>) {
         }
     }
     newcomer.commit().unwrap();
-    same(node, &newcomer);
+    assert_converged(node, &newcomer);
 }
 
 /// Under continuous writes, some compacted events are still in the shared log when others are pruned.
 #[test]
-fn unsettled_events_keep_their_dependencies() {
+fn unflushed_events_keep_their_dependencies() {
     let (_, _, mut edge) = fleet();
-    (0..6).for_each(|round| says(&mut edge, "store-17.m1", &round.to_string()));
-    edge.settle().unwrap();
-    (6..9).for_each(|round| says(&mut edge, "store-17.m1", &round.to_string()));
+    (0..6).for_each(|round| report(&mut edge, "store-17.m1", &round.to_string()));
+    edge.flush_to_segments().unwrap();
+    (6..9).for_each(|round| report(&mut edge, "store-17.m1", &round.to_string()));
     edge.checkpoint(&machine(), 1).unwrap().unwrap();
     edge.commit().unwrap();
     edge.compact_scope(&machine().scope()).unwrap();
-    serves_a_newcomer(&edge);
+    assert_log_is_causally_ordered(&edge);
     edge.compact().unwrap();
-    assert_eq!(held(&edge, &machine().scope()), 2 + 1);
-    serves_a_newcomer(&edge);
+    assert_eq!(stored_events(&edge, &machine().scope()), 2 + 1);
+    assert_log_is_causally_ordered(&edge);
 }
 
 #[test]
-fn covered_events_stay_while_an_earlier_event_builds_on_them() {
+fn compacted_events_are_kept_while_an_earlier_event_depends_on_them() {
     let (mut a, _, mut edge) = fleet();
-    (1..4).for_each(|round| says(&mut edge, "store-17.m1", &round.to_string()));
+    (1..4).for_each(|round| report(&mut edge, "store-17.m1", &round.to_string()));
     let mut twin = open(edge.store().fork(), EDGE, 77);
-    says(&mut twin, "store-17.m1", "by the twin");
+    report(&mut twin, "store-17.m1", "by the twin");
     carry(&twin, &mut a);
-    (4..6).for_each(|round| says(&mut edge, "store-17.m1", &round.to_string()));
+    (4..6).for_each(|round| report(&mut edge, "store-17.m1", &round.to_string()));
     edge.checkpoint(&machine(), 1).unwrap().unwrap();
     edge.commit().unwrap();
     carry(&edge, &mut a);
     a.compact().unwrap();
-    assert_eq!(held(&a, &machine().scope()), 2 + 3 + 1 + 1, "not the two that only the checkpoint has seen");
-    serves_a_newcomer(&a);
+    assert_eq!(
+        stored_events(&a, &machine().scope()),
+        2 + 3 + 1 + 1,
+        "not the two that only the checkpoint has seen"
+    );
+    assert_log_is_causally_ordered(&a);
 
     carry(&a, &mut edge);
     edge.checkpoint(&machine(), 1).unwrap().unwrap();
     edge.commit().unwrap();
     carry(&edge, &mut a);
     a.compact().unwrap();
-    assert_eq!(held(&a, &machine().scope()), 2 + 1, "a checkpoint has seen them all");
-    serves_a_newcomer(&a);
+    assert_eq!(stored_events(&a, &machine().scope()), 2 + 1, "a checkpoint has seen them all");
+    assert_log_is_causally_ordered(&a);
 }
 
 #[test]
-fn a_gap_is_taken_once_its_author_is_enrolled() {
+fn gap_is_accepted_once_its_author_is_enrolled() {
     const OTHER: u16 = 21;
     let (mut hub, _, mut edge) = fleet();
     carry(&hub, &mut edge);
@@ -358,8 +367,8 @@ fn a_gap_is_taken_once_its_author_is_enrolled() {
     let mut other = open(MemoryStore::new(), OTHER, 1);
     carry(&hub, &mut other);
     carry(&hub, &mut edge);
-    (0..3).for_each(|round| says(&mut other, "store-17.m2", &round.to_string()));
-    (0..3).for_each(|round| says(&mut other, "store-17.m1", &round.to_string()));
+    (0..3).for_each(|round| report(&mut other, "store-17.m2", &round.to_string()));
+    (0..3).for_each(|round| report(&mut other, "store-17.m1", &round.to_string()));
     carry(&other, &mut edge);
     edge.checkpoint(&machine(), 1).unwrap().unwrap();
     edge.commit().unwrap();
@@ -368,7 +377,7 @@ fn a_gap_is_taken_once_its_author_is_enrolled() {
     let scope = machine().scope();
     let entries = edge.log(&scope, 0, usize::MAX).unwrap().entries;
     assert!(entries.iter().any(|entry| {
-        matches!(Record::decode(crate::testing::fleet(), &entry.bytes).unwrap(), Record::Gap(_))
+        matches!(LogRecord::decode(crate::testing::fleet(), &entry.bytes).unwrap(), LogRecord::Gap(_))
     }));
     let hubs = hub.author();
     let unexplained = entries.iter().filter(|entry| entry.chain.author != hubs);
@@ -379,12 +388,12 @@ fn a_gap_is_taken_once_its_author_is_enrolled() {
     assert_eq!(carry(&hub, &mut newcomer).wanted, []);
     assert_eq!(carry(&edge, &mut newcomer).wanted, []);
     assert_eq!(newcomer.vector(&scope), edge.vector(&scope));
-    same(&edge, &newcomer);
+    assert_converged(&edge, &newcomer);
 }
 
 /// A replica merges a group whose last events are compacted, and restarts before it receives the next record.
 #[test]
-fn a_group_whose_end_is_covered_goes_on_after_a_start() {
+fn sync_resumes_after_a_restart_within_a_partly_compacted_group() {
     let (_, _, mut edge) = fleet();
     for name in ["store-17.m1", "store-17.m2"] {
         put(&mut edge, Kind::Machine, "acme", name, json!({"spec": {"model": "x"}}));
@@ -403,17 +412,17 @@ fn a_group_whose_end_is_covered_goes_on_after_a_start() {
         }
     }
     newcomer.commit().unwrap();
-    newcomer.settle().unwrap();
+    newcomer.flush_to_segments().unwrap();
     newcomer.flush_store().unwrap();
     let mut newcomer = open(newcomer.store().fork(), HUB_B, 79);
     assert_eq!(carry(&edge, &mut newcomer).wanted, []);
-    same(&edge, &newcomer);
+    assert_converged(&edge, &newcomer);
 }
 
 #[test]
 fn copies_of_a_group_that_leave_out_different_events_are_both_sent() {
     let (mut hub, mut peer, mut edge) = fleet();
-    says(&mut edge, "store-17.m1", "first");
+    report(&mut edge, "store-17.m1", "first");
     carry(&edge, &mut hub);
     carry(&edge, &mut peer);
     for number in 0..6 {
@@ -428,7 +437,7 @@ fn copies_of_a_group_that_leave_out_different_events_are_both_sent() {
     edge.commit().unwrap();
     let scope = machine().scope();
     let last = edge.log(&scope, 0, usize::MAX).unwrap().entries.pop().unwrap();
-    let Record::Group(group) = Record::decode(crate::testing::fleet(), &last.bytes).unwrap() else {
+    let LogRecord::Group(group) = LogRecord::decode(crate::testing::fleet(), &last.bytes).unwrap() else {
         panic!("events make a group")
     };
     // The sender of the first copy has a checkpoint that compacts the rest of the group.
@@ -442,6 +451,6 @@ fn copies_of_a_group_that_leave_out_different_events_are_both_sent() {
     let earlier = hub.earlier(&scope, events..=events, &mut |then| *then == before).unwrap();
     assert_eq!(earlier, None, "no place in the log tells them apart");
     carry(&hub, &mut peer);
-    same(&hub, &peer);
-    same(&edge, &peer);
+    assert_converged(&hub, &peer);
+    assert_converged(&edge, &peer);
 }

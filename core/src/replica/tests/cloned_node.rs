@@ -7,26 +7,26 @@ use crate::testing::{AUTHORITY, boot, key};
 const HUB_C: u16 = 4;
 const HUB_D: u16 = 5;
 
-type Node = Replica<MemoryStore>;
+type MemoryReplica = Replica<MemoryStore>;
 
 /// Opens hub A with the authority's key added, always in the same writer epoch.
-fn machine(store: MemoryStore) -> Node {
+fn machine(store: MemoryStore) -> MemoryReplica {
     let mut hub = open(store, HUB_A, 50);
     hub.add_author(key(AUTHORITY), boot(51));
     hub
 }
 
-fn sign(machine: &mut Node, kind: Kind, name: &str, key: u16) {
+fn sign(machine: &mut MemoryReplica, kind: Kind, name: &str, key: u16) {
     let resource = json!({"apiVersion": "driftless.dev/v1", "kind": kind.name(), "metadata": {"name": name},
         "spec": {"key": author(key).to_string()}});
     let document = Document::new(kind, "", name).unwrap();
-    let write = Write::new(document, ChangeRequest::Put(resource), "mia", 1_700_000_000_000);
-    machine.write(Write { author: Some(author(AUTHORITY)), ..write }).unwrap();
+    let write = DocumentWrite::new(document, ChangeRequest::Put(resource), "mia", 1_700_000_000_000);
+    machine.write(DocumentWrite { author: Some(author(AUTHORITY)), ..write }).unwrap();
     machine.commit().unwrap();
 }
 
 #[test]
-fn events_of_the_authority_stand_although_a_copy_of_its_machine_signed_too() {
+fn authority_events_stay_valid_when_a_clone_also_signs() {
     for turn in 0..4 {
         let (a, b, edge) = fleet();
         let mut original = machine(a.store().fork());
@@ -51,16 +51,17 @@ fn events_of_the_authority_stand_although_a_copy_of_its_machine_signed_too() {
                 assert_eq!(counted, [&Enrolment::Hub { name: name.into() }]);
             }
             assert_eq!(node.authority().forks().count(), 0);
-            same(&nodes[0], node);
+            assert_converged(&nodes[0], node);
         }
     }
 }
 
 #[test]
-fn the_authority_signs_each_word_on_a_key_in_a_boot_of_its_own() {
+fn authority_signs_each_key_statement_in_its_own_writer_epoch() {
     let (a, ..) = fleet();
-    let heads =
-        |node: &Node| node.vector(&Scope::fleet()).iter().map(|(_, head)| head.seq).collect::<Vec<_>>();
+    let heads = |node: &MemoryReplica| {
+        node.vector(&Scope::fleet()).iter().map(|(_, head)| head.seq).collect::<Vec<_>>()
+    };
     let mut hub = machine(a.store().fork());
     assert_eq!(heads(&hub), [2], "a replica with no other key goes on in one");
     sign(&mut hub, Kind::Hub, "hub-c", HUB_C);

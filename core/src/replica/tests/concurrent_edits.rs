@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::{document, fleet, same};
-use crate::document::{Conflict, ConflictKind, DELETED_PATH, DocumentState, Stamped};
-use crate::event::Operation;
+use super::{assert_converged, document, fleet};
+use crate::document::{ConflictKind, DELETED_PATH, DocumentState, RegisterConflict, Stamped};
+use crate::event::RegisterOperation;
 use crate::name::{Document, Kind};
 use crate::replica::*;
 use crate::store::MemoryStore;
@@ -24,20 +24,20 @@ fn every_pair_of_edits_has_its_outcome_in_every_order_of_delivery() {
     let names: BTreeSet<&str> = cases.iter().map(|case| case.name).collect();
     assert_eq!(names.len(), cases.len(), "each has a name of its own");
     for case in &cases {
-        for later in [Side::Left, Side::Right] {
+        for later in [PartitionSide::Left, PartitionSide::Right] {
             let expected = match (later, &case.if_left_is_later) {
-                (Side::Left, Some(outcome)) => outcome,
+                (PartitionSide::Left, Some(outcome)) => outcome,
                 _ => &case.outcome,
             };
-            Partition::play(case, later).check(expected);
+            PartitionedHubs::play(case, later).check(expected);
         }
     }
 }
 
 #[test]
-fn a_conflict_stays_listed_until_a_person_who_saw_it_writes_or_acknowledges() {
+fn conflict_stays_listed_until_overwritten_or_acknowledged() {
     for case in cases::all().iter().filter(|case| !case.outcome.conflicts.is_empty()) {
-        let [mut hub, mut other, _] = Partition::play(case, Side::Right).joined();
+        let [mut hub, mut other, _] = PartitionedHubs::play(case, PartitionSide::Right).joined();
         let name = document(case.kind, NAME);
         let before = shown(&hub, case.kind);
         let paths: Vec<String> = conflicts(&hub, case.kind).into_iter().map(|found| found.path).collect();
@@ -46,7 +46,7 @@ fn a_conflict_stays_listed_until_a_person_who_saw_it_writes_or_acknowledges() {
             acknowledge(&mut hub, &name, vec![path.clone()]);
             assert_eq!(conflicts(&hub, case.kind).len(), paths.len() - done - 1, "{}: {path}", case.name);
             carry(&hub, &mut other);
-            same(&hub, &other);
+            assert_converged(&hub, &other);
             std::mem::swap(&mut hub, &mut other);
         }
         assert_eq!(shown(&hub, case.kind), before, "{}: an acknowledgement changes nothing", case.name);
@@ -55,10 +55,10 @@ fn a_conflict_stays_listed_until_a_person_who_saw_it_writes_or_acknowledges() {
         acknowledge(&mut hub, &name, nothing);
         assert_eq!(hub.position(), position, "{}: there is nothing left to confirm", case.name);
         // Replacing the whole resource on a hub that has both edits also resolves the conflict.
-        let [mut hub, ..] = Partition::play(case, Side::Right).joined();
+        let [mut hub, ..] = PartitionedHubs::play(case, PartitionSide::Right).joined();
         if let Some(view) = hub.get(&name).unwrap() {
             let whole = ChangeRequest::Replace(view.resource.as_ref().clone());
-            hub.write(Write::new(name, whole, "eve", 9)).unwrap();
+            hub.write(DocumentWrite::new(name, whole, "eve", 9)).unwrap();
             assert!(conflicts(&hub, case.kind).is_empty(), "{}", case.name);
             assert_eq!(shown(&hub, case.kind), before, "{}", case.name);
         }
@@ -66,16 +66,16 @@ fn a_conflict_stays_listed_until_a_person_who_saw_it_writes_or_acknowledges() {
 }
 
 #[test]
-fn a_write_elsewhere_in_the_document_confirms_nothing() {
+fn write_to_another_path_resolves_no_conflict() {
     for case in cases::all().iter().filter(|case| case.kind == Kind::Profile) {
-        let [mut hub, ..] = Partition::play(case, Side::Right).joined();
+        let [mut hub, ..] = PartitionedHubs::play(case, PartitionSide::Right).joined();
         let before = conflicts(&hub, case.kind);
         if hub.get(&document(case.kind, NAME)).unwrap().is_some() {
             edit(
                 &mut hub,
                 case.kind,
                 "eve",
-                &Edit::Patch(json!({"metadata": {"annotations": {"eve": "1"}}})),
+                &UserEdit::Patch(json!({"metadata": {"annotations": {"eve": "1"}}})),
             );
             assert_eq!(conflicts(&hub, case.kind), before, "{}", case.name);
         }
@@ -85,22 +85,22 @@ fn a_write_elsewhere_in_the_document_confirms_nothing() {
 const NAME: &str = "store-base";
 
 /// Two concurrent edits and their expected outcome.
-struct Case {
+struct MergeCase {
     name: &'static str,
     kind: Kind,
     /// The resource before both edits, or `None` if it did not exist.
     base: Option<Value>,
-    left: Vec<Edit>,
-    right: Vec<Edit>,
+    left: Vec<UserEdit>,
+    right: Vec<UserEdit>,
     /// The expected outcome if the right edit has the greater stamp.
-    outcome: Outcome,
+    outcome: MergeOutcome,
     /// The expected outcome if the left edit has the greater stamp, where it differs.
-    if_left_is_later: Option<Outcome>,
+    if_left_is_later: Option<MergeOutcome>,
 }
 
 /// One user's edit of the document.
 #[derive(Debug, Clone)]
-enum Edit {
+enum UserEdit {
     /// A merge patch of the resource.
     Patch(Value),
     /// Deletion of the document.
@@ -111,7 +111,7 @@ enum Edit {
 
 /// The converged result of two concurrent edits.
 #[derive(Debug, Clone, PartialEq)]
-struct Outcome {
+struct MergeOutcome {
     /// The user-written part of the resource, or null if it is deleted.
     shown: Value,
     /// The rows of `conflicts`, as [`row`] prints them.
@@ -121,22 +121,22 @@ struct Outcome {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Side {
+enum PartitionSide {
     Left,
     Right,
 }
 
 /// Two hubs that have edited concurrently, and a third replica that has only the base.
-struct Partition<'c> {
-    case: &'c Case,
-    later: Side,
+struct PartitionedHubs<'c> {
+    case: &'c MergeCase,
+    later: PartitionSide,
     left: Replica<MemoryStore>,
     right: Replica<MemoryStore>,
     third: Replica<MemoryStore>,
 }
 
-impl<'c> Partition<'c> {
-    fn play(case: &'c Case, later: Side) -> Self {
+impl<'c> PartitionedHubs<'c> {
+    fn play(case: &'c MergeCase, later: PartitionSide) -> Self {
         let (mut left, mut right, mut third) = fleet();
         if let Some(base) = &case.base {
             put(&mut left, case.kind, "acme", NAME, base.clone());
@@ -144,13 +144,14 @@ impl<'c> Partition<'c> {
             carry(&left, &mut right);
         }
         carry(&left, &mut third);
-        for (side, hub, by, edits) in
-            [(Side::Left, &mut left, "ada", &case.left), (Side::Right, &mut right, "ben", &case.right)]
-        {
+        for (side, hub, by, edits) in [
+            (PartitionSide::Left, &mut left, "ada", &case.left),
+            (PartitionSide::Right, &mut right, "ben", &case.right),
+        ] {
             // Write and revert an unrelated field to advance this hub's Lamport clock.
             for annotations in [json!({"ahead": by}), Value::Null] {
                 if side == later && case.base.is_some() {
-                    let ahead = Edit::Patch(json!({"metadata": {"annotations": annotations}}));
+                    let ahead = UserEdit::Patch(json!({"metadata": {"annotations": annotations}}));
                     edit(hub, case.kind, by, &ahead);
                 }
             }
@@ -168,7 +169,7 @@ impl<'c> Partition<'c> {
     }
 
     /// Asserts the outcome on both hubs, and on a third replica for every order in which their changes can arrive.
-    fn check(self, expected: &Outcome) {
+    fn check(self, expected: &MergeOutcome) {
         let case = self.case;
         let later = self.later;
         let scope = document(case.kind, NAME).scope();
@@ -195,7 +196,7 @@ impl<'c> Partition<'c> {
             .collect();
         let [left, right, last] = self.joined();
         for other in third.iter().chain([&right, &last]) {
-            same(&left, other);
+            assert_converged(&left, other);
         }
         assert_eq!(&outcome(&left, case), expected, "{}, {later:?} later", case.name);
     }
@@ -215,22 +216,22 @@ fn interleavings<'r>(left: &'r [Arc<[u8]>], right: &'r [Arc<[u8]>]) -> Vec<Vec<&
 }
 
 /// Writes and commits one edit as its own event.
-fn edit(hub: &mut Replica<MemoryStore>, kind: Kind, by: &str, made: &Edit) {
+fn edit(hub: &mut Replica<MemoryStore>, kind: Kind, by: &str, made: &UserEdit) {
     let change = match made {
-        Edit::Patch(patch) => ChangeRequest::MergePatch(patch.clone()),
-        Edit::Delete => ChangeRequest::Delete,
-        Edit::Create(resource) => ChangeRequest::Create(resource.clone()),
+        UserEdit::Patch(patch) => ChangeRequest::MergePatch(patch.clone()),
+        UserEdit::Delete => ChangeRequest::Delete,
+        UserEdit::Create(resource) => ChangeRequest::Create(resource.clone()),
     };
-    hub.write(Write::new(document(kind, NAME), change, by, 7)).unwrap();
+    hub.write(DocumentWrite::new(document(kind, NAME), change, by, 7)).unwrap();
     hub.commit().unwrap();
 }
 
 fn acknowledge(hub: &mut Replica<MemoryStore>, name: &Document, paths: Vec<String>) {
-    hub.write(Write::new(name.clone(), ChangeRequest::Acknowledge(paths), "eve", 8)).unwrap();
+    hub.write(DocumentWrite::new(name.clone(), ChangeRequest::Acknowledge(paths), "eve", 8)).unwrap();
     hub.commit().unwrap();
 }
 
-fn conflicts(hub: &Replica<MemoryStore>, kind: Kind) -> Vec<Conflict> {
+fn conflicts(hub: &Replica<MemoryStore>, kind: Kind) -> Vec<RegisterConflict> {
     hub.state(&document(kind, NAME)).unwrap().map(|state| state.conflicts()).unwrap_or_default()
 }
 
@@ -248,11 +249,11 @@ fn shown(hub: &Replica<MemoryStore>, kind: Kind) -> Value {
     shown
 }
 
-fn outcome(hub: &Replica<MemoryStore>, case: &Case) -> Outcome {
+fn outcome(hub: &Replica<MemoryStore>, case: &MergeCase) -> MergeOutcome {
     let rows = conflicts(hub, case.kind);
     let state = hub.state(&document(case.kind, NAME)).unwrap().unwrap();
     let leak = |row: String| -> &'static str { row.leak() };
-    Outcome {
+    MergeOutcome {
         shown: shown(hub, case.kind),
         conflicts: rows.iter().map(|found| leak(row(&state, found))).collect(),
         history_alone: unlisted(hub, case, &state, &rows).into_iter().map(leak).collect(),
@@ -260,7 +261,7 @@ fn outcome(hub: &Replica<MemoryStore>, case: &Case) -> Outcome {
 }
 
 /// Formats a conflict as `path kind: winner by user, over loser by user, …`. Panics if a value has no author or time.
-fn row(state: &DocumentState, conflict: &Conflict) -> String {
+fn row(state: &DocumentState, conflict: &RegisterConflict) -> String {
     let by = |id: &crate::ids::EventId| {
         let origin = state.origin(id).expect("each value of a conflict has an author");
         assert!(origin.time_ms > 0);
@@ -282,12 +283,12 @@ fn row(state: &DocumentState, conflict: &Conflict) -> String {
 /// history.
 fn unlisted(
     hub: &Replica<MemoryStore>,
-    case: &Case,
+    case: &MergeCase,
     state: &DocumentState,
-    rows: &[Conflict],
+    rows: &[RegisterConflict],
 ) -> Vec<String> {
     let history = hub.history(&document(case.kind, NAME)).unwrap();
-    let mut last: BTreeMap<(&str, &str), (&HistoryEntry, &Operation)> = BTreeMap::new();
+    let mut last: BTreeMap<(&str, &str), (&HistoryEntry, &RegisterOperation)> = BTreeMap::new();
     for entry in history.iter().filter(|entry| entry.event.header().by != "tester") {
         assert!(entry.effect.is_effective());
         // A value that its own writer overwrote was not lost to concurrency.
@@ -310,14 +311,14 @@ fn unlisted(
         let is_hidden = row.is_some_and(|row| row.kind != ConflictKind::Concurrent);
         let stands = match operation {
             _ if path == DELETED_PATH => true,
-            Operation::Put { value, .. } => {
+            RegisterOperation::Put { value, .. } => {
                 !is_over && values.first().is_some_and(|winner| winner.value == *value)
             }
             _ => is_over || values.is_empty() || is_hidden,
         };
         if !stands && !is_listed {
             let what = match operation {
-                Operation::Put { value, .. } => format!("{path} = {value} by {by}"),
+                RegisterOperation::Put { value, .. } => format!("{path} = {value} by {by}"),
                 _ => format!("removal of {path} by {by}"),
             };
             unlisted.push(what);

@@ -5,21 +5,21 @@ mod store;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::authority::site_tombstone::{Decommission, boot_in};
+use crate::authority::site_tombstone::{Decommission, epoch_in_era};
 use crate::document::checkpoint::Checkpoint;
-use crate::document::tests::Story;
+use crate::document::tests::HistoryBuilder;
 use crate::event::pack::Pack;
-use crate::event::record::boot_retirement::Closing;
+use crate::event::record::boot_retirement::EpochFence;
 use crate::event::record::fork::Fork;
-use crate::event::record::group::Group;
-use crate::event::record::{GROUP_BYTES_MAX, Record};
+use crate::event::record::group::EventGroup;
+use crate::event::record::{GROUP_BYTES_MAX, LogRecord};
 use crate::event::tests::{put, sample_header};
-use crate::event::version_vector::{Head, Vector};
-use crate::event::{ChainId, Event, Header, Operation};
-use crate::ids::{Boot, EventId};
-use crate::log::Entry;
+use crate::event::version_vector::{ChainHead, VersionVector};
+use crate::event::{ChainId, Event, Header, RegisterOperation};
+use crate::ids::{EventId, WriterEpoch};
+use crate::log::LogEntry;
 use crate::name::{Kind, Scope};
-use crate::replica::integrity::set_hash::HeldHash;
+use crate::replica::integrity::set_hash::EventSetHash;
 use crate::testing::EncodingUse::{Sent, Signed};
 use crate::testing::{EncodingTable, author, boot, fleet, key};
 
@@ -30,14 +30,14 @@ const AUTHOR: u16 = 3;
 #[test]
 fn records_keep_their_encodings() {
     let records = [
-        Record::Group(group(1)),
-        Record::Gap(gap()),
-        Record::Fork(Box::new(Fork::of(&group(1), &group(2), 1).unwrap())),
-        Record::Closing(Box::new(Closing::sign(&key(AUTHOR), fleet(), site(), 20, vector()))),
+        LogRecord::Group(group(1)),
+        LogRecord::Gap(gap()),
+        LogRecord::Fork(Box::new(Fork::of(&group(1), &group(2), 1).unwrap())),
+        LogRecord::Closing(Box::new(EpochFence::sign(&key(AUTHOR), fleet(), site(), 20, vector()))),
     ];
     let rows: Vec<(&str, Vec<u8>)> = records.iter().map(|record| (name(record), record.encode())).collect();
     for code in 0..=u8::MAX {
-        let is_known = Record::decode(fleet(), &[code]).unwrap_err().what != "record type";
+        let is_known = LogRecord::decode(fleet(), &[code]).unwrap_err().what != "record type";
         let has_row = rows.iter().any(|(_, bytes)| bytes[0] == code);
         assert_eq!(is_known, has_row, "a row for records of type {code}");
     }
@@ -57,38 +57,39 @@ fn extensions_keep_their_encodings() {
 /// Replicas compare these hashes, and records hold the numbers of kinds.
 #[test]
 fn ids_keep_their_values() {
-    let mut held = HeldHash::default();
+    let mut held = EventSetHash::default();
     held.add(&EventId([1; 32]));
     let kinds = (0..=u8::MAX).filter_map(|code| Some(format!("{code} {}", Kind::from_code(code)?.name())));
-    let places = [Record::Gap(gap()), Record::Fork(Box::new(Fork::of(&group(1), &group(2), 1).unwrap()))];
+    let places =
+        [LogRecord::Gap(gap()), LogRecord::Fork(Box::new(Fork::of(&group(1), &group(2), 1).unwrap()))];
     TABLE.check([
         ("id/event", Signed, events(1)[1].id().0.to_vec()),
         ("id/fork", Signed, places[1].last().id.0.to_vec()),
         ("id/version vector", Signed, vector().digest().0.to_vec()),
         ("id/set of events", Signed, held.digest().0.to_vec()),
-        ("id/boot of a site", Signed, Boot::of_site(20, [1; 8]).0.to_vec()),
-        ("id/boot of a later era", Signed, boot_in(&site(), 2, &boot(7)).0.to_vec()),
+        ("id/boot of a site", Signed, WriterEpoch::of_site(20, [1; 8]).0.to_vec()),
+        ("id/boot of a later era", Signed, epoch_in_era(&site(), 2, &boot(7)).0.to_vec()),
         ("id/kinds", Signed, kinds.collect::<Vec<_>>().join(", ").into_bytes()),
     ]);
 }
 
 #[test]
 fn packs_keep_their_encoding() {
-    let entries = [Record::Group(group(1)), Record::Gap(gap())].map(|record| {
+    let entries = [LogRecord::Group(group(1)), LogRecord::Gap(gap())].map(|record| {
         let places = record.last().seq - record.first_seq() + 1;
-        Entry::new(1, places, record.encode().into()).unwrap()
+        LogEntry::new(1, places, record.encode().into()).unwrap()
     });
     let scope = Scope::profiles("acme");
     let pack = Pack::of(entries.iter().map(|entry| (&scope, entry)));
     TABLE.check([("pack/plain", Sent, pack.plain), ("pack/noise", Sent, pack.noise)]);
 }
 
-fn name(record: &Record) -> &'static str {
+fn name(record: &LogRecord) -> &'static str {
     match record {
-        Record::Group(_) => "record/group",
-        Record::Gap(_) => "record/gap",
-        Record::Fork(_) => "record/fork",
-        Record::Closing(_) => "record/boot retirement",
+        LogRecord::Group(_) => "record/group",
+        LogRecord::Gap(_) => "record/gap",
+        LogRecord::Fork(_) => "record/fork",
+        LogRecord::Closing(_) => "record/boot retirement",
     }
 }
 
@@ -105,9 +106,12 @@ fn events(value: u8) -> [Arc<Event>; 2] {
         extensions: BTreeMap::from([(77, vec![1, 2])]),
         ..sample_header()
     };
-    let unknown = Operation::Unknown { code: 77, path: "/x".into(), argument: vec![1, 2].into() };
-    let operations =
-        vec![put("/spec/a", &value.to_string()), Operation::Delete { path: "/spec/b".into() }, unknown];
+    let unknown = RegisterOperation::Unknown { code: 77, path: "/x".into(), argument: vec![1, 2].into() };
+    let operations = vec![
+        put("/spec/a", &value.to_string()),
+        RegisterOperation::Delete { path: "/spec/b".into() },
+        unknown,
+    ];
     let first = Event::new(first, operations);
     let second = Header {
         fleet: fleet(),
@@ -122,20 +126,20 @@ fn events(value: u8) -> [Arc<Event>; 2] {
     [Arc::new(first), Arc::new(Event::new(second, vec![put("/spec/c", "true")]))]
 }
 
-fn group(value: u8) -> Group {
-    Group::sign(&key(AUTHOR), events(value).into())
+fn group(value: u8) -> EventGroup {
+    EventGroup::sign(&key(AUTHOR), events(value).into())
 }
 
 fn gap() -> crate::event::record::gap::Gap {
     match group(1).retain(|_| false) {
-        Record::Gap(gap) => gap,
+        LogRecord::Gap(gap) => gap,
         record => panic!("{record:?}"),
     }
 }
 
-fn vector() -> Vector {
-    let chain = ChainId { author: author(AUTHOR), boot: Boot::of_site(20, [1; 8]) };
-    [(chain, Head { seq: 300, id: EventId([5; 32]) })].into_iter().collect()
+fn vector() -> VersionVector {
+    let chain = ChainId { author: author(AUTHOR), boot: WriterEpoch::of_site(20, [1; 8]) };
+    [(chain, ChainHead { seq: 300, id: EventId([5; 32]) })].into_iter().collect()
 }
 
 fn site() -> Scope {
@@ -143,10 +147,14 @@ fn site() -> Scope {
 }
 
 /// Returns the history of a document with a conflict and a removed value.
-fn story() -> Story {
-    let mut story = Story::default();
+fn story() -> HistoryBuilder {
+    let mut story = HistoryBuilder::default();
     let base = story.write("site", &[], vec![put("/spec/a", "1"), put("/spec/b", "true")]);
-    story.write("site", &[base], vec![put("/spec/a", "2"), Operation::Delete { path: "/spec/b".into() }]);
+    story.write(
+        "site",
+        &[base],
+        vec![put("/spec/a", "2"), RegisterOperation::Delete { path: "/spec/b".into() }],
+    );
     story.write("other", &[base], vec![put("/spec/a", "3")]);
     story
 }

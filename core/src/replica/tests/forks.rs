@@ -1,6 +1,6 @@
 //! Forks: two events signed for one sequence number, by clones of a node that share a writer epoch or by a forger.
 
-use crate::event::record::Record;
+use crate::event::record::LogRecord;
 use std::sync::Arc;
 
 use proptest::prelude::*;
@@ -9,7 +9,7 @@ use super::*;
 use crate::document::Effect;
 use crate::event::ChainId;
 use crate::event::record::fork::Fork;
-use crate::event::version_vector::Head;
+use crate::event::version_vector::ChainHead;
 use crate::ids::EventId;
 
 /// Returns clones of hub B that continue in its writer epoch.
@@ -34,7 +34,7 @@ fn get(node: &Replica<MemoryStore>, field: &str) -> Value {
 }
 
 /// Returns two hubs that share a profile to which hub B has written once.
-fn begun() -> (Replica<MemoryStore>, Replica<MemoryStore>) {
+fn hubs_with_profile() -> (Replica<MemoryStore>, Replica<MemoryStore>) {
     let (mut a, mut b, _) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
     a.commit().unwrap();
@@ -57,22 +57,22 @@ fn last_of_b(node: &Replica<MemoryStore>) -> Arc<[u8]> {
     entries.iter().rfind(|entry| entry.chain == chain()).unwrap().bytes.clone()
 }
 
-fn group(bytes: &[u8]) -> crate::event::record::group::Group {
-    match Record::decode(crate::testing::fleet(), bytes).unwrap() {
-        Record::Group(group) => group,
+fn group(bytes: &[u8]) -> crate::event::record::group::EventGroup {
+    match LogRecord::decode(crate::testing::fleet(), bytes).unwrap() {
+        LogRecord::Group(group) => group,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn a_lie_about_a_head_has_a_chain_sent_again_a_few_times_and_no_more() {
-    let (mut a, mut b) = begun();
+fn false_head_causes_a_bounded_number_of_chain_resends() {
+    let (mut a, mut b) = hubs_with_profile();
     (0..40).for_each(|value| set(&mut b, "x", value));
     carry(&b, &mut a);
-    let lie: Vector = a
+    let lie: VersionVector = a
         .vector(&profiles())
         .iter()
-        .map(|(chain, head)| (chain, Head { id: EventId([7; 32]), ..head }))
+        .map(|(chain, head)| (chain, ChainHead { id: EventId([7; 32]), ..head }))
         .collect();
     assert!(a.parts_from(&profiles(), &lie).unwrap());
     assert_eq!(a.asking(&profiles()).seq(&chain()), 0, "a peer with the chain is to show it");
@@ -92,10 +92,10 @@ fn a_lie_about_a_head_has_a_chain_sent_again_a_few_times_and_no_more() {
 }
 
 #[test]
-fn events_before_a_fork_stand_in_any_order_of_meeting() {
+fn events_before_a_fork_stay_valid_in_any_sync_order() {
     // Equal lengths, a longer one on either side, and one that is far ahead.
     for (ours, theirs) in [(1, 1), (3, 1), (1, 3), (5, 200)] {
-        let (mut a, b) = begun();
+        let (mut a, b) = hubs_with_profile();
         let mut c = open(MemoryStore::new(), 7, 7);
         carry(&a, &mut c);
         let [mut one, mut other] = copies(&b);
@@ -105,22 +105,22 @@ fn events_before_a_fork_stand_in_any_order_of_meeting() {
         carry(&other, &mut c);
         assert_eq!((get(&a, "one"), get(&c, "other")), (json!(ours - 1), json!(theirs - 1)));
         exchange(&mut a, &mut c);
-        same(&a, &c);
+        assert_converged(&a, &c);
         for node in [&a, &c] {
             assert_eq!((get(node, "one"), get(node, "other")), (Value::Null, Value::Null));
             assert_eq!(get(node, "before"), json!(1), "events before the fork stand");
             assert_eq!(node.authority().fork(&profiles(), &chain()), Some(2));
             let history = node.history(&document(Kind::Profile, "store-base")).unwrap();
             assert!(history.iter().any(|row| row.effect == Effect::Forked), "the operator sees who did it");
-            same(node, &open(node.store().fork(), 7, 8));
+            assert_converged(node, &open(node.store().fork(), 7, 8));
         }
-        assert_eq!(carry(&a, &mut c), Merged::default(), "nothing more has to be said");
+        assert_eq!(carry(&a, &mut c), ReplicaMergeOutcome::default(), "nothing more has to be said");
     }
 }
 
 #[test]
-fn honest_events_on_a_branch_count_also_where_the_fork_was_known_first() {
-    let (mut a, b) = begun();
+fn honest_events_on_a_branch_stay_valid_if_the_fork_was_known_first() {
+    let (mut a, b) = hubs_with_profile();
     let [mut one, mut other] = copies(&b);
     set(&mut one, "one", 1);
     set(&mut one, "one", 2);
@@ -131,10 +131,10 @@ fn honest_events_on_a_branch_count_also_where_the_fork_was_known_first() {
     let mut c = open(MemoryStore::new(), 7, 7);
     carry(&other, &mut c);
     let fork = Fork::of(&group(&last_of_b(&other)), &group(&first_of_branch(&one)), 2).unwrap();
-    assert_eq!(c.merge(&[Record::Fork(Box::new(fork)).encode()]).unwrap().forks.len(), 1);
+    assert_eq!(c.merge(&[LogRecord::Fork(Box::new(fork)).encode()]).unwrap().forks.len(), 1);
     c.commit().unwrap();
     exchange(&mut a, &mut c);
-    same(&a, &c);
+    assert_converged(&a, &c);
     let mut late = open(MemoryStore::new(), 8, 8);
     carry(&c, &mut late);
     for node in [&a, &c, &late] {
@@ -142,9 +142,9 @@ fn honest_events_on_a_branch_count_also_where_the_fork_was_known_first() {
         assert_eq!(get(node, "before"), Value::Null, "the removal had seen it through the branch");
         assert_eq!((get(node, "one"), get(node, "other")), (Value::Null, Value::Null));
         assert!(node.conflicted().is_empty());
-        same(&a, node);
+        assert_converged(&a, node);
     }
-    same(&c, &open(c.store().fork(), 7, 9));
+    assert_converged(&c, &open(c.store().fork(), 7, 9));
 }
 
 fn first_of_branch(node: &Replica<MemoryStore>) -> Arc<[u8]> {
@@ -154,7 +154,7 @@ fn first_of_branch(node: &Replica<MemoryStore>) -> Arc<[u8]> {
 
 #[test]
 fn one_proof_covers_a_hundred_branches() {
-    let (mut a, b) = begun();
+    let (mut a, b) = hubs_with_profile();
     for number in 0..100 {
         let [mut branch] = copies(&b);
         set(&mut branch, "ground", number);
@@ -167,12 +167,12 @@ fn one_proof_covers_a_hundred_branches() {
     assert_eq!(get(&a, "ground"), Value::Null);
     let mut c = open(MemoryStore::new(), 7, 7);
     carry(&a, &mut c);
-    same(&a, &c);
+    assert_converged(&a, &c);
 }
 
 #[test]
-fn an_earlier_fork_takes_the_place_of_a_later_one() {
-    let (mut a, b) = begun();
+fn earlier_fork_replaces_a_later_one() {
+    let (mut a, b) = hubs_with_profile();
     let [mut trunk, mut early] = copies(&b);
     set(&mut early, "early", 1);
     (0..4).for_each(|value| set(&mut trunk, "trunk", value));
@@ -192,13 +192,13 @@ fn an_earlier_fork_takes_the_place_of_a_later_one() {
     for node in [&a, &c, &d] {
         assert_eq!(node.authority().fork(&profiles(), &chain()), Some(2));
         assert_eq!(get(node, "trunk"), Value::Null);
-        same(&a, node);
+        assert_converged(&a, node);
     }
 }
 
 #[test]
-fn a_node_that_learns_of_its_copy_writes_nothing_until_its_restart() {
-    let (mut a, b) = begun();
+fn node_that_detects_its_clone_refuses_writes_until_restart() {
+    let (mut a, b) = hubs_with_profile();
     let [mut one, mut other] = copies(&b);
     set(&mut one, "one", 1);
     set(&mut other, "other", 1);
@@ -206,18 +206,18 @@ fn a_node_that_learns_of_its_copy_writes_nothing_until_its_restart() {
     carry(&other, &mut a);
     carry(&a, &mut one);
     let change = ChangeRequest::MergePatch(json!({"spec": {"priority": 7}}));
-    let write = Write::new(document(Kind::Profile, "store-base"), change, "ann", 1);
+    let write = DocumentWrite::new(document(Kind::Profile, "store-base"), change, "ann", 1);
     assert!(matches!(one.write(write), Err(WriteError::Forked)));
     let mut again = open(one.store().fork(), HUB_B, 99);
     set(&mut again, "again", 1);
     exchange(&mut again, &mut a);
     assert_eq!(get(&a, "again"), json!(1));
-    same(&a, &again);
+    assert_converged(&a, &again);
 }
 
 #[test]
-fn a_false_proof_is_worthless_and_its_sender_is_at_fault() {
-    let (mut a, b) = begun();
+fn invalid_fork_proof_is_a_protocol_violation() {
+    let (mut a, b) = hubs_with_profile();
     let [mut one, mut other, mut later] = copies(&b);
     set(&mut one, "one", 1);
     set(&mut other, "other", 1);
@@ -228,7 +228,7 @@ fn a_false_proof_is_worthless_and_its_sender_is_at_fault() {
     assert_eq!(Fork::of(&one, &other, 3), None, "nor is a place without an event");
     let fork = Fork::of(&one, &other, 2).unwrap();
     assert_eq!(fork, Fork::of(&other, &one, 2).unwrap(), "the proof is the same whichever came first");
-    let good = Record::Fork(Box::new(fork)).encode();
+    let good = LogRecord::Fork(Box::new(fork)).encode();
     for at in 0..good.len() {
         for bit in [0x01, 0x80] {
             let mut bad = good.clone();
@@ -271,7 +271,7 @@ fn an_enrolment_beyond_a_fork_is_void() {
     assert!(a.get(&machine).unwrap().is_none());
     let reopened = open(a.store().fork(), HUB_A, 9);
     assert!(reopened.get(&machine).unwrap().is_none());
-    same(&a, &reopened);
+    assert_converged(&a, &reopened);
 
     // A replica that learnt of the fork first also stores that node's events, and therefore its invalidated enrolment.
     let mut late = open(MemoryStore::new(), 4, 4);
@@ -280,8 +280,8 @@ fn an_enrolment_beyond_a_fork_is_void() {
     carry(&one, &mut late);
     assert_eq!(late.authority().forks().count(), 1);
     assert_eq!(carry(&a, &mut late).wanted, []);
-    same(&a, &late);
-    same(&a, &open(late.store().fork(), 4, 5));
+    assert_converged(&a, &late);
+    assert_converged(&a, &open(late.store().fork(), 4, 5));
 }
 
 fn set_up_site(hub: &mut Replica<MemoryStore>) {
@@ -290,7 +290,7 @@ fn set_up_site(hub: &mut Replica<MemoryStore>) {
 }
 
 #[derive(Debug, Clone)]
-enum Act {
+enum ForkAction {
     Copy { who: usize, value: u8 },
     Honest { who: usize, value: u8 },
     Remove { who: usize },
@@ -298,13 +298,13 @@ enum Act {
     Reopen { who: usize },
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn act() -> impl Strategy<Value = ForkAction> {
     prop_oneof![
-        4 => (0..3usize, any::<u8>()).prop_map(|(who, value)| Act::Copy { who, value }),
-        3 => (3..5usize, any::<u8>()).prop_map(|(who, value)| Act::Honest { who, value }),
-        1 => (3..5usize).prop_map(|who| Act::Remove { who }),
-        5 => (0..5usize, 0..5usize).prop_map(|(from, to)| Act::Carry { from, to }),
-        1 => (3..5usize).prop_map(|who| Act::Reopen { who }),
+        4 => (0..3usize, any::<u8>()).prop_map(|(who, value)| ForkAction::Copy { who, value }),
+        3 => (3..5usize, any::<u8>()).prop_map(|(who, value)| ForkAction::Honest { who, value }),
+        1 => (3..5usize).prop_map(|who| ForkAction::Remove { who }),
+        5 => (0..5usize, 0..5usize).prop_map(|(from, to)| ForkAction::Carry { from, to }),
+        1 => (3..5usize).prop_map(|who| ForkAction::Reopen { who }),
     ]
 }
 
@@ -314,7 +314,7 @@ proptest! {
     /// Three clones write in one writer epoch, two honest hubs write on top of what they received, and all sync in any
     /// order.
     #[test]
-    fn replicas_that_meet_are_the_same_whatever_branches_each_has_met(
+    fn replicas_converge_whichever_branches_each_received(
         acts in prop::collection::vec(act(), 1..40),
     ) {
         let authority = enrolled(&[("hub-a", HUB_A), ("hub-b", HUB_B), ("hub-c", 4)], &[]);
@@ -330,24 +330,24 @@ proptest! {
         }
         for act in &acts {
             match *act {
-                Act::Copy { who, value } => {
+                ForkAction::Copy { who, value } => {
                     let change = json!({"spec": {"values": {format!("c{}", value % 3): value}}});
                     let write = ChangeRequest::MergePatch(change);
-                    let write = Write::new(document(Kind::Profile, "store-base"), write, "ann", 1);
+                    let write = DocumentWrite::new(document(Kind::Profile, "store-base"), write, "ann", 1);
                     let outcome = nodes[who].write(write);
                     prop_assert!(matches!(outcome, Ok(_) | Err(WriteError::Forked | WriteError::NotFound(_))));
                     nodes[who].commit().unwrap();
                 }
-                Act::Honest { who, value } => set(&mut nodes[who], &format!("h{}", value % 3), u64::from(value)),
-                Act::Remove { who } => {
+                ForkAction::Honest { who, value } => set(&mut nodes[who], &format!("h{}", value % 3), u64::from(value)),
+                ForkAction::Remove { who } => {
                     patch(&mut nodes[who], "store-base", json!({"spec": {"values": {"c0": null, "h0": null}}}));
                 }
-                Act::Carry { from, to } => {
+                ForkAction::Carry { from, to } => {
                     if let Ok([from, to]) = nodes.get_disjoint_mut([from, to]) {
                         carry(from, to);
                     }
                 }
-                Act::Reopen { who } => {
+                ForkAction::Reopen { who } => {
                     let key = if who == 3 { HUB_A } else { 4 };
                     nodes[who] = open(nodes[who].store().fork(), key, 500 + who as u64);
                 }
@@ -361,10 +361,10 @@ proptest! {
             }
         }
         for node in &nodes[1..] {
-            same(&nodes[0], node);
+            assert_converged(&nodes[0], node);
         }
         let mut late = open(MemoryStore::new(), 9, 9);
         carry(&nodes[0], &mut late);
-        same(&nodes[0], &late);
+        assert_converged(&nodes[0], &late);
     }
 }

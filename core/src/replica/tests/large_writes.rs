@@ -21,8 +21,8 @@ fn of_values(values: Value) -> Value {
 }
 
 fn write(node: &mut Replica, change: ChangeRequest) -> EventId {
-    let write =
-        Write::new(document(Kind::Profile, "large"), change, "ann", 7_000).because("the whole catalogue");
+    let write = DocumentWrite::new(document(Kind::Profile, "large"), change, "ann", 7_000)
+        .because("the whole catalogue");
     let event = node.write(write).unwrap().event.unwrap();
     node.commit().unwrap();
     event
@@ -33,7 +33,7 @@ fn values(node: &Replica) -> Value {
 }
 
 #[test]
-fn every_way_to_write_takes_a_document_of_the_documented_size() {
+fn every_change_request_accepts_a_document_of_the_documented_size() {
     let (mut a, mut b, mut edge) = fleet();
     let name = document(Kind::Profile, "large");
     let planned = |node: &Replica, resource: Value| {
@@ -65,8 +65,8 @@ fn every_way_to_write_takes_a_document_of_the_documented_size() {
         let first = &changes[0].event;
         assert_eq!((first.header().by.as_str(), first.operations().len()), ("ann", 25 + 2));
     }
-    same(&a, &edge);
-    same(&a, &open(a.store().fork(), HUB_A, 77));
+    assert_converged(&a, &edge);
+    assert_converged(&a, &open(a.store().fork(), HUB_A, 77));
 }
 
 #[test]
@@ -85,16 +85,16 @@ fn a_write_may_change_more_values_than_one_event_holds() {
     carry(&b, &mut a);
     assert!(a.get(&document(Kind::Profile, "large")).unwrap().is_none());
     assert!(a.conflicted().is_empty());
-    same(&a, &b);
+    assert_converged(&a, &b);
 }
 
 #[test]
-fn what_is_too_large_is_refused_by_its_limit_and_stages_nothing() {
+fn oversized_write_is_rejected_and_stages_nothing() {
     let (mut a, _, mut edge) = fleet();
     write(&mut a, ChangeRequest::Create(large(200, "old")));
     let position = a.position();
     let mut refused = |change: ChangeRequest| {
-        let write = Write::new(document(Kind::Profile, "large"), change, "ann", 1);
+        let write = DocumentWrite::new(document(Kind::Profile, "large"), change, "ann", 1);
         let error = a.write(write).unwrap_err().to_string();
         assert_eq!(a.commit().unwrap().position, position, "{error}");
         error
@@ -113,14 +113,14 @@ fn what_is_too_large_is_refused_by_its_limit_and_stages_nothing() {
         (0..3_000).map(|number| (format!("label-{number}"), json!("x".repeat(20)))).collect();
     let resource = json!({"spec": {"labels": labels}});
     let machine = document(Kind::Machine, "store-17.m1");
-    let error = edge.write(Write::new(machine, ChangeRequest::Put(resource), "node", 1)).unwrap_err();
+    let error = edge.write(DocumentWrite::new(machine, ChangeRequest::Put(resource), "node", 1)).unwrap_err();
     assert!(matches!(error, WriteError::TooLarge { limit: EVENT_BYTES_MAX, .. }), "{error}");
 }
 
 #[test]
 fn a_crash_while_large_writes_are_stored_leaves_each_whole_or_absent() {
     let (hub, ..) = fleet();
-    let faults = Faults { flush: Some(3), ..Faults::default() };
+    let faults = ScriptedFailures { flush: Some(3), ..ScriptedFailures::default() };
     let store = RecordingStore::with_faults(MemoryStore::new(), OperationLog::default(), faults);
     let mut torn = open(store, HUB_A, 100);
     carry_committed(&hub, &mut torn);
@@ -131,7 +131,7 @@ fn a_crash_while_large_writes_are_stored_leaves_each_whole_or_absent() {
     }
     assert!(torn.commit().is_err(), "the third flush fails");
     let nothing = RecordingStore::new(MemoryStore::new(), OperationLog::default());
-    let disk = std::mem::replace(torn.documents.held.log.store_mut(), nothing).into_inner();
+    let disk = std::mem::replace(torn.documents.storage.log.store_mut(), nothing).into_inner();
     let mut found = BTreeSet::new();
     for batches in 0..=disk.unflushed() {
         let reopened = open(disk.fork_keeping(batches), HUB_A, 101);
@@ -158,7 +158,7 @@ fn concurrent_large_writes_merge_by_field_and_conflicts_name_the_writes() {
         [write(&mut a, ChangeRequest::MergePatch(of_a)), write(&mut b, ChangeRequest::MergePatch(of_b))];
     carry(&a, &mut b);
     carry(&b, &mut a);
-    same(&a, &b);
+    assert_converged(&a, &b);
     assert_eq!((&values(&a)["only-a"], &values(&a)["only-b"]), (&json!(1), &json!(2)));
     let state = a.attributed_state(&document(Kind::Profile, "large")).unwrap().unwrap();
     let conflicts = state.conflicts();
@@ -174,7 +174,7 @@ fn concurrent_large_writes_merge_by_field_and_conflicts_name_the_writes() {
 }
 
 #[test]
-fn watches_pages_and_the_past_show_one_change() {
+fn watches_pages_and_past_reads_show_a_large_write_as_one_change() {
     let (mut a, mut b, _) = fleet();
     let name = document(Kind::Profile, "large");
     let before = [a.position(), b.position()];
@@ -205,7 +205,8 @@ fn watches_pages_and_the_past_show_one_change() {
     }
 
     let change = ChangeRequest::MergePatch(large(100, "second"));
-    let second = a.write(Write::new(name.clone(), change, "mia", 1_800_000_000_000)).unwrap().event.unwrap();
+    let second =
+        a.write(DocumentWrite::new(name.clone(), change, "mia", 1_800_000_000_000)).unwrap().event.unwrap();
     a.commit().unwrap();
     let history = a.history(&name).unwrap();
     let text = |state: &crate::document::DocumentState| {
@@ -223,10 +224,10 @@ fn watches_pages_and_the_past_show_one_change() {
 }
 
 #[test]
-fn writes_that_are_made_together_are_one_record() {
+fn write_together_produces_one_record() {
     let (mut a, mut b, _) = fleet();
     let write = |name: &str, resource: Value| {
-        Write::new(document(Kind::Profile, name), ChangeRequest::Create(resource), "ann", 1)
+        DocumentWrite::new(document(Kind::Profile, name), ChangeRequest::Create(resource), "ann", 1)
     };
     // Previously staged writes get their own group.
     put(&mut a, Kind::Profile, "acme", "before", profile());

@@ -1,15 +1,15 @@
 //! Events that no honest client creates, or that arrive in an order in which no honest peer sends them.
 
-use crate::event::record::Record;
+use crate::event::record::LogRecord;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::*;
-use crate::event::record::group::Group;
+use crate::event::record::group::EventGroup;
 use crate::event::{ChainId, Event, Header};
 
 #[test]
-fn events_that_build_on_a_refused_group_are_not_taken() {
+fn events_that_depend_on_a_rejected_group_are_not_accepted() {
     let authority = enrolled(&[("hub-a", 1), ("hub-b", 2), ("hub-c", 4), ("hub-d", 5)], &[]);
     let mut hubs = [1, 2, 4, 5].map(|number| open(MemoryStore::new(), number, u64::from(number)));
     for hub in &mut hubs {
@@ -28,7 +28,7 @@ fn events_that_build_on_a_refused_group_are_not_taken() {
     // One group: its first event is acceptable, but its second depends on an event of B.
     for name in ["p", "x"] {
         let change = ChangeRequest::MergePatch(json!({"spec": {"priority": 5}}));
-        a.write(Write::new(document(Kind::Profile, name), change, "ann", 1)).unwrap();
+        a.write(DocumentWrite::new(document(Kind::Profile, name), change, "ann", 1)).unwrap();
     }
     a.commit().unwrap();
     carry(&a, &mut c);
@@ -41,13 +41,13 @@ fn events_that_build_on_a_refused_group_are_not_taken() {
     assert_eq!(merged.wanted.len(), 2);
     assert_eq!(d.merge(&[&of(2).bytes, &of(1).bytes, &of(4).bytes]).unwrap().accepted, 4);
     d.commit().unwrap();
-    same(&c, &d);
+    assert_converged(&c, &d);
 }
 
 /// Unauthorised writes on the same parent each become a head, and an event may list at most 256 dependencies. The next
 /// honest write must still be decodable.
 #[test]
-fn more_foreign_heads_than_an_event_can_name_do_not_stop_a_document() {
+fn document_stays_writable_with_more_heads_than_the_dependency_limit() {
     let (mut a, mut b, mut edge) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
     a.commit().unwrap();
@@ -56,7 +56,7 @@ fn more_foreign_heads_than_an_event_can_name_do_not_stop_a_document() {
         carry(&a, &mut rogue);
         rogue
             .documents
-            .held
+            .storage
             .authority
             .enrol(author(EDGE), crate::authority::Enrolment::Hub { name: "hub-a".into() });
         patch(&mut rogue, "store-base", json!({"spec": {"values": {"pos": {"replicas": 99}}}}));
@@ -76,15 +76,15 @@ fn more_foreign_heads_than_an_event_can_name_do_not_stop_a_document() {
     let merged = carry(&a, &mut b);
     assert_eq!((merged.refused.len(), merged.wanted.len()), (0, 0));
     carry(&a, &mut edge);
-    same(&a, &b);
-    same(&a, &edge);
+    assert_converged(&a, &b);
+    assert_converged(&a, &edge);
     let reopened = open(a.store().fork(), HUB_A, 7);
-    same(&a, &reopened);
+    assert_converged(&a, &reopened);
 }
 
 /// A hub that runs a newer version writes a field that this one does not know.
 #[test]
-fn fields_of_a_newer_version_are_passed_on_and_kept_but_not_written_here() {
+fn unknown_fields_are_replicated_and_preserved_but_not_writable() {
     let (mut a, mut b, mut edge) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
     a.commit().unwrap();
@@ -106,11 +106,13 @@ fn fields_of_a_newer_version_are_passed_on_and_kept_but_not_written_here() {
         reason: String::new(),
         extensions: BTreeMap::new(),
     };
-    let put =
-        |path: &str, value: &str| crate::event::Operation::Put { path: path.into(), value: value.into() };
+    let put = |path: &str, value: &str| crate::event::RegisterOperation::Put {
+        path: path.into(),
+        value: value.into(),
+    };
     let operations = vec![put("/spec/cohort/size", "12"), put("/spec/priority", "200")];
-    let group = Group::sign(&crate::testing::key(HUB_B), vec![Arc::new(Event::new(newer, operations))]);
-    let record = Record::Group(group).encode();
+    let group = EventGroup::sign(&crate::testing::key(HUB_B), vec![Arc::new(Event::new(newer, operations))]);
+    let record = LogRecord::Group(group).encode();
     a.merge(&[&record]).unwrap();
     a.commit().unwrap();
     carry(&a, &mut b);
@@ -119,11 +121,12 @@ fn fields_of_a_newer_version_are_passed_on_and_kept_but_not_written_here() {
         assert_eq!(value(node, "store-base", "/spec/cohort"), json!({"size": 12}));
         assert_eq!(value(node, "store-base", "/spec/priority"), json!(200));
     }
-    same(&a, &edge);
+    assert_converged(&a, &edge);
     let entries = edge.log(&profile.scope(), 0, usize::MAX).unwrap().entries;
     assert!(entries.iter().any(|entry| entry.bytes[..] == record[..]), "it is passed on byte by byte");
 
-    let change = |patch: Value| Write::new(profile.clone(), ChangeRequest::MergePatch(patch), "ann", 3);
+    let change =
+        |patch: Value| DocumentWrite::new(profile.clone(), ChangeRequest::MergePatch(patch), "ann", 3);
     for (patch, field) in [
         (json!({"spec": {"cohort": {"size": 13}}}), "spec.cohort"),
         (json!({"spec": {"cohort": 1}}), "spec.cohort"),
@@ -138,7 +141,7 @@ fn fields_of_a_newer_version_are_passed_on_and_kept_but_not_written_here() {
     a.write(change(json!({"spec": {"priority": 300}}))).unwrap();
     let mut whole = (*a.get(&profile).unwrap().unwrap().resource).clone();
     whole["spec"]["priority"] = json!(400);
-    a.write(Write::new(profile.clone(), ChangeRequest::Replace(whole), "ann", 3)).unwrap();
+    a.write(DocumentWrite::new(profile.clone(), ChangeRequest::Replace(whole), "ann", 3)).unwrap();
     a.commit().unwrap();
     carry(&a, &mut b);
     assert_eq!(value(&b, "store-base", "/spec/cohort"), json!({"size": 12}));
@@ -147,11 +150,11 @@ fn fields_of_a_newer_version_are_passed_on_and_kept_but_not_written_here() {
     a.commit().unwrap();
     carry(&a, &mut b);
     assert_eq!(value(&b, "store-base", "/spec/cohort"), Value::Null);
-    same(&a, &b);
+    assert_converged(&a, &b);
 }
 
 #[test]
-fn an_event_is_not_earlier_than_anything_that_it_has_seen() {
+fn event_time_is_never_earlier_than_its_dependencies() {
     const START_MS: u64 = 1_800_000_000_000;
     let (mut a, mut b, _) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
@@ -160,7 +163,7 @@ fn an_event_is_not_earlier_than_anything_that_it_has_seen() {
     let base = document(Kind::Profile, "store-base");
     let set = |node: &mut Replica<MemoryStore>, key: &str, time_ms: u64| {
         let change = ChangeRequest::MergePatch(json!({"spec": {"values": {key: time_ms}}}));
-        node.write(Write::new(base.clone(), change, "ann", time_ms)).unwrap();
+        node.write(DocumentWrite::new(base.clone(), change, "ann", time_ms)).unwrap();
         node.commit().unwrap();
     };
     // A hub with a fast clock wrote once. One with a slow clock wrote twice, and so has the greater stamp.

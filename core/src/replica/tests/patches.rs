@@ -9,7 +9,7 @@ use crate::testing::random::{Random, seeds};
 const STEPS: u64 = 12;
 
 #[test]
-fn a_merge_patch_gives_what_rfc_7396_says_whatever_stood_there() {
+fn merge_patch_matches_rfc_7396_for_any_prior_state() {
     let (first, second, _) = fleet();
     for seed in seeds(250) {
         let mut random = Random::new(seed);
@@ -75,7 +75,7 @@ fn whole(values: Value) -> Value {
 }
 
 fn write(hub: &mut Replica<MemoryStore>, change: ChangeRequest) {
-    hub.write(Write::new(document(Kind::Profile, "base"), change, "mia", 1)).unwrap();
+    hub.write(DocumentWrite::new(document(Kind::Profile, "base"), change, "mia", 1)).unwrap();
     hub.commit().unwrap();
 }
 

@@ -1,7 +1,7 @@
 //! Revocation proofs, for a peer that may receive nothing else.
 
 use super::*;
-use crate::authority::{Standing, proves_revocation};
+use crate::authority::{RevocationCutoffs, proves_revocation};
 use crate::ids::FleetId;
 use crate::testing::{AUTHORITY, fleet as fleet_id};
 
@@ -19,7 +19,7 @@ fn written() -> Replica<MemoryStore> {
 }
 
 /// Revokes a key with one part per scope that it wrote to, all under one signature.
-fn revoke(authority: &mut Replica<MemoryStore>, key: u16, stands: &Standing) {
+fn revoke(authority: &mut Replica<MemoryStore>, key: u16, stands: &RevocationCutoffs) {
     for (list, part) in stands.lists_within(1).iter().zip(1..) {
         let mut spec = json!(list);
         spec["key"] = json!(author(key).to_string());
@@ -29,7 +29,7 @@ fn revoke(authority: &mut Replica<MemoryStore>, key: u16, stands: &Standing) {
 }
 
 #[test]
-fn the_records_of_a_revocation_prove_it_and_say_nothing_else() {
+fn revocation_proof_verifies_and_contains_no_other_events() {
     let mut authority = written();
     let stands = authority.written_by(&author(HUB_A));
     revoke(&mut authority, HUB_A, &stands);
@@ -51,7 +51,7 @@ fn the_records_of_a_revocation_prove_it_and_say_nothing_else() {
 }
 
 #[test]
-fn a_revocation_in_parts_is_proven_by_all_of_them_and_the_shortest_is_chosen() {
+fn proof_contains_all_parts_of_the_shortest_revocation() {
     let mut authority = written();
     let mut stands = authority.written_by(&author(HUB_A));
     stands.let_stand(&Scope::fleet(), crate::testing::boot(1), 7);

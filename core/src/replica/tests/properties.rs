@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::{document, fleet, same};
+use super::{assert_converged, document, fleet};
 use crate::ids::EventId;
 use crate::name::Kind;
 use crate::replica::*;
@@ -18,7 +18,7 @@ use crate::testing::{carry, open, put};
 const KEYS: [u16; 3] = [1, 2, 3];
 
 #[derive(Debug, Clone)]
-enum Step {
+enum ReplicaAction {
     Patch {
         node: usize,
         name: u8,
@@ -64,28 +64,28 @@ enum Step {
     },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ReplicaAction> {
     let node = 0..3usize;
     prop_oneof![
         6 => (0..2usize, 0..3u8, 0..4u8, any::<u8>())
-            .prop_map(|(node, name, field, value)| Step::Patch { node, name, field, value }),
-        2 => (0..2usize, 0..3u8, 0..8u8).prop_map(|(node, name, value)| Step::Large { node, name, value }),
-        1 => (0..2usize, 0..3u8).prop_map(|(node, name)| Step::Delete { node, name }),
-        3 => (2..3usize, 0..2u8, any::<u8>()).prop_map(|(node, name, value)| Step::Machine { node, name, value }),
-        1 => (0..2usize, 0..3u8).prop_map(|(node, name)| Step::Acknowledge { node, name }),
-        1 => (0..2u8).prop_map(|name| Step::Checkpoint { name }),
-        4 => (node.clone(), node.clone()).prop_map(|(from, to)| Step::Carry { from, to }),
-        2 => (node.clone(), node.clone()).prop_map(|(from, to)| Step::Stutter { from, to }),
-        1 => node.clone().prop_map(|node| Step::Settle { node }),
-        1 => node.prop_map(|node| Step::Reopen { node }),
+            .prop_map(|(node, name, field, value)| ReplicaAction::Patch { node, name, field, value }),
+        2 => (0..2usize, 0..3u8, 0..8u8).prop_map(|(node, name, value)| ReplicaAction::Large { node, name, value }),
+        1 => (0..2usize, 0..3u8).prop_map(|(node, name)| ReplicaAction::Delete { node, name }),
+        3 => (2..3usize, 0..2u8, any::<u8>()).prop_map(|(node, name, value)| ReplicaAction::Machine { node, name, value }),
+        1 => (0..2usize, 0..3u8).prop_map(|(node, name)| ReplicaAction::Acknowledge { node, name }),
+        1 => (0..2u8).prop_map(|name| ReplicaAction::Checkpoint { name }),
+        4 => (node.clone(), node.clone()).prop_map(|(from, to)| ReplicaAction::Carry { from, to }),
+        2 => (node.clone(), node.clone()).prop_map(|(from, to)| ReplicaAction::Stutter { from, to }),
+        1 => node.clone().prop_map(|node| ReplicaAction::Settle { node }),
+        1 => node.prop_map(|node| ReplicaAction::Reopen { node }),
     ]
 }
 
-fn take(nodes: &mut [Replica<MemoryStore>; 3], step: &Step, boots: &mut u64) {
+fn perform(nodes: &mut [Replica<MemoryStore>; 3], step: &ReplicaAction, boots: &mut u64) {
     let profile = |name: u8| document(Kind::Profile, &format!("p{name}"));
     let machine = |name: u8| format!("store-17.m{name}");
     match *step {
-        Step::Patch { node, name, field, value } => {
+        ReplicaAction::Patch { node, name, field, value } => {
             let node = &mut nodes[node];
             let document = profile(name);
             let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {}});
@@ -98,44 +98,45 @@ fn take(nodes: &mut [Replica<MemoryStore>; 3], step: &Step, boots: &mut u64) {
                 field => json!({"a": {format!("f{field}"): value}}),
             };
             let patch = ChangeRequest::MergePatch(json!({"spec": {"values": values}}));
-            node.write(Write::new(document, patch, "ann", u64::from(value))).unwrap();
+            node.write(DocumentWrite::new(document, patch, "ann", u64::from(value))).unwrap();
             node.commit().unwrap();
         }
-        Step::Large { node, name, value } => {
+        ReplicaAction::Large { node, name, value } => {
             let long = |number: u8| (format!("part-{number}"), json!(format!("{value}").repeat(25_000)));
             let values: serde_json::Map<String, Value> = (0..3 + value % 4).map(long).collect();
             let resource = json!({"spec": {"priority": 1, "selector": {"matchAll": true}, "values": values}});
-            let write = Write::new(profile(name), ChangeRequest::Put(resource), "ann", u64::from(value));
+            let write =
+                DocumentWrite::new(profile(name), ChangeRequest::Put(resource), "ann", u64::from(value));
             nodes[node].write(write).unwrap();
             nodes[node].commit().unwrap();
         }
-        Step::Delete { node, name } => {
-            let write = Write::new(profile(name), ChangeRequest::Delete, "ann", 1);
+        ReplicaAction::Delete { node, name } => {
+            let write = DocumentWrite::new(profile(name), ChangeRequest::Delete, "ann", 1);
             let outcome = nodes[node].write(write);
             assert!(matches!(outcome, Ok(_) | Err(WriteError::NotFound(_))));
             nodes[node].commit().unwrap();
         }
-        Step::Machine { node, name, value } => {
+        ReplicaAction::Machine { node, name, value } => {
             let spec = json!({"spec": {"labels": {"value": value.to_string()}}});
             put(&mut nodes[node], Kind::Machine, "acme", &machine(name), spec);
             nodes[node].commit().unwrap();
         }
-        Step::Acknowledge { node, name } => {
-            let write = Write::new(profile(name), ChangeRequest::Acknowledge(vec![]), "ann", 1);
+        ReplicaAction::Acknowledge { node, name } => {
+            let write = DocumentWrite::new(profile(name), ChangeRequest::Acknowledge(vec![]), "ann", 1);
             let outcome = nodes[node].write(write);
             assert!(matches!(outcome, Ok(_) | Err(WriteError::NotFound(_))));
             nodes[node].commit().unwrap();
         }
-        Step::Checkpoint { name } => {
+        ReplicaAction::Checkpoint { name } => {
             nodes[2].checkpoint(&document(Kind::Machine, &machine(name)), 1).unwrap();
             nodes[2].commit().unwrap();
         }
-        Step::Carry { from, to } if from != to => {
+        ReplicaAction::Carry { from, to } if from != to => {
             let [from, to] = nodes.get_disjoint_mut([from, to]).unwrap();
             let merged = carry(from, to);
             assert!(merged.wanted.is_empty() && merged.refused.is_empty(), "{merged:?}");
         }
-        Step::Stutter { from, to } if from != to => {
+        ReplicaAction::Stutter { from, to } if from != to => {
             let [from, to] = nodes.get_disjoint_mut([from, to]).unwrap();
             for scope in from.scopes().cloned().collect::<Vec<_>>() {
                 for entry in from.log(&scope, 0, usize::MAX).unwrap().entries {
@@ -144,13 +145,13 @@ fn take(nodes: &mut [Replica<MemoryStore>; 3], step: &Step, boots: &mut u64) {
             }
             to.commit().unwrap();
         }
-        Step::Carry { .. } | Step::Stutter { .. } => {}
-        Step::Settle { node } => nodes[node].compact().unwrap(),
-        Step::Reopen { node } => {
+        ReplicaAction::Carry { .. } | ReplicaAction::Stutter { .. } => {}
+        ReplicaAction::Settle { node } => nodes[node].compact().unwrap(),
+        ReplicaAction::Reopen { node } => {
             *boots += 1;
             let store = nodes[node].store().fork();
             let before = std::mem::replace(&mut nodes[node], open(store, KEYS[node], *boots));
-            same(&before, &nodes[node]);
+            assert_converged(&before, &nodes[node]);
         }
     }
 }
@@ -174,21 +175,21 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(96)))]
 
     #[test]
-    fn whatever_happened_nodes_that_exchanged_everything_are_the_same(
+    fn replicas_converge_after_any_history(
         steps in prop::collection::vec(step(), 1..40),
     ) {
         let (a, b, c) = fleet();
         let mut nodes = [a, b, c];
         let mut boots = 1_000;
         for step in &steps {
-            take(&mut nodes, step, &mut boots);
+            perform(&mut nodes, step, &mut boots);
             check_writes_are_whole(&nodes);
         }
         for (from, to) in [(0, 1), (1, 2), (2, 0), (0, 1), (1, 2)] {
-            take(&mut nodes, &Step::Carry { from, to }, &mut boots);
+            perform(&mut nodes, &ReplicaAction::Carry { from, to }, &mut boots);
         }
-        same(&nodes[0], &nodes[1]);
-        same(&nodes[1], &nodes[2]);
+        assert_converged(&nodes[0], &nodes[1]);
+        assert_converged(&nodes[1], &nodes[2]);
         for node in &mut nodes {
             let labels = LabelSelector::new();
             let before = node.list(Kind::Profile, None, &labels).unwrap();
@@ -197,6 +198,6 @@ proptest! {
             let resources = |views: &[View]| views.iter().map(|view| view.resource.clone()).collect::<Vec<_>>();
             prop_assert_eq!(resources(&before), resources(&after));
         }
-        same(&nodes[0], &nodes[2]);
+        assert_converged(&nodes[0], &nodes[2]);
     }
 }

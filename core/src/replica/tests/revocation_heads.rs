@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::authority::{List, Standing};
+use crate::authority::{RevocationCutoffs, RevocationList};
 use crate::document::Effect;
 use crate::event::{ChainId, Event};
 use crate::testing::{AUTHORITY, boot};
@@ -12,7 +12,7 @@ const HUB_C: u16 = 4;
 const NODE: u16 = 20;
 const FORGED_NODE: u16 = 21;
 
-type Node = Replica<MemoryStore>;
+type RevocationTestReplica = Replica<MemoryStore>;
 
 fn profiles() -> Scope {
     document(Kind::Profile, "store-base").scope()
@@ -22,27 +22,27 @@ fn chain() -> ChainId {
     ChainId { author: author(HUB_B), boot: boot(u64::from(HUB_B)) }
 }
 
-fn set(node: &mut Node, field: &str, value: u64) {
+fn set(node: &mut RevocationTestReplica, field: &str, value: u64) {
     patch(node, "store-base", json!({"spec": {"values": {field: value}}}));
 }
 
-fn get(node: &Node, field: &str) -> Value {
+fn get(node: &RevocationTestReplica, field: &str) -> Value {
     value(node, "store-base", &format!("/spec/values/{field}"))
 }
 
-fn enrol(node: &mut Node, key: u16) {
+fn enrol(node: &mut RevocationTestReplica, key: u16) {
     let spec = json!({"key": author(key).to_string(), "role": "edge", "node": format!("n{key}")});
     put(node, Kind::Member, "acme", &format!("store-17.n{key}"), json!({ "spec": spec }));
     node.commit().unwrap();
 }
 
 /// Returns a clone of hub B that continues in its writer epoch.
-fn copy(b: &Node) -> Node {
+fn copy(b: &RevocationTestReplica) -> RevocationTestReplica {
     open(b.store().fork(), HUB_B, u64::from(HUB_B))
 }
 
 /// Revokes hub B, pinning the heads that this replica stores of its chains.
-fn revoke(authority: &mut Node, name: &str) {
+fn revoke(authority: &mut RevocationTestReplica, name: &str) {
     let key = author(HUB_B);
     for (list, part) in authority.written_by(&key).lists().iter().zip(1..) {
         let mut spec = json!(list);
@@ -54,7 +54,7 @@ fn revoke(authority: &mut Node, name: &str) {
 }
 
 /// Syncs all pairs of replicas for several rounds.
-fn exchange(nodes: &mut [&mut Node]) {
+fn exchange(nodes: &mut [&mut RevocationTestReplica]) {
     let count = nodes.len();
     for _ in 0..5 {
         for (from, to) in (0..count).flat_map(|from| (0..count).map(move |to| (from, to))) {
@@ -66,7 +66,7 @@ fn exchange(nodes: &mut [&mut Node]) {
 }
 
 /// Returns the authority and hub A, with hub B's events in several scopes, and a clone of B taken before most of them.
-fn written(events: u64) -> (Node, Node, Node) {
+fn written(events: u64) -> (RevocationTestReplica, RevocationTestReplica, RevocationTestReplica) {
     let (mut a, mut b, _) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
     a.commit().unwrap();
@@ -81,12 +81,12 @@ fn written(events: u64) -> (Node, Node, Node) {
     (authority, a, forger)
 }
 
-fn forge(forger: &mut Node, events: u64) {
+fn forge(forger: &mut RevocationTestReplica, events: u64) {
     (0..events).for_each(|value| set(forger, "forged", value));
     enrol(forger, FORGED_NODE);
 }
 
-fn assert_stands(node: &Node, honest: u64) {
+fn assert_honest_history_wins(node: &RevocationTestReplica, honest: u64) {
     assert_eq!((get(node, "first"), get(node, "honest")), (json!(1), json!(honest)));
     assert_eq!(get(node, "forged"), Value::Null);
     let authority = node.authority();
@@ -96,7 +96,7 @@ fn assert_stands(node: &Node, honest: u64) {
 }
 
 #[test]
-fn a_second_history_of_a_revoked_key_takes_nothing_back_of_what_stands() {
+fn forged_history_of_a_revoked_key_does_not_undo_valid_events() {
     // The forged history is as long as the real one, shorter, or longer.
     for forged in [3, 1, 9] {
         let (mut authority, mut a, mut forger) = written(3);
@@ -111,22 +111,22 @@ fn a_second_history_of_a_revoked_key_takes_nothing_back_of_what_stands() {
         for node in [&mut authority, &mut a, &mut site] {
             exchange(&mut [node, &mut edge]);
             assert_eq!(node.authority().fork(&profiles(), &chain()), Some(2));
-            assert_stands(node, 2);
+            assert_honest_history_wins(node, 2);
             assert!(!node.is_faulty(&profiles()), "nothing is missing here");
         }
         let mut newcomer = open(MemoryStore::new(), 30, 1);
         carry(&a, &mut newcomer);
-        assert_stands(&newcomer, 2);
+        assert_honest_history_wins(&newcomer, 2);
         exchange(&mut [&mut a, &mut edge, &mut site]);
         for node in [&authority, &site, &newcomer, &edge] {
-            same(&a, node);
+            assert_converged(&a, node);
         }
-        same(&a, &open(a.store().fork(), HUB_A, 77));
+        assert_converged(&a, &open(a.store().fork(), HUB_A, 77));
     }
 }
 
 #[test]
-fn a_replica_that_met_the_forged_history_first_gets_the_named_one() {
+fn replica_that_received_the_forged_history_first_gets_the_pinned_one() {
     for knows_revocation in [false, true] {
         let (mut authority, mut a, mut forger) = written(5);
         forge(&mut forger, 7);
@@ -146,31 +146,31 @@ fn a_replica_that_met_the_forged_history_first_gets_the_named_one() {
         c = open(c.store().fork(), HUB_C, 2);
         assert!(c.is_faulty(&profiles()), "also when it was started again");
         carry(&authority, &mut c);
-        assert_stands(&c, 4);
+        assert_honest_history_wins(&c, 4);
         assert!(!c.is_faulty(&profiles()));
         exchange(&mut [&mut authority, &mut a, &mut c]);
         // A new hub that syncs from this log also receives the forged history first.
         let mut newcomer = open(MemoryStore::new(), 30, 1);
         (0..3).for_each(|_| drop(carry(&c, &mut newcomer)));
         for node in [&a, &c, &newcomer] {
-            assert_stands(node, 4);
-            same(&authority, node);
+            assert_honest_history_wins(node, 4);
+            assert_converged(&authority, node);
         }
-        same(&c, &open(c.store().fork(), HUB_C, 3));
+        assert_converged(&c, &open(c.store().fork(), HUB_C, 3));
         c.compact().unwrap();
         c.scrub_scope(&profiles()).unwrap().unwrap();
-        same(&authority, &c);
+        assert_converged(&authority, &c);
     }
 }
 
 #[test]
 #[ignore = "second tier: large"]
-fn a_branch_that_is_longer_than_memory_keeps_comes_in_several_answers() {
+fn branch_longer_than_the_stray_buffer_arrives_in_several_responses() {
     let (_, _, mut forger) = written(1);
     let mut b = copy(&forger);
     let note = |value: u64| {
         let change = ChangeRequest::MergePatch(json!({"spec": {"values": {"honest": value}}}));
-        Write::new(document(Kind::Profile, &format!("p{}", value % 50)), change, "ann", 1)
+        DocumentWrite::new(document(Kind::Profile, &format!("p{}", value % 50)), change, "ann", 1)
     };
     (0..50).for_each(|value| drop(put(&mut b, Kind::Profile, "acme", &format!("p{value}"), profile())));
     (0..4_200).for_each(|value| drop(b.write(note(value)).unwrap()));
@@ -189,11 +189,11 @@ fn a_branch_that_is_longer_than_memory_keeps_comes_in_several_answers() {
     }
     assert!(answers > 2, "{answers}");
     carry(&c, &mut authority);
-    same(&authority, &c);
+    assert_converged(&authority, &c);
 }
 
 #[test]
-fn events_beyond_the_named_ones_count_on_no_branch() {
+fn events_beyond_the_pinned_heads_are_invalid_on_every_branch() {
     let (mut authority, mut a, _) = written(2);
     let mut b = open(a.store().fork(), HUB_B, u64::from(HUB_B));
     revoke(&mut authority, "r1");
@@ -210,7 +210,7 @@ fn events_beyond_the_named_ones_count_on_no_branch() {
 }
 
 #[test]
-fn a_fork_that_was_known_before_ends_what_stands_and_an_earlier_one_changes_nothing() {
+fn known_fork_limits_a_revocation_and_a_later_found_one_does_not() {
     let (_, mut a, mut forger) = written(4);
     let mut early = copy(&forger);
     // This clone forks after the third event.
@@ -234,26 +234,29 @@ fn a_fork_that_was_known_before_ends_what_stands_and_an_earlier_one_changes_noth
     forge(&mut forger, 1);
     exchange(&mut [&mut authority, &mut a, &mut forger]);
     assert_eq!(get(&a, "honest"), json!(1));
-    same(&authority, &a);
+    assert_converged(&authority, &a);
 }
 
 #[test]
-fn software_that_knows_no_names_reads_the_same_list() {
+fn versions_without_pinned_heads_read_the_same_revocation_list() {
     let (mut authority, ..) = written(2);
     revoke(&mut authority, "r1");
     let history = authority.history(&Document::new(Kind::Revocation, "", "r1.1").unwrap()).unwrap();
     let event = &history[0].event;
-    let is_name = |operation: &crate::event::Operation| operation.path().starts_with("/spec/heads/");
+    let is_name = |operation: &crate::event::RegisterOperation| operation.path().starts_with("/spec/heads/");
     assert!(event.operations().iter().any(is_name));
     let others = event.operations().iter().filter(|operation| !is_name(operation)).cloned().collect();
     let without = Event::new(event.header().clone(), others);
-    assert_eq!(List::in_event(event), List::in_event(&without));
-    assert_eq!(List::in_event(event), authority.written_by(&author(HUB_B)).lists()[0]);
-    assert_eq!(authority.heads_that_stand(&author(NODE), &Standing::default().lists()[0]).unwrap().len(), 0);
+    assert_eq!(RevocationList::in_event(event), RevocationList::in_event(&without));
+    assert_eq!(RevocationList::in_event(event), authority.written_by(&author(HUB_B)).lists()[0]);
+    assert_eq!(
+        authority.heads_that_stand(&author(NODE), &RevocationCutoffs::default().lists()[0]).unwrap().len(),
+        0
+    );
 }
 
 #[derive(Debug, Clone)]
-enum Act {
+enum RevocationAction {
     Copy { who: usize, value: u8 },
     Honest { who: usize, value: u8 },
     Revoke,
@@ -261,44 +264,44 @@ enum Act {
     Reopen { who: usize },
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn act() -> impl Strategy<Value = RevocationAction> {
     prop_oneof![
-        4 => (0..3usize, any::<u8>()).prop_map(|(who, value)| Act::Copy { who, value }),
-        2 => (3..5usize, any::<u8>()).prop_map(|(who, value)| Act::Honest { who, value }),
-        1 => Just(Act::Revoke),
-        7 => (0..6usize, 0..6usize).prop_map(|(from, to)| Act::Carry { from, to }),
-        1 => (3..5usize).prop_map(|who| Act::Reopen { who }),
+        4 => (0..3usize, any::<u8>()).prop_map(|(who, value)| RevocationAction::Copy { who, value }),
+        2 => (3..5usize, any::<u8>()).prop_map(|(who, value)| RevocationAction::Honest { who, value }),
+        1 => Just(RevocationAction::Revoke),
+        7 => (0..6usize, 0..6usize).prop_map(|(from, to)| RevocationAction::Carry { from, to }),
+        1 => (3..5usize).prop_map(|who| RevocationAction::Reopen { who }),
     ]
 }
 
-fn take(nodes: &mut [Node], act: &Act, number: usize) {
+fn perform(nodes: &mut [RevocationTestReplica], act: &RevocationAction, number: usize) {
     match *act {
-        Act::Copy { who, value } => {
+        RevocationAction::Copy { who, value } => {
             let change = json!({"spec": {"values": {format!("c{}", value % 3): value}}});
             let write = ChangeRequest::MergePatch(change);
             let outcome =
-                nodes[who].write(Write::new(document(Kind::Profile, "store-base"), write, "ann", 1));
+                nodes[who].write(DocumentWrite::new(document(Kind::Profile, "store-base"), write, "ann", 1));
             assert!(
                 matches!(outcome, Ok(_) | Err(WriteError::Forked | WriteError::NotFound(_))),
                 "{outcome:?}"
             );
             nodes[who].commit().unwrap();
         }
-        Act::Honest { who, value } => {
+        RevocationAction::Honest { who, value } => {
             let write =
                 ChangeRequest::MergePatch(json!({"spec": {"values": {format!("h{}", value % 3): value}}}));
             let outcome =
-                nodes[who].write(Write::new(document(Kind::Profile, "store-base"), write, "ann", 1));
+                nodes[who].write(DocumentWrite::new(document(Kind::Profile, "store-base"), write, "ann", 1));
             assert!(matches!(outcome, Ok(_) | Err(WriteError::NotFound(_))), "{outcome:?}");
             nodes[who].commit().unwrap();
         }
-        Act::Revoke => revoke(&mut nodes[5], &format!("r{number}")),
-        Act::Carry { from, to } => {
+        RevocationAction::Revoke => revoke(&mut nodes[5], &format!("r{number}")),
+        RevocationAction::Carry { from, to } => {
             if let Ok([from, to]) = nodes.get_disjoint_mut([from, to]) {
                 carry(from, to);
             }
         }
-        Act::Reopen { who } => {
+        RevocationAction::Reopen { who } => {
             let key = if who == 3 { HUB_A } else { HUB_C };
             nodes[who] = open(nodes[who].store().fork(), key, 500 + number as u64);
         }
@@ -311,7 +314,7 @@ proptest! {
     /// Three clones write in one writer epoch, the authority revokes their key at the branch that it has received, and
     /// all sync.
     #[test]
-    fn replicas_that_meet_are_the_same_whatever_branch_a_revocation_names(
+    fn replicas_converge_whichever_branch_a_revocation_pins(
         acts in prop::collection::vec(act(), 1..40),
     ) {
         let authority = enrolled(&[("hub-a", HUB_A), ("hub-b", HUB_B), ("hub-c", HUB_C)], &[]);
@@ -319,20 +322,20 @@ proptest! {
         carry(&authority, &mut b);
         put(&mut b, Kind::Profile, "acme", "store-base", profile());
         b.commit().unwrap();
-        let mut nodes: Vec<Node> = (0..3).map(|_| copy(&b)).collect();
+        let mut nodes: Vec<RevocationTestReplica> = (0..3).map(|_| copy(&b)).collect();
         for (key, run) in [(HUB_A, 70), (HUB_C, 71), (AUTHORITY, 72)] {
             let mut honest = open(MemoryStore::new(), key, run);
             carry(&b, &mut honest);
             nodes.push(honest);
         }
-        acts.iter().enumerate().for_each(|(number, act)| take(&mut nodes, act, number));
+        acts.iter().enumerate().for_each(|(number, act)| perform(&mut nodes, act, number));
         exchange(&mut nodes.iter_mut().collect::<Vec<_>>());
         for node in &nodes[1..] {
-            same(&nodes[0], node);
+            assert_converged(&nodes[0], node);
             prop_assert!(!node.is_faulty(&profiles()));
         }
         let mut late = open(MemoryStore::new(), 9, 9);
         (0..3).for_each(|_| drop(carry(&nodes[0], &mut late)));
-        same(&nodes[0], &late);
+        assert_converged(&nodes[0], &late);
     }
 }

@@ -11,15 +11,15 @@ use crate::event::codec::varint_bytes;
 use crate::event::record::GROUP_BYTES_MAX;
 use crate::event::{
     ChainId, DEPENDENCIES_MAX, EVENT_BYTES_MAX, EXTENSION_CONTINUATION, EXTENSION_CREATION,
-    EXTENSION_OVERWRITES, Event, Header, LAMPORT_MAX, NOTE_BYTES_MAX, OPERATIONS_MAX, Operation,
+    EXTENSION_OVERWRITES, Event, Header, LAMPORT_MAX, NOTE_BYTES_MAX, OPERATIONS_MAX, RegisterOperation,
     SCHEMA_VERSION, operations_bytes,
 };
-use crate::ids::{Boot, EventId};
+use crate::ids::{EventId, WriterEpoch};
 use crate::name::{Document, Kind};
 use crate::replica::Replica;
-use crate::replica::held::Held;
 use crate::replica::query::as_of::is_far_ahead;
-use crate::replica::write::{Write, WriteError};
+use crate::replica::storage::ReplicaStorage;
+use crate::replica::write::{DocumentWrite, WriteError};
 use crate::store::StoreError;
 
 /// Maximum size of the operations of one change, in bytes.
@@ -31,27 +31,27 @@ pub const CHANGE_BYTES_MAX: usize = GROUP_BYTES_MAX - 16 * 1024;
 const OVERWRITES_MAX: usize = 16;
 
 /// The content of a new change, which has no header yet.
-pub(in crate::replica) struct Draft {
+pub(in crate::replica) struct ChangeDraft {
     pub(in crate::replica) incarnation: u32,
-    pub(in crate::replica) operations: Vec<Operation>,
+    pub(in crate::replica) operations: Vec<RegisterOperation>,
     pub(in crate::replica) extensions: BTreeMap<u32, Vec<u8>>,
 }
 
-impl Draft {
+impl ChangeDraft {
     /// Builds the change's events as the next ones of the signer `author`. The first identifies the write, and any
     /// others are continuations.
     ///
     /// Consumes `state`, so that it is unshared when the events are applied to it in place.
     pub(in crate::replica) fn events(
         mut self,
-        held: &Held,
+        held: &ReplicaStorage,
         author: usize,
-        write: &Write,
+        write: &DocumentWrite,
         state: Arc<DocumentState>,
     ) -> Result<Vec<Arc<Event>>, WriteError> {
         check_notes(write)?;
         if write.document.kind() == Kind::Entry && !state.heads().is_empty() {
-            self.name_overwritten(&state);
+            self.add_overwrites_extension(&state);
         }
         // Site-written documents must fit into a checkpoint, which is one event. So is each statement about a key.
         let is_of_keys = matches!(write.document.kind(), Kind::Hub | Kind::Member | Kind::Revocation);
@@ -63,15 +63,15 @@ impl Draft {
         };
         let scope = write.document.scope();
         let key = held.signer.author(author);
-        let boot = held.signer.boot(author);
-        let chain = ChainId { author: key, boot: held.boot_in(&scope, &key, &boot) };
+        let boot = held.signer.epoch(author);
+        let chain = ChainId { author: key, boot: held.epoch_in(&scope, &key, &boot) };
         let header = self.header(held, write, &state, chain)?;
         if header.lamport + rest.len() as u64 > LAMPORT_MAX {
             return Err(WriteError::Exhausted(write.document.clone()));
         }
         // Only for an added authority key: a clone of a replica whose own key is the authority's forks all its chains.
         let header = if author > 0 && is_of_keys && key == held.fleet.into() {
-            in_own_boot(held, author, header, &self.operations)
+            in_own_epoch(held, author, header, &self.operations)
         } else {
             header
         };
@@ -86,7 +86,7 @@ impl Draft {
     }
 
     /// Adds [`EXTENSION_OVERWRITES`] to a write of registers.
-    fn name_overwritten(&mut self, state: &DocumentState) {
+    fn add_overwrites_extension(&mut self, state: &DocumentState) {
         if self.operations.iter().all(|operation| operation.appended().is_some()) {
             return;
         }
@@ -99,7 +99,7 @@ impl Draft {
     }
 
     /// Splits the operations into events. Keeps those of the first event, and returns those of the others.
-    fn split(&mut self) -> Result<Vec<Vec<Operation>>, WriteError> {
+    fn split(&mut self) -> Result<Vec<Vec<RegisterOperation>>, WriteError> {
         let bytes = operations_bytes(&self.operations);
         if bytes <= EVENT_BYTES_MAX && self.operations.len() <= OPERATIONS_MAX {
             return Ok(vec![]);
@@ -108,12 +108,12 @@ impl Draft {
             return Err(too_large("bytes of operations", CHANGE_BYTES_MAX, bytes));
         }
         // The encoding begins with the number of operations.
-        let room = EVENT_BYTES_MAX - varint_bytes(OPERATIONS_MAX as u64);
-        let mut parts: Vec<Vec<Operation>> = vec![vec![]];
+        let capacity = EVENT_BYTES_MAX - varint_bytes(OPERATIONS_MAX as u64);
+        let mut parts: Vec<Vec<RegisterOperation>> = vec![vec![]];
         let mut part_bytes = 0;
         for operation in std::mem::take(&mut self.operations) {
             let bytes = operation.bytes();
-            if part_bytes + bytes > room || parts[parts.len() - 1].len() == OPERATIONS_MAX {
+            if part_bytes + bytes > capacity || parts[parts.len() - 1].len() == OPERATIONS_MAX {
                 parts.push(vec![]);
                 part_bytes = 0;
             }
@@ -128,8 +128,8 @@ impl Draft {
     /// Builds the header of the next event of `chain`.
     fn header(
         &self,
-        held: &Held,
-        write: &Write,
+        held: &ReplicaStorage,
+        write: &DocumentWrite,
         state: &DocumentState,
         chain: ChainId,
     ) -> Result<Header, WriteError> {
@@ -168,7 +168,7 @@ impl Replica {
     /// Builds an unsigned event for a write, as the first of a new writer epoch of an external key.
     ///
     /// Stages nothing. Returns `None` if the write would change nothing.
-    pub fn draft(&self, write: &Write, chain: ChainId) -> Result<Option<Event>, WriteError> {
+    pub fn draft(&self, write: &DocumentWrite, chain: ChainId) -> Result<Option<Event>, WriteError> {
         if !self.authority().allows(&chain.author, &write.document) {
             return Err(WriteError::Forbidden(write.document.clone()));
         }
@@ -176,7 +176,7 @@ impl Replica {
         let Some(draft) = write.draft(&state)? else { return Ok(None) };
         check_notes(write)?;
         check_one_event(&draft.operations)?;
-        let header = draft.header(self.held(), write, &state, chain)?.alone();
+        let header = draft.header(self.storage(), write, &state, chain)?.without_chain_links();
         Ok(Some(Event::new(header, draft.operations)))
     }
 }
@@ -185,11 +185,16 @@ impl Replica {
 ///
 /// A clone of a running machine continues in the same writer epoch. With one epoch per statement, what the clone signs
 /// cannot fork a chain that carries another statement of the authority.
-fn in_own_boot(held: &Held, author: usize, header: Header, operations: &[Operation]) -> Header {
-    let chain = ChainId { author: header.chain.author, boot: held.signer.boot(author) };
-    let header = Header { chain, ..header }.alone();
+fn in_own_epoch(
+    held: &ReplicaStorage,
+    author: usize,
+    header: Header,
+    operations: &[RegisterOperation],
+) -> Header {
+    let chain = ChainId { author: header.chain.author, boot: held.signer.epoch(author) };
+    let header = Header { chain, ..header }.without_chain_links();
     let content = Event::new(header.clone(), operations.to_vec()).id();
-    let boot = held.boot_in(&header.document.scope(), &chain.author, &Boot::of_event(&content));
+    let boot = held.epoch_in(&header.document.scope(), &chain.author, &WriterEpoch::of_event(&content));
     Header { chain: ChainId { boot, ..chain }, ..header }
 }
 
@@ -198,7 +203,7 @@ fn in_own_boot(held: &Held, author: usize, header: Header, operations: &[Operati
 /// It depends on all heads, up to the dependency limit. Above it, effective heads are preferred and the others remain
 /// heads.
 fn causes(
-    held: &Held,
+    held: &ReplicaStorage,
     document: &Document,
     state: &DocumentState,
 ) -> Result<(Vec<EventId>, u64), StoreError> {
@@ -224,7 +229,7 @@ fn time_above(time_ms: u64, state: &DocumentState) -> u64 {
 }
 
 /// Builds the event that continues the write of `before`, which must be the last event of its chain and document.
-pub(in crate::replica) fn continuation(before: &Event, operations: Vec<Operation>) -> Event {
+pub(in crate::replica) fn continuation(before: &Event, operations: Vec<RegisterOperation>) -> Event {
     let header = before.header();
     let header = Header {
         author_seq: header.author_seq + 1,
@@ -238,7 +243,7 @@ pub(in crate::replica) fn continuation(before: &Event, operations: Vec<Operation
     Event::new(header, operations)
 }
 
-fn check_notes(write: &Write) -> Result<(), WriteError> {
+fn check_notes(write: &DocumentWrite) -> Result<(), WriteError> {
     let bytes = write.by.len().max(write.reason.len());
     if bytes > NOTE_BYTES_MAX {
         return Err(too_large("bytes of author or reason", NOTE_BYTES_MAX, bytes));
@@ -247,7 +252,7 @@ fn check_notes(write: &Write) -> Result<(), WriteError> {
 }
 
 /// Checks that the operations fit into one event.
-fn check_one_event(operations: &[Operation]) -> Result<(), WriteError> {
+fn check_one_event(operations: &[RegisterOperation]) -> Result<(), WriteError> {
     if operations.len() > OPERATIONS_MAX {
         return Err(too_large("changed values", OPERATIONS_MAX, operations.len()));
     }
@@ -271,35 +276,36 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::event::record::Record;
-    use crate::event::record::group::Group;
-    use crate::ids::{Author, Boot, FleetId};
+    use crate::event::record::LogRecord;
+    use crate::event::record::group::EventGroup;
+    use crate::ids::{Author, FleetId, WriterEpoch};
     use crate::name::{Document, Kind};
-    use crate::replica::{ChangeRequest, Config};
+    use crate::replica::{ChangeRequest, ReplicaConfig};
     use crate::store::MemoryStore;
 
     #[test]
-    fn an_event_that_was_signed_elsewhere_counts_like_any_other_and_once() {
+    fn externally_signed_event_is_applied_exactly_once() {
         let authority = SigningKey::from_bytes(&[7; 32]);
         let fleet = FleetId(authority.verifying_key().to_bytes());
         let key = SigningKey::from_bytes(&[8; 32]);
         let mut hub =
-            Replica::open(MemoryStore::default(), Config { fleet, key, boot: Boot([1; 16]) }).unwrap();
+            Replica::open(MemoryStore::default(), ReplicaConfig { fleet, key, boot: WriterEpoch([1; 16]) })
+                .unwrap();
         let document = Document::new(Kind::Hub, "", "hub-us").unwrap();
         let newcomer = Author([9; 32]);
         let resource = json!({
             "apiVersion": "driftless.dev/v1", "kind": "Hub", "metadata": {"name": "hub-us"},
             "spec": {"key": newcomer.to_string(), "region": "us", "issuer": true},
         });
-        let write = Write::new(document.clone(), ChangeRequest::Put(resource), "mia", 1_000);
-        let chain = ChainId { author: Author(fleet.0), boot: Boot([2; 16]) };
+        let write = DocumentWrite::new(document.clone(), ChangeRequest::Put(resource), "mia", 1_000);
+        let chain = ChainId { author: Author(fleet.0), boot: WriterEpoch([2; 16]) };
         let event = Arc::new(hub.draft(&write, chain).unwrap().unwrap());
         assert!(hub.get(&document).unwrap().is_none(), "nothing is staged");
 
-        let unsigned = Group::unsigned(vec![Arc::clone(&event)]);
-        let record = Record::Group(unsigned.clone()).encode();
+        let unsigned = EventGroup::unsigned(vec![Arc::clone(&event)]);
+        let record = LogRecord::Group(unsigned.clone()).encode();
         assert!(hub.merge(&[record]).is_err(), "without a signature it is nothing");
-        let signed = Record::Group(unsigned.signed(&authority)).encode();
+        let signed = LogRecord::Group(unsigned.signed(&authority)).encode();
         assert_eq!(hub.merge(&[&signed]).unwrap().accepted, 1);
         hub.commit().unwrap();
         assert!(hub.authority().is_enrolled(&newcomer));
@@ -309,7 +315,8 @@ mod tests {
 
     #[test]
     fn one_event_takes_operations_up_to_their_limit() {
-        let check = |count| check_one_event(&vec![Operation::Delete { path: "/a".to_owned() }; count]);
+        let check =
+            |count| check_one_event(&vec![RegisterOperation::Delete { path: "/a".to_owned() }; count]);
         assert!(check(OPERATIONS_MAX).is_ok());
         assert!(matches!(
             check(OPERATIONS_MAX + 1),

@@ -7,18 +7,18 @@ use std::sync::Arc;
 
 use crate::document::DELETED_PATH;
 use crate::document::view::FlattenError;
-use crate::event::codec::Writer;
+use crate::event::codec::BinaryWriter;
 use crate::event::record::GROUP_BYTES_MAX;
 use crate::event::record::group::GROUP_EVENTS_MAX;
 use crate::event::transaction::TransactionMark;
 use crate::event::{
-    ChainId, EXTENSION_TRANSACTION, Event, Header, LAMPORT_MAX, Operation, VALUE_BYTES_MAX, is_pointer,
-    is_register_value,
+    ChainId, EXTENSION_TRANSACTION, Event, Header, LAMPORT_MAX, RegisterOperation, VALUE_BYTES_MAX,
+    is_pointer, is_register_value,
 };
 use crate::name::{Document, Kind, Scope};
 use crate::replica::Replica;
-use crate::replica::write::draft::{CHANGE_BYTES_MAX, Draft, too_large};
-use crate::replica::write::{ChangeRequest, Write, WriteError};
+use crate::replica::write::draft::{CHANGE_BYTES_MAX, ChangeDraft, too_large};
+use crate::replica::write::{ChangeRequest, DocumentWrite, WriteError};
 
 /// The operations of one commit on one entry or log.
 #[derive(Debug, Clone)]
@@ -26,7 +26,7 @@ pub struct EntryWrite {
     /// The entry or log.
     pub document: Document,
     /// Either register writes or appends, each with a path of its own. Writes to a deleted entry create it again.
-    pub operations: Vec<Operation>,
+    pub operations: Vec<RegisterOperation>,
 }
 
 /// Writes to distinct entries and logs of one collection, which every replica applies atomically.
@@ -72,8 +72,8 @@ impl Replica {
         assert!(writes.is_sorted_by(|a, b| a.document < b.document), "a commit writes each entry once");
         let scope = first.scope();
         // A site's node has added its key a second time, with a writer epoch that is never fenced.
-        let author = self.index_for(Some(self.author()))?;
-        let mut origin = Write::new(first, ChangeRequest::Delete, &by, time_ms);
+        let author = self.signer_index(Some(self.author()))?;
+        let mut origin = DocumentWrite::new(first, ChangeRequest::Delete, &by, time_ms);
         origin.reason = reason;
         let mut parts = vec![];
         for EntryWrite { document, mut operations } in writes {
@@ -87,17 +87,17 @@ impl Replica {
             self.refresh_for_write(&document)?;
             let state = self.documents.load(&document)?.unwrap_or_default();
             let is_append = operations.iter().all(|operation| operation.appended().is_some());
-            let puts = operations.iter().any(|operation| matches!(operation, Operation::Put { .. }));
+            let puts = operations.iter().any(|operation| matches!(operation, RegisterOperation::Put { .. }));
             let creates_again = state.is_deleted() && puts && !is_append;
             let incarnation = state.incarnation().max(1) + u32::from(creates_again);
             origin.document = document;
-            let draft = Draft { incarnation, operations, extensions: BTreeMap::new() };
-            parts.extend(draft.events(&self.documents.held, author, &origin, state)?);
+            let draft = ChangeDraft { incarnation, operations, extensions: BTreeMap::new() };
+            parts.extend(draft.events(&self.documents.storage, author, &origin, state)?);
         }
         let events = if parts.len() == 1 { parts } else { linked(&parts, is_ordered) };
         check_group(&events)?;
         let appended = self.documents.append(author, &events);
-        self.poisoned_by(appended)?;
+        self.poison_on_error(appended)?;
         let last = events[events.len() - 1].header();
         Ok(Some(CommitId { scope, chain: last.chain, seq: last.author_seq }))
     }
@@ -119,7 +119,7 @@ fn linked(drafts: &[Arc<Event>], is_ordered: bool) -> Vec<Arc<Event>> {
                 header.dependencies = vec![before.id()];
             }
         }
-        let mut mark = Writer::default();
+        let mut mark = BinaryWriter::default();
         TransactionMark { index, rank }.encode(&mut mark);
         header.extensions.insert(EXTENSION_TRANSACTION, mark.bytes);
         events.push(Arc::new(Event::new(header, draft.operations().to_vec())));
@@ -128,7 +128,7 @@ fn linked(drafts: &[Arc<Event>], is_ordered: bool) -> Vec<Arc<Event>> {
 }
 
 /// Rejects an operation that peers would fail to decode.
-fn check_operation(operation: &Operation) -> Result<(), FlattenError> {
+fn check_operation(operation: &RegisterOperation) -> Result<(), FlattenError> {
     let path = operation.path();
     if !is_pointer(path) {
         let is_deep = path.matches('/').count() > crate::event::DEPTH_MAX;
@@ -136,9 +136,9 @@ fn check_operation(operation: &Operation) -> Result<(), FlattenError> {
         return Err(if is_deep { FlattenError::TooDeep(shown) } else { FlattenError::PathTooLong(shown) });
     }
     let (bytes, is_valid) = match operation {
-        Operation::Put { value, .. } => (value.len(), is_register_value(value)),
-        Operation::Delete { .. } => (0, true),
-        Operation::Unknown { argument, .. } => (argument.len(), true),
+        RegisterOperation::Put { value, .. } => (value.len(), is_register_value(value)),
+        RegisterOperation::Delete { .. } => (0, true),
+        RegisterOperation::Unknown { argument, .. } => (argument.len(), true),
     };
     if bytes > VALUE_BYTES_MAX {
         return Err(FlattenError::ValueTooLarge { path: path.to_owned(), bytes });

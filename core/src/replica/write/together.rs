@@ -3,7 +3,7 @@
 use crate::event::record::group::GROUP_EVENTS_MAX;
 use crate::replica::Replica;
 use crate::replica::write::draft::{CHANGE_BYTES_MAX, too_large};
-use crate::replica::write::{Write, WriteError, Written};
+use crate::replica::write::{AppliedWrite, DocumentWrite, WriteError};
 
 impl Replica {
     /// Stages all these changes as one group, or none on error. Every replica stores all of them or none.
@@ -12,13 +12,13 @@ impl Replica {
     ///
     /// # Panics
     /// If the documents are in different scopes.
-    pub fn write_together(&mut self, writes: Vec<Write>) -> Result<Vec<Written>, WriteError> {
+    pub fn write_together(&mut self, writes: Vec<DocumentWrite>) -> Result<Vec<AppliedWrite>, WriteError> {
         let scopes = writes.windows(2).all(|pair| pair[0].document.scope() == pair[1].document.scope());
         assert!(scopes, "all writes of a group must be in one scope");
         let mut events = 0;
         let mut bytes = 0;
         for write in &writes {
-            let Some(drafted) = self.drafted(write, None)? else { continue };
+            let Some(drafted) = self.prepare_write(write, None)? else { continue };
             events += drafted.events.len();
             bytes += drafted.events.iter().map(|event| event.operations_bytes()).sum::<usize>();
         }
@@ -28,11 +28,11 @@ impl Replica {
         if bytes > CHANGE_BYTES_MAX {
             return Err(too_large("bytes of operations", CHANGE_BYTES_MAX, bytes));
         }
-        self.documents.held.close_group();
-        self.documents.held.signer.allow_large_groups(true);
+        self.documents.storage.close_group();
+        self.documents.storage.signer.allow_large_groups(true);
         let written = writes.into_iter().map(|write| self.write(write)).collect();
-        self.documents.held.close_group();
-        self.documents.held.signer.allow_large_groups(false);
+        self.documents.storage.close_group();
+        self.documents.storage.signer.allow_large_groups(false);
         written
     }
 }

@@ -9,7 +9,7 @@ use proptest::test_runner::TestRunner;
 use super::reference::{Configuration, resolve as expected};
 use super::*;
 use crate::name::{Document, Kind};
-use crate::replica::{ChangeRequest, Replica, Write, WriteError};
+use crate::replica::{ChangeRequest, DocumentWrite, Replica, WriteError};
 use crate::store::MemoryStore;
 use crate::testing::{carry, open};
 
@@ -22,7 +22,7 @@ proptest! {
     }
 
     #[test]
-    fn the_order_of_inputs_never_changes_the_answer(fleet in fleet(), turn in 0..5usize) {
+    fn resolution_is_independent_of_input_order(fleet in fleet(), turn in 0..5usize) {
         let expected = fleet.resolve();
         let mut inputs = fleet.inputs();
         fn turned<T>(list: &mut [T], turn: usize) {
@@ -50,7 +50,7 @@ proptest! {
     /// Two hubs and the edge write independently. They receive each other's writes in any order, in part and
     /// repeatedly.
     #[test]
-    fn the_order_of_arrival_never_changes_the_answer(
+    fn resolution_is_independent_of_arrival_order(
         fleet in fleet(),
         writers in prop::collection::vec(0..2usize, 16),
         exchanges in prop::collection::vec((0..3usize, 0..3usize), 0..12),
@@ -75,7 +75,7 @@ proptest! {
         for pair in [(0, 2), (1, 2), (2, 1), (1, 0), (0, 1), (2, 0)] {
             exchange(&mut nodes, Some(pair));
         }
-        let told: Vec<Fleet> = nodes.iter().map(|node| as_held(&fleet, node)).collect();
+        let told: Vec<ResolutionFixture> = nodes.iter().map(|node| as_stored(&fleet, node)).collect();
         let first = told[0].resolve();
         for fleet in &told {
             prop_assert_eq!(&fleet.resolve(), &first);
@@ -87,7 +87,7 @@ proptest! {
 /// Agreement only on failures would prove little.
 #[test]
 #[ignore = "second tier: large"]
-fn the_generated_fleets_show_everything_that_is_compared() {
+fn generated_fleets_cover_every_compared_feature() {
     let mut runner = TestRunner::deterministic();
     let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
     let mut note = |what, is: bool| *seen.entry(what).or_default() += usize::from(is);
@@ -131,7 +131,7 @@ fn the_generated_fleets_show_everything_that_is_compared() {
 
 /// Compares the actual resolution with the reference.
 #[track_caller]
-pub(super) fn agree(fleet: &Fleet, found: &Resolution) -> Result<(), TestCaseError> {
+pub(super) fn agree(fleet: &ResolutionFixture, found: &Resolution) -> Result<(), TestCaseError> {
     let Configuration { values, apps, hash, variables, profiles, overrides, denied, ambiguous } =
         match (expected(fleet), &found.failed) {
             (Ok(expected), None) => expected,
@@ -155,7 +155,9 @@ pub(super) fn agree(fleet: &Fleet, found: &Resolution) -> Result<(), TestCaseErr
     let of_denied: BTreeSet<_> = found
         .denied
         .iter()
-        .map(|d| (d.object.clone(), path::Path::parse(&d.path).unwrap().keys().to_vec(), d.profile.clone()))
+        .map(|d| {
+            (d.object.clone(), path::ValuePath::parse(&d.path).unwrap().keys().to_vec(), d.profile.clone())
+        })
         .collect();
     prop_assert_eq!(of_denied, denied);
     let of_ambiguous: BTreeMap<_, _> =
@@ -180,7 +182,7 @@ fn nodes() -> [Replica<MemoryStore>; 3] {
     })
 }
 
-fn objects_of_kind(fleet: &mut Fleet, kind: Kind) -> &mut Vec<(String, Value)> {
+fn objects_of_kind(fleet: &mut ResolutionFixture, kind: Kind) -> &mut Vec<(String, Value)> {
     if kind == Kind::Profile { &mut fleet.profiles } else { &mut fleet.overrides }
 }
 
@@ -189,10 +191,10 @@ fn write(node: &mut Replica<MemoryStore>, kind: Kind, name: &str, spec: &Value) 
     let document = Document::new(kind, "acme", name).unwrap();
     let resource = json!({"apiVersion": "driftless.dev/v1", "kind": kind.name(), "metadata": {"name": name}, "spec": spec});
     let put = ChangeRequest::Put(resource);
-    let is_written = match node.write(Write::new(document.clone(), put, "ann", 1)) {
+    let is_written = match node.write(DocumentWrite::new(document.clone(), put, "ann", 1)) {
         Ok(_) => true,
         Err(WriteError::Invalid { .. }) => {
-            node.write(Write::new(document, ChangeRequest::Delete, "ann", 1)).unwrap();
+            node.write(DocumentWrite::new(document, ChangeRequest::Delete, "ann", 1)).unwrap();
             false
         }
         Err(error) => panic!("{error}"),
@@ -221,12 +223,12 @@ fn exchange(nodes: &mut [Replica<MemoryStore>; 3], pair: Option<(usize, usize)>)
 }
 
 /// Returns the fixture with the profiles and overrides that a replica stores.
-fn as_held(fleet: &Fleet, node: &Replica<MemoryStore>) -> Fleet {
+fn as_stored(fleet: &ResolutionFixture, node: &Replica<MemoryStore>) -> ResolutionFixture {
     let list = |kind| {
         let views = node.list(kind, Some("acme"), &BTreeMap::new()).unwrap();
         views.iter().map(|view| (view.document.name().to_owned(), view.resource["spec"].clone())).collect()
     };
-    Fleet { profiles: list(Kind::Profile), overrides: list(Kind::Override), ..fleet.clone() }
+    ResolutionFixture { profiles: list(Kind::Profile), overrides: list(Kind::Override), ..fleet.clone() }
 }
 
 pub(super) const PATHS: [&str; 12] = [
@@ -245,11 +247,11 @@ pub(super) const PATHS: [&str; 12] = [
 ];
 
 /// Generates fleets whose layers mostly fit together and that cover every case of the rules.
-pub(super) fn fleet() -> impl Strategy<Value = Fleet> {
-    let exceptions = prop::collection::vec(exception(), 0..5);
+pub(super) fn fleet() -> impl Strategy<Value = ResolutionFixture> {
+    let exceptions = prop::collection::vec(override_spec(), 0..5);
     (prop::collection::vec(profile(), 1..5), exceptions, site(), any::<bool>()).prop_map(
         |(profiles, exceptions, site, gpu)| {
-            let mut fleet = Fleet::new().site(site);
+            let mut fleet = ResolutionFixture::new().site(site);
             if gpu {
                 fleet.claims.insert("gpu".into(), "2".into());
             }
@@ -322,7 +324,7 @@ fn profile() -> impl Strategy<Value = Value> {
 }
 
 /// Generates the type of an override and its spec.
-fn exception() -> impl Strategy<Value = (usize, Value)> {
+fn override_spec() -> impl Strategy<Value = (usize, Value)> {
     let vars = prop_oneof![
         4 => Just(json!({})),
         1 => Just(json!({"n": 4})),

@@ -11,7 +11,7 @@ fn variables_take_the_first_value_found_and_keep_their_type_when_alone() {
         {"name": "f", "type": "number", "default": 1.5}, {"name": "b", "type": "boolean", "default": true}]});
     let tree = json!({"n": "${n}", "t": "n=${n} c=${c}/${r} f=${f} b=${b}", "l": ["${n}", {"x": "${b}"}],
         "lit": "$${n} $ $5 $$${n}"});
-    let fleet = || Fleet::new().profile("p", 1, tree.clone(), declared.clone());
+    let fleet = || ResolutionFixture::new().profile("p", 1, tree.clone(), declared.clone());
     let values = fleet().values();
     assert_eq!(values["n"], json!(2));
     assert_eq!(values["t"], json!("n=2 c=nl/eu f=1.5 b=true"));
@@ -19,7 +19,7 @@ fn variables_take_the_first_value_found_and_keep_their_type_when_alone() {
     assert_eq!(values["lit"], json!("${n} $ $5 $${n}"));
     let site = fleet().site(json!({"region": "eu", "vars": {"n": 3, "unknown": 1}}));
     assert_eq!(site.values()["n"], json!(3));
-    let over = site.exception("store-17.a", json!({}), json!({"vars": {"n": 4}}));
+    let over = site.with_override("store-17.a", json!({}), json!({"vars": {"n": 4}}));
     assert_eq!(over.values()["n"], json!(4));
     assert_eq!(over.resolve().variables["n"], json!({"value": 4, "source": "override/store-17.a"}));
     assert_eq!(over.resolve().variables["c"]["source"], json!("from site.labels.country"));
@@ -28,7 +28,7 @@ fn variables_take_the_first_value_found_and_keep_their_type_when_alone() {
 #[test]
 fn substitution_happens_once_and_in_profile_values_only() {
     let declared = json!({"variables": [{"name": "x", "type": "string", "default": "${y}"}]});
-    let fleet = Fleet::new().profile("p", 1, json!({"a": "${x}"}), declared).exception(
+    let fleet = ResolutionFixture::new().profile("p", 1, json!({"a": "${x}"}), declared).with_override(
         "store-17.a",
         json!({"b": "${x} $${x}"}),
         json!({}),
@@ -37,9 +37,9 @@ fn substitution_happens_once_and_in_profile_values_only() {
 }
 
 #[test]
-fn variables_that_do_not_hold_fail_the_site() {
+fn invalid_variables_fail_the_site() {
     let with_site = |declaration: Value, text: &str, vars: Value| {
-        Fleet::new()
+        ResolutionFixture::new()
             .site(json!({"vars": vars}))
             .profile("p", 1, json!({"a": text}), json!({"variables": [declaration]}))
             .failure()
@@ -71,7 +71,7 @@ fn variables_that_do_not_hold_fail_the_site() {
 fn declarations_merge_and_all_bounds_apply() {
     let declare = |more: Value| json!({"variables": [with(json!({"name": "n", "type": "integer"}), more)]});
     let fleet = |vars: Value| {
-        Fleet::new()
+        ResolutionFixture::new()
             .site(json!({"vars": vars}))
             .profile("a", 1, json!({"n": "${n}"}), declare(json!({"default": 2, "min": 2, "max": 50})))
             .profile("b", 2, json!({}), declare(json!({"default": 7, "min": 1, "max": 40})))
@@ -87,7 +87,7 @@ fn declarations_merge_and_all_bounds_apply() {
 
 #[test]
 fn apps_merge_by_app_and_channels_become_versions_and_digests() {
-    let catalog = |mut fleet: Fleet| {
+    let catalog = |mut fleet: ResolutionFixture| {
         fleet.apps.push(("pos".into(), json!({"channels": {"stable": "2.3.1", "beta": "2.4.0"}})));
         fleet.apps.push(("till".into(), json!({"channels": {"stable": "1.0.0"}})));
         for (name, app, version) in
@@ -100,17 +100,18 @@ fn apps_merge_by_app_and_channels_become_versions_and_digests() {
     };
     let apps = |list: Value| json!({"apps": list});
     let both = apps(json!([{"app": "pos", "channel": "stable"}, {"app": "till", "channel": "stable"}]));
-    let base = || catalog(Fleet::new().profile("p", 1, json!({}), both.clone()));
+    let base = || catalog(ResolutionFixture::new().profile("p", 1, json!({}), both.clone()));
     let pos = json!({"version": "2.3.1", "digest": "sha256:pos-2.3.1", "channel": "stable"});
     assert_eq!(base().resolve().apps["pos"], pos);
-    let beta = base().exception(
+    let beta = base().with_override(
         "store-17.a",
         json!({}),
         apps(json!([{"app": "pos", "channel": "beta"}, {"app": "till", "$delete": true}])),
     );
     let expected = json!({"pos": {"version": "2.4.0", "digest": "sha256:pos-2.4.0", "channel": "beta"}});
     assert_eq!(beta.resolve().apps, expected);
-    let fixed = base().exception("store-17.a", json!({}), apps(json!([{"app": "pos", "version": "2.4.0"}])));
+    let fixed =
+        base().with_override("store-17.a", json!({}), apps(json!([{"app": "pos", "version": "2.4.0"}])));
     assert_eq!(fixed.resolve().apps["pos"], json!({"version": "2.4.0", "digest": "sha256:pos-2.4.0"}));
     for (entry, reason) in [
         (json!({"app": "nope", "channel": "stable"}), "UnknownApp"),
@@ -119,7 +120,7 @@ fn apps_merge_by_app_and_channels_become_versions_and_digests() {
         (json!({"app": "pos"}), "InvalidApps"),
         (json!({"channel": "stable"}), "InvalidApps"),
     ] {
-        let fleet = base().exception("store-17.a", json!({}), apps(json!([entry])));
+        let fleet = base().with_override("store-17.a", json!({}), apps(json!([entry])));
         assert_eq!(fleet.failure().0, reason);
         assert_eq!(fleet.resolve().config_hash, "", "a failure gives no configuration");
     }

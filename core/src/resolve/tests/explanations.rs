@@ -2,11 +2,11 @@
 
 use super::*;
 
-fn store() -> Fleet {
+fn store() -> ResolutionFixture {
     let declared = json!({"variables": [{"name": "n", "type": "integer", "default": 2}], "enforced": ["net.policy"],
         "listKeys": {"users": "name"}});
     let users = json!([{"name": "dev"}, {"name": "ops", "role": "admin"}]);
-    Fleet::new()
+    ResolutionFixture::new()
         .profile(
             "base",
             1,
@@ -14,8 +14,8 @@ fn store() -> Fleet {
             declared,
         )
         .profile("eu", 2, json!({"pos": {"replicas": 3}, "a.b": {"c/d": 1}}), json!({}))
-        .exception("wide", json!({"pos": {"replicas": 5}}), json!({"selector": {"matchAll": true}}))
-        .exception("store-17.a", json!({"pos": {"replicas": 4}, "net": {"policy": "allow"}}), json!({}))
+        .with_override("wide", json!({"pos": {"replicas": 5}}), json!({"selector": {"matchAll": true}}))
+        .with_override("store-17.a", json!({"pos": {"replicas": 4}, "net": {"policy": "allow"}}), json!({}))
 }
 
 #[test]
@@ -73,27 +73,29 @@ fn a_map_lists_its_leaves_and_variables_name_their_source() {
 }
 
 #[test]
-fn the_key_of_an_element_is_explained_by_who_named_the_element_first() {
+fn element_key_is_attributed_to_the_first_layer_that_wrote_it() {
     let fleet =
-        store().exception("store-17.b", json!({"users": [{"name": "ops", "shell": "sh"}]}), json!({}));
+        store().with_override("store-17.b", json!({"users": [{"name": "ops", "shell": "sh"}]}), json!({}));
     let why = explain(&fleet.inputs(), "users.ops.name").unwrap();
     assert_eq!((why.value, why.source.name.as_str()), (Some(json!("ops")), "base"));
     assert_eq!(why.source.pointer, "/spec/values/users/1/name");
     let gone = json!({"users": [{"name": "ops", "$delete": true}]});
-    let why = explain(&store().exception("store-17.b", gone, json!({})).inputs(), "users.ops.name").unwrap();
+    let why =
+        explain(&store().with_override("store-17.b", gone, json!({})).inputs(), "users.ops.name").unwrap();
     assert_eq!((why.value, why.source.name.as_str()), (None, "store-17.b"));
 }
 
 #[test]
-fn a_removed_value_names_who_removed_it() {
-    let fleet = store().exception("store-17.b", json!({"pos": {"$delete": true}}), json!({"priority": 5}));
+fn removed_value_is_attributed_to_the_removing_layer() {
+    let fleet =
+        store().with_override("store-17.b", json!({"pos": {"$delete": true}}), json!({"priority": 5}));
     let why = explain(&fleet.inputs(), "pos.replicas").unwrap();
     assert_eq!((why.value, why.source.name.as_str()), (None, "store-17.b"));
     assert_eq!(why.source.pointer, "/spec/values/pos");
 }
 
 #[test]
-fn an_explanation_that_fails_says_why() {
+fn failed_explanation_reports_its_reason() {
     let fleet = store();
     assert_eq!(explain(&fleet.inputs(), "nope"), Err(ExplainError::Unset("nope".into())));
     assert!(matches!(explain(&fleet.inputs(), "a..b"), Err(ExplainError::Path(_))));
@@ -111,7 +113,7 @@ fn equal_priority_shows_in_the_explanation() {
 #[test]
 fn why_not_names_the_term_that_failed() {
     let select = |selector: Value| {
-        let fleet = Fleet::new().profile("p", 1, json!({}), json!({"selector": selector}));
+        let fleet = ResolutionFixture::new().profile("p", 1, json!({}), json!({"selector": selector}));
         why_not(&fleet.inputs(), "p")
     };
     let term = |text: &str| WhyNot::Selector(text.into());
@@ -125,20 +127,21 @@ fn why_not_names_the_term_that_failed() {
     let claim = json!({"claims": [{"key": "gpu", "operator": "Exists"}]});
     assert_eq!(select(claim), term("claim gpu exists, it is not set"));
     assert!(matches!(select(json!({})), WhyNot::Invalid(_)));
-    let draft = Fleet::new().profile("p", 1, json!({}), json!({"lifecycle": "Draft"}));
+    let draft = ResolutionFixture::new().profile("p", 1, json!({}), json!({"lifecycle": "Draft"}));
     assert!(matches!(why_not(&draft.inputs(), "p"), WhyNot::Lifecycle(_)));
     assert_eq!(why_not(&draft.inputs(), "q"), WhyNot::Unknown);
 }
 
 #[test]
-fn the_api_learns_which_enforced_paths_an_override_touches_even_with_equal_values() {
+fn violations_include_enforced_paths_even_with_equal_values() {
     let fleet = store();
     let check = |name: &str, values: Value| {
         let spec = json!({"values": values, "reason": "x", "permanent": true});
         violations(&fleet.inputs(), name, &spec)
     };
-    let violation =
-        |path: &str| vec![Violation { field: format!("spec.values.{path}"), profile: Some("base".into()) }];
+    let violation = |path: &str| {
+        vec![OverrideViolation { field: format!("spec.values.{path}"), profile: Some("base".into()) }]
+    };
     assert_eq!(check("store-17.x", json!({"net": {"policy": "deny"}})), violation("net.policy"));
     assert_eq!(check("store-17.x", json!({"net": {"$delete": true}, "pos": {"x": 3}})), violation("net"));
     assert_eq!(check("store-17.x", json!({"net": {"mtu": 1}})), []);
@@ -161,7 +164,7 @@ fn enforced_paths_stay_enforced_where_other_values_do_not_resolve() {
 }
 
 #[test]
-fn the_api_learns_what_a_local_override_may_not_touch() {
+fn violations_include_paths_denied_to_a_local_override() {
     let allowed = json!({"localOverride": {"allow": true, "paths": ["pos"]}});
     let fleet = store().site(allowed);
     let spec = json!({"values": {"pos": {"replicas": 3}, "net": {"policy": "x", "mtu": 1}, "a.b": 1},

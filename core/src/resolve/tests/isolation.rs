@@ -5,7 +5,7 @@ use super::*;
 const SITES: usize = 200;
 
 /// Returns one site of a fleet with shared profiles. Every tenth site has an override of its own.
-fn site(number: usize) -> Fleet {
+fn site(number: usize) -> ResolutionFixture {
     let declared = json!({
         "variables": [
             {"name": "tills", "type": "integer", "default": 2, "min": 1, "max": 40},
@@ -19,13 +19,13 @@ fn site(number: usize) -> Fleet {
         "net": {"policy": "deny"},
         "users": [{"name": "ops"}],
     });
-    let mut fleet = Fleet::new().profile("base", 1, values, declared);
+    let mut fleet = ResolutionFixture::new().profile("base", 1, values, declared);
     fleet.labels.insert("number".into(), number.to_string());
     fleet
 }
 
 /// Returns the overrides of all sites, including the faulty one.
-fn everybody(mistake: Option<&(String, Value)>) -> Vec<(String, Value)> {
+fn all_overrides(mistake: Option<&(String, Value)>) -> Vec<(String, Value)> {
     let own = (0..SITES).step_by(10).map(|n| {
         let spec = json!({"values": {"pos": {"extra": n}}, "reason": "r", "permanent": true});
         (format!("store-{n}.extra"), spec)
@@ -33,8 +33,11 @@ fn everybody(mistake: Option<&(String, Value)>) -> Vec<(String, Value)> {
     own.chain(mistake.cloned()).collect()
 }
 
-fn resolve_all(mistake: Option<&(String, Value)>, broken: &impl Fn(&mut Fleet)) -> Vec<Resolution> {
-    let overrides = everybody(mistake);
+fn resolve_all(
+    mistake: Option<&(String, Value)>,
+    broken: &impl Fn(&mut ResolutionFixture),
+) -> Vec<Resolution> {
+    let overrides = all_overrides(mistake);
     (0..SITES)
         .map(|number| {
             let mut fleet = site(number);
@@ -51,7 +54,7 @@ fn resolve_all(mistake: Option<&(String, Value)>, broken: &impl Fn(&mut Fleet)) 
 }
 
 #[track_caller]
-fn only_one_fails(mistake: Option<(&str, Value)>, reason: &str, broken: impl Fn(&mut Fleet)) {
+fn only_one_fails(mistake: Option<(&str, Value)>, reason: &str, broken: impl Fn(&mut ResolutionFixture)) {
     let sound = resolve_all(None, &|_| ());
     let mistake =
         mistake.map(|(name, spec)| (name.to_owned(), with(json!({"reason": "r", "permanent": true}), spec)));

@@ -33,7 +33,7 @@ fn overrides_never_change_what_profiles_enforce() {
 
 /// Returns an override that sets a path at every site to a value that no profile uses.
 fn override_of(path: &str) -> Value {
-    let keys = path::Path::parse(path).unwrap().keys().to_vec();
+    let keys = path::ValuePath::parse(path).unwrap().keys().to_vec();
     let inner = match keys.last().unwrap().as_str() {
         "m" => json!({"a": "met"}),
         "list" => json!(["met"]),
@@ -52,7 +52,7 @@ fn override_of(path: &str) -> Value {
 }
 
 /// Returns whether a profile enforces the path. Fails if overrides change the value of such a path.
-fn is_enforced_and_stays(fleet: &Fleet, path: &str) -> Result<bool, TestCaseError> {
+fn is_enforced_and_stays(fleet: &ResolutionFixture, path: &str) -> Result<bool, TestCaseError> {
     let mut bare = fleet.clone();
     bare.overrides.clear();
     let (Ok(found), Ok(without)) = (explain(&fleet.inputs(), path), explain(&bare.inputs(), path)) else {
@@ -76,7 +76,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(CASES)))]
 
     #[test]
-    fn whatever_stands_in_an_explanation_is_what_resolution_says(
+    fn explanation_agrees_with_resolution(
         fleet in fleet(),
         path in prop::sample::select(PATHS.to_vec()),
     ) {
@@ -121,12 +121,12 @@ fn are_in(elements: &[Value], found: &Option<Value>) -> bool {
 }
 
 /// Looks up a value. Elements of keyed lists are found by name, and no path leads into other lists.
-fn look_up<'v>(fleet: &Fleet, resolution: &'v Resolution, path: &str) -> Option<&'v Value> {
+fn look_up<'v>(fleet: &ResolutionFixture, resolution: &'v Resolution, path: &str) -> Option<&'v Value> {
     let spec = |name: &str| fleet.profiles.iter().find(|(other, _)| other == name).map(|(_, spec)| spec);
     let mut declared =
         resolution.profiles.iter().rev().filter_map(|profile| spec(&profile.name)?["listKeys"].get("users"));
     let field = declared.next().and_then(Value::as_str);
-    let path = path::Path::parse(path).unwrap();
+    let path = path::ValuePath::parse(path).unwrap();
     path.keys().iter().try_fold(&resolution.values, |value, key| match value {
         Value::Array(items) => items.iter().find(|item| field.is_some_and(|field| item[field] == **key)),
         value => value.get(key),

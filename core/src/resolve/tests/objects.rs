@@ -6,12 +6,12 @@ use crate::schema::validate;
 const TILL: &str = "apps/Deployment/pos/till";
 const POLICY: &str = "networking.k8s.io/NetworkPolicy/pos/deny";
 
-fn fleet(objects: Value, more: Value) -> Fleet {
-    Fleet::new().profile("base", 1, json!({}), with(json!({"objects": objects}), more))
+fn fleet(objects: Value, more: Value) -> ResolutionFixture {
+    ResolutionFixture::new().profile("base", 1, json!({}), with(json!({"objects": objects}), more))
 }
 
 #[track_caller]
-fn objects(fleet: &Fleet) -> Value {
+fn objects(fleet: &ResolutionFixture) -> Value {
     let (resolution, cluster) = resolve_with_cluster(&fleet.inputs());
     assert_eq!(resolution.failed, None);
     Value::Object(cluster.objects)
@@ -25,8 +25,11 @@ fn containers_merge_by_name_and_ports_by_number_and_protocol() {
     let ports = json!([{"containerPort": 53, "protocol": "UDP"}, {"containerPort": 53, "protocol": "TCP", "hostPort": 53}]);
     let change =
         json!({"name": "till", "args": ["y"], "ports": ports, "env": [{"name": "A", "$delete": true}]});
-    let fleet =
-        fleet(pod(base), json!({})).exception("store-17.till", json!({}), json!({"objects": pod(change)}));
+    let fleet = fleet(pod(base), json!({})).with_override(
+        "store-17.till",
+        json!({}),
+        json!({"objects": pod(change)}),
+    );
     let ports = json!([{"containerPort": 53, "name": "tcp", "protocol": "TCP", "hostPort": 53}, {"containerPort": 53, "protocol": "UDP"}]);
     let merged = json!({"name": "till", "image": "a", "args": ["y"], "ports": ports, "env": []});
     assert_eq!(objects(&fleet)[TILL], json!({"containers": [merged], "$delete": ["containers.till.env.A"]}));
@@ -48,7 +51,8 @@ fn variables_are_replaced_in_patches_of_profiles_except_in_the_data_of_config_ma
     let script = json!({"metadata": {"labels": {"tills": "n${tills}"}}, "data": {"run": "cd ${HOME} $${x}"}});
     let variables = json!({"variables": [{"name": "tills", "type": "integer", "default": 2}]});
     let fleet = fleet(json!({TILL: {"replicas": "${tills}"}, "ConfigMap/pos/run": script}), variables);
-    let fleet = fleet.exception("store-17.note", json!({}), json!({"objects": {TILL: {"note": "${tills}"}}}));
+    let fleet =
+        fleet.with_override("store-17.note", json!({}), json!({"objects": {TILL: {"note": "${tills}"}}}));
     let script = json!({"metadata": {"labels": {"tills": "n2"}}, "data": {"run": "cd ${HOME} $${x}"}});
     assert_eq!(
         objects(&fleet),
@@ -65,7 +69,7 @@ fn an_override_changes_no_closed_kind_and_no_enforced_field() {
         ("networking.k8s.io/NetworkPolicy/pos/allow", "networking.k8s.io/NetworkPolicy/lab/allow");
     let writes =
         json!({POLICY: {"$delete": true}, added: {}, elsewhere: {}, TILL: {"image": "b", "replicas": 2}});
-    let fleet = base.clone().exception(
+    let fleet = base.clone().with_override(
         "store-17.open",
         json!({}),
         json!({"objects": writes, "vars": {"net": "0.0.0.0/0"}}),

@@ -4,10 +4,10 @@ use super::agreement::agree;
 use super::*;
 
 /// The expected result of a case: the values, or the reason of a failure.
-type Outcome = Result<Value, &'static str>;
+type ExpectedValues = Result<Value, &'static str>;
 
 #[track_caller]
-fn check(cases: Vec<(&str, Fleet, Outcome)>) {
+fn check(cases: Vec<(&str, ResolutionFixture, ExpectedValues)>) {
     for (name, fleet, expected) in cases {
         let found = fleet.resolve();
         match expected {
@@ -21,17 +21,17 @@ fn check(cases: Vec<(&str, Fleet, Outcome)>) {
     }
 }
 
-fn base(values: Value) -> Fleet {
-    Fleet::new().profile("base", 100, values, json!({}))
+fn base(values: Value) -> ResolutionFixture {
+    ResolutionFixture::new().profile("base", 100, values, json!({}))
 }
 
-fn users(values: Value, more: Value) -> Fleet {
-    Fleet::new().profile("base", 100, values, with(json!({"listKeys": {"users": "name"}}), more))
+fn users(values: Value, more: Value) -> ResolutionFixture {
+    ResolutionFixture::new().profile("base", 100, values, with(json!({"listKeys": {"users": "name"}}), more))
 }
 
-impl Fleet {
+impl ResolutionFixture {
     fn over(self, values: Value) -> Self {
-        self.exception("store-17.a", values, json!({}))
+        self.with_override("store-17.a", values, json!({}))
     }
 }
 
@@ -81,8 +81,12 @@ fn types_nulls_and_emptiness() {
             base(json!({"a": 1})).over(json!({"a": {"$replace": {"b": {"$delete": true}, "c": 1}}})),
             Ok(json!({"a": {"c": 1}})),
         ),
-        ("nothing at all", Fleet::new(), Ok(json!({}))),
-        ("an override without a profile", Fleet::new().over(json!({"a": 1})), Ok(json!({"a": 1}))),
+        ("nothing at all", ResolutionFixture::new(), Ok(json!({}))),
+        (
+            "an override without a profile",
+            ResolutionFixture::new().over(json!({"a": 1})),
+            Ok(json!({"a": 1})),
+        ),
     ]);
 }
 
@@ -98,7 +102,7 @@ fn keys_and_numbers() {
         ("an empty key", base(json!({"": {"": 1}})), Ok(json!({"": {"": 1}}))),
         (
             "an enforced key with a dot and a slash",
-            Fleet::new()
+            ResolutionFixture::new()
                 .profile("p", 1, json!({"a.b/c": 1, "a": {"b/c": 1}}), json!({"enforced": ["[\"a.b/c\"]"]}))
                 .over(json!({"a.b/c": 2, "a": {"b/c": 2}})),
             Ok(json!({"a.b/c": 1, "a": {"b/c": 2}})),
@@ -108,14 +112,14 @@ fn keys_and_numbers() {
         ("2^53 + 1 in an override", base(json!({"a": 1})).over(json!({"a": big + 1})), Err("InvalidValues")),
         (
             "2^53 + 1 in an override that does not stand",
-            Fleet::new()
+            ResolutionFixture::new()
                 .profile("p", 1, json!({"a": 1}), json!({"enforced": ["a"]}))
                 .over(json!({"a": big + 1})),
             Ok(json!({"a": 1})),
         ),
         (
             "2^53 + 1 as a variable",
-            Fleet::new().site(json!({"vars": {"n": big + 1}})).profile(
+            ResolutionFixture::new().site(json!({"vars": {"n": big + 1}})).profile(
                 "p",
                 1,
                 json!({"a": "${n}"}),
@@ -128,8 +132,9 @@ fn keys_and_numbers() {
 
 #[test]
 fn enforced_leaves_and_what_is_above_them() {
-    let enforced =
-        |values: Value, paths: &[&str]| Fleet::new().profile("p", 5, values, json!({"enforced": paths}));
+    let enforced = |values: Value, paths: &[&str]| {
+        ResolutionFixture::new().profile("p", 5, values, json!({"enforced": paths}))
+    };
     check(vec![
         (
             "the highest profile that enforces a leaf decides",
@@ -150,7 +155,7 @@ fn enforced_leaves_and_what_is_above_them() {
         ),
         (
             "a variable is free where a higher profile decides what mentions it",
-            Fleet::new()
+            ResolutionFixture::new()
                 .profile(
                     "p",
                     5,
@@ -158,7 +163,7 @@ fn enforced_leaves_and_what_is_above_them() {
                     json!({"enforced": ["a"], "variables": [{"name": "x", "type": "integer", "default": 1}]}),
                 )
                 .profile("q", 9, json!({"a": 7}), json!({"enforced": ["a"]}))
-                .exception("store-17.a", json!({}), json!({"vars": {"x": 5}})),
+                .with_override("store-17.a", json!({}), json!({"vars": {"x": 5}})),
             Ok(json!({"a": 7, "b": 5})),
         ),
         (
@@ -178,7 +183,7 @@ fn enforced_leaves_and_what_is_above_them() {
         ),
         (
             "a selector override cannot remove the grandparent",
-            enforced(json!({"a": {"b": {"c": 1}}}), &["a.b.c"]).exception(
+            enforced(json!({"a": {"b": {"c": 1}}}), &["a.b.c"]).with_override(
                 "wide",
                 json!({"a": {"$delete": true}}),
                 json!({"selector": {"matchAll": true}}),
@@ -279,7 +284,7 @@ fn variables_and_expiry() {
     check(vec![
         (
             "one variable declared twice: the later profile's default",
-            Fleet::new().profile("a", 1, json!({"x": "${n}"}), declare(1)).profile(
+            ResolutionFixture::new().profile("a", 1, json!({"x": "${n}"}), declare(1)).profile(
                 "b",
                 1,
                 json!({}),
@@ -289,7 +294,7 @@ fn variables_and_expiry() {
         ),
         (
             "one variable declared twice with two types",
-            Fleet::new().profile("a", 1, json!({}), declare(1)).profile(
+            ResolutionFixture::new().profile("a", 1, json!({}), declare(1)).profile(
                 "b",
                 2,
                 json!({}),
@@ -299,12 +304,12 @@ fn variables_and_expiry() {
         ),
         (
             "an expiry at an offline site does not count before a node records it",
-            base(json!({"a": 1})).exception("store-17.a", json!({"a": 2}), json!({"expiresAt": t1})),
+            base(json!({"a": 1})).with_override("store-17.a", json!({"a": 2}), json!({"expiresAt": t1})),
             Ok(json!({"a": 2})),
         ),
         (
             "an expiry that the dark site wrote down itself",
-            base(json!({"a": 1})).exception(
+            base(json!({"a": 1})).with_override(
                 "store-17.a",
                 json!({"a": 2}),
                 json!({"expiresAt": t1, "expired": t1}),
@@ -313,7 +318,7 @@ fn variables_and_expiry() {
         ),
         (
             "an extension that the dark site had not heard of",
-            base(json!({"a": 1})).exception(
+            base(json!({"a": 1})).with_override(
                 "store-17.a",
                 json!({"a": 2}),
                 json!({"expiresAt": t2, "expired": t1}),
@@ -326,7 +331,7 @@ fn variables_and_expiry() {
 #[test]
 fn equal_ranks() {
     let pair = |a: Value, b: Value| {
-        let found = Fleet::new().profile("a", 1, a, json!({})).profile("b", 1, b, json!({}));
+        let found = ResolutionFixture::new().profile("a", 1, a, json!({})).profile("b", 1, b, json!({}));
         check(vec![("", found.clone(), Ok(found.values()))]);
         found.resolve().ambiguous.into_iter().map(|ambiguity| ambiguity.path).collect::<Vec<_>>()
     };
@@ -337,7 +342,7 @@ fn equal_ranks() {
 
 #[test]
 fn a_path_that_is_ambiguous_in_two_layers_names_both() {
-    let mut fleet = Fleet::new();
+    let mut fleet = ResolutionFixture::new();
     for (name, priority, value) in [("a", 1, 1), ("b", 1, 2), ("c", 2, 3), ("d", 2, 4)] {
         fleet = fleet.profile(name, priority, json!({"x": value}), json!({}));
     }
@@ -351,9 +356,14 @@ fn a_path_that_is_ambiguous_in_two_layers_names_both() {
 #[test]
 fn defaults_and_values_of_variables_can_be_ambiguous() {
     let declare = |default: i64| json!({"variables": [{"name": "n", "type": "integer", "default": default}]});
-    let fleet = Fleet::new().profile("a", 1, json!({}), declare(1)).profile("b", 1, json!({}), declare(2));
+    let fleet = ResolutionFixture::new().profile("a", 1, json!({}), declare(1)).profile(
+        "b",
+        1,
+        json!({}),
+        declare(2),
+    );
     assert_eq!(fleet.resolve().ambiguous[0].path, "variable n");
-    let fleet = fleet.exception("store-17.a", json!({}), json!({"vars": {"n": 1}})).exception(
+    let fleet = fleet.with_override("store-17.a", json!({}), json!({"vars": {"n": 1}})).with_override(
         "store-17.b",
         json!({}),
         json!({"vars": {"n": 2}}),
@@ -364,7 +374,8 @@ fn defaults_and_values_of_variables_can_be_ambiguous() {
 
 #[test]
 fn the_same_failure_is_reported_in_any_order() {
-    let fleet = Fleet::new().profile("b", 1, json!(1), json!({})).profile("a", 1, json!(1), json!({}));
+    let fleet =
+        ResolutionFixture::new().profile("b", 1, json!(1), json!({})).profile("a", 1, json!(1), json!({}));
     let mut turned = fleet.clone();
     turned.profiles.reverse();
     assert_eq!(fleet.resolve(), turned.resolve());

@@ -13,10 +13,10 @@ use serde_json::{Map, Value, json};
 
 use self::patch::{Cut, Out, Patch, list_leaves, merge, project, prune, read_root, undecided};
 use self::variables::{print, variables};
-use super::Fleet;
+use super::ResolutionFixture;
 
 /// The expected configuration of a site, or the reason of a failure.
-pub(super) type Expected = Result<Configuration, &'static str>;
+pub(super) type ReferenceResult = Result<Configuration, &'static str>;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Configuration {
@@ -34,10 +34,10 @@ pub(super) struct Configuration {
 }
 
 type Keys = Vec<String>;
-type Text = BTreeMap<String, String>;
+type StringMap = BTreeMap<String, String>;
 
 #[derive(Debug, Clone)]
-struct Layer {
+struct ReferenceLayer {
     /// 0: profile, 1: override with a selector, 2: override of the site, 3: local override.
     rank: u8,
     priority: u64,
@@ -45,7 +45,7 @@ struct Layer {
     spec: Value,
 }
 
-pub(super) fn resolve(fleet: &Fleet) -> Expected {
+pub(super) fn resolve(fleet: &ResolutionFixture) -> ReferenceResult {
     let mut labels = fleet.labels.clone();
     if let Some(region) = fleet.site["region"].as_str().filter(|region| !region.is_empty()) {
         labels.insert("driftless.dev/region".into(), region.into());
@@ -142,13 +142,13 @@ pub(super) fn resolve(fleet: &Fleet) -> Expected {
 }
 
 /// Returns the layers that apply to the site, lowest first.
-fn layers(fleet: &Fleet, labels: &Text) -> Result<Vec<Layer>, &'static str> {
+fn layers(fleet: &ResolutionFixture, labels: &StringMap) -> Result<Vec<ReferenceLayer>, &'static str> {
     let mut layers = Vec::new();
     for (name, spec) in &fleet.profiles {
         let published = matches!(spec["lifecycle"].as_str(), None | Some("Published"));
         if published && selects(&spec["selector"], labels, &fleet.claims).ok_or("InvalidProfile")? {
             let priority = spec["priority"].as_u64().filter(|p| *p <= 1000).ok_or("InvalidProfile")?;
-            layers.push(Layer { rank: 0, priority, name: name.clone(), spec: spec.clone() });
+            layers.push(ReferenceLayer { rank: 0, priority, name: name.clone(), spec: spec.clone() });
         }
     }
     for (name, spec) in &fleet.overrides {
@@ -165,13 +165,13 @@ fn layers(fleet: &Fleet, labels: &Text) -> Result<Vec<Layer>, &'static str> {
             continue;
         }
         let priority = spec["priority"].as_u64().unwrap_or(0);
-        layers.push(Layer { rank, priority, name: name.clone(), spec: spec.clone() });
+        layers.push(ReferenceLayer { rank, priority, name: name.clone(), spec: spec.clone() });
     }
     layers.sort_by_key(|layer| (layer.rank, layer.priority, layer.name.clone()));
     Ok(layers)
 }
 
-fn selects(selector: &Value, labels: &Text, claims: &Text) -> Option<bool> {
+fn selects(selector: &Value, labels: &StringMap, claims: &StringMap) -> Option<bool> {
     let terms = selector.as_object()?;
     if terms.is_empty() {
         return None;
@@ -194,7 +194,7 @@ fn selects(selector: &Value, labels: &Text, claims: &Text) -> Option<bool> {
     Some(all)
 }
 
-fn holds(term: &Value, facts: &Text) -> bool {
+fn holds(term: &Value, facts: &StringMap) -> bool {
     let fact = facts.get(term["key"].as_str().unwrap());
     let listed = || fact.is_some_and(|fact| term["values"].as_array().unwrap().contains(&json!(fact)));
     match term["operator"].as_str().unwrap() {
@@ -224,7 +224,7 @@ fn keys_of(path: &str) -> Keys {
     keys
 }
 
-fn title(layer: &Layer) -> String {
+fn title(layer: &ReferenceLayer) -> String {
     format!("{}/{}", if layer.rank == 0 { "profile" } else { "override" }, layer.name)
 }
 
@@ -234,7 +234,7 @@ fn local_paths(site: &Value) -> Vec<Keys> {
     paths.map(|path| keys_of(path.as_str().unwrap())).collect()
 }
 
-fn apps(fleet: &Fleet, layers: &[Layer]) -> Result<Value, &'static str> {
+fn apps(fleet: &ResolutionFixture, layers: &[ReferenceLayer]) -> Result<Value, &'static str> {
     let mut wanted: BTreeMap<String, Value> = BTreeMap::new();
     for layer in layers.iter().filter(|layer| layer.rank < 3) {
         for entry in layer.spec["apps"].as_array().into_iter().flatten() {
@@ -298,7 +298,7 @@ fn writes(patch: &Patch, at: &[String], out: &mut BTreeMap<Keys, String>) {
 }
 
 fn ambiguous(
-    layers: &[Layer],
+    layers: &[ReferenceLayer],
     keyed: &BTreeMap<Keys, String>,
 ) -> Result<BTreeMap<Keys, Vec<String>>, &'static str> {
     let mut found: BTreeMap<Keys, BTreeSet<usize>> = BTreeMap::new();

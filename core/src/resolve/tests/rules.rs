@@ -3,8 +3,8 @@
 use super::*;
 
 /// Returns a fleet with one profile for each tree, in ascending priority.
-fn layered(trees: &[Value]) -> Fleet {
-    let mut fleet = Fleet::new();
+fn layered(trees: &[Value]) -> ResolutionFixture {
+    let mut fleet = ResolutionFixture::new();
     for (index, tree) in trees.iter().enumerate() {
         let priority = u16::try_from(index).unwrap() * 100;
         fleet = fleet.profile(&format!("p{index}"), priority, tree.clone(), json!({}));
@@ -107,7 +107,7 @@ fn maps_merge_and_scalars_and_lists_are_replaced() {
 }
 
 #[test]
-fn a_map_and_something_else_do_not_replace_each_other_unnoticed() {
+fn type_change_between_map_and_non_map_fails() {
     for (lower, higher) in [
         (json!({"a": {"x": 1}}), json!({"a": 1})),
         (json!({"a": {"x": 1}}), json!({"a": [1]})),
@@ -125,7 +125,7 @@ fn a_map_and_something_else_do_not_replace_each_other_unnoticed() {
 }
 
 #[test]
-fn documents_that_no_api_checked_fail_the_site_and_name_the_place() {
+fn unvalidated_documents_fail_the_site_with_the_path() {
     for (values, expected) in [
         (json!({"a": {"b": null}}), "profile/p: a.b: null"),
         (json!({"a": [1, null]}), "profile/p: a: null in a list"),
@@ -137,20 +137,26 @@ fn documents_that_no_api_checked_fail_the_site_and_name_the_place() {
         (json!([1]), "spec.values: expected a map"),
         (json!({"n": 9_007_199_254_740_993_i64}), "no canonical form"),
     ] {
-        let (_, message) = Fleet::new().profile("p", 1, values.clone(), json!({})).failure();
+        let (_, message) = ResolutionFixture::new().profile("p", 1, values.clone(), json!({})).failure();
         assert!(message.contains(expected), "{values}: {message}");
     }
     let mut deep = json!(1);
     for _ in 0..60 {
         deep = json!({"a": deep});
     }
-    assert_eq!(Fleet::new().profile("p", 1, deep.clone(), json!({})).failure().0, "InvalidValues");
-    assert_eq!(Fleet::new().profile("p", 1, json!({"l": [deep]}), json!({})).failure().0, "InvalidValues");
+    assert_eq!(
+        ResolutionFixture::new().profile("p", 1, deep.clone(), json!({})).failure().0,
+        "InvalidValues"
+    );
+    assert_eq!(
+        ResolutionFixture::new().profile("p", 1, json!({"l": [deep]}), json!({})).failure().0,
+        "InvalidValues"
+    );
 }
 
 #[test]
 fn only_published_profiles_that_select_the_site_apply() {
-    let of = |more: Value| Fleet::new().profile("p", 1, json!({"a": 1}), more).resolve();
+    let of = |more: Value| ResolutionFixture::new().profile("p", 1, json!({"a": 1}), more).resolve();
     for (more, applies) in [
         (json!({"lifecycle": "Published"}), true),
         (json!({"lifecycle": "Draft"}), false),
@@ -187,24 +193,29 @@ fn an_unreadable_profile_that_might_apply_fails_the_site() {
         (json!({"revision": "abc"}), "PinnedRevisionMissing"),
         (json!({"futureFeature": true}), "UnsupportedFeature"),
     ] {
-        assert_eq!(Fleet::new().profile("p", 1, json!({}), more.clone()).failure().0, reason, "{more}");
+        assert_eq!(
+            ResolutionFixture::new().profile("p", 1, json!({}), more.clone()).failure().0,
+            reason,
+            "{more}"
+        );
     }
-    let draft = Fleet::new().profile("p", 1, json!({}), json!({"lifecycle": "Draft", "selector": {}}));
+    let draft =
+        ResolutionFixture::new().profile("p", 1, json!({}), json!({"lifecycle": "Draft", "selector": {}}));
     assert_eq!(draft.resolve().failed, None);
-    let elsewhere = Fleet::new().exception("store-18.a", json!(3), json!({}));
+    let elsewhere = ResolutionFixture::new().with_override("store-18.a", json!(3), json!({}));
     assert_eq!(elsewhere.resolve().failed, None, "an override of another site is none of ours");
 }
 
 #[test]
 fn higher_priority_wins_and_at_equal_priority_the_later_name() {
-    let fleet = Fleet::new().profile("z", 1, json!({"a": "z"}), json!({})).profile(
+    let fleet = ResolutionFixture::new().profile("z", 1, json!({"a": "z"}), json!({})).profile(
         "a",
         2,
         json!({"a": "a"}),
         json!({}),
     );
     assert_eq!(fleet.values(), json!({"a": "a"}));
-    let fleet = Fleet::new().profile("b", 1, json!({"a": "b"}), json!({})).profile(
+    let fleet = ResolutionFixture::new().profile("b", 1, json!({"a": "b"}), json!({})).profile(
         "a",
         1,
         json!({"a": "a"}),
@@ -219,7 +230,12 @@ fn higher_priority_wins_and_at_equal_priority_the_later_name() {
 #[test]
 fn equal_values_at_equal_priority_are_not_ambiguous_and_maps_against_leaves_are() {
     let pair = |a: Value, b: Value| {
-        Fleet::new().profile("a", 1, a, json!({})).profile("b", 1, b, json!({})).resolve().ambiguous.len()
+        ResolutionFixture::new()
+            .profile("a", 1, a, json!({}))
+            .profile("b", 1, b, json!({}))
+            .resolve()
+            .ambiguous
+            .len()
     };
     assert_eq!(pair(json!({"a": 1, "m": {"x": 1}}), json!({"a": 1.0, "m": {"y": 1}})), 0);
     assert_eq!(pair(json!({"m": {"x": 1}}), json!({"m": {"$delete": true}})), 1);
@@ -231,38 +247,41 @@ fn equal_values_at_equal_priority_are_not_ambiguous_and_maps_against_leaves_are(
 fn the_layers_of_overrides_beat_profiles_and_each_other_whatever_their_priority() {
     let all = json!({"selector": {"matchAll": true}, "priority": 1000});
     let local = json!({"localOverride": {"allow": true, "paths": ["d"]}});
-    let fleet = Fleet::new()
+    let fleet = ResolutionFixture::new()
         .site(local)
         .profile("p", 1000, json!({"a": "p", "b": "p", "c": "p", "d": "p"}), json!({}))
-        .exception("wide", json!({"b": "wide", "c": "wide", "d": "wide"}), all)
-        .exception("store-17.a", json!({"c": "site", "d": "site"}), json!({"priority": 0}))
-        .exception("store-17.local", json!({"d": "local"}), json!({}));
+        .with_override("wide", json!({"b": "wide", "c": "wide", "d": "wide"}), all)
+        .with_override("store-17.a", json!({"c": "site", "d": "site"}), json!({"priority": 0}))
+        .with_override("store-17.local", json!({"d": "local"}), json!({}));
     assert_eq!(fleet.values(), json!({"a": "p", "b": "wide", "c": "site", "d": "local"}));
     assert_eq!(fleet.resolve().overrides, ["wide", "store-17.a", "store-17.local"]);
 }
 
 #[test]
 fn overrides_of_other_sites_and_selectors_do_not_apply_and_expired_ones_end() {
-    let base = || Fleet::new().profile("p", 1, json!({"a": 1}), json!({}));
+    let base = || ResolutionFixture::new().profile("p", 1, json!({"a": 1}), json!({}));
     let plants = json!({"selector": {"matchLabels": {"class": "plant"}}});
-    assert_eq!(base().exception("store-1.a", json!({"a": 2}), json!({})).values(), json!({"a": 1}));
-    assert_eq!(base().exception("wide", json!({"a": 2}), plants).values(), json!({"a": 1}));
+    assert_eq!(base().with_override("store-1.a", json!({"a": 2}), json!({})).values(), json!({"a": 1}));
+    assert_eq!(base().with_override("wide", json!({"a": 2}), plants).values(), json!({"a": 1}));
     let t1 = "2026-01-01T00:00:00Z";
     let t2 = "2027-01-01T00:00:00Z";
     let expired = json!({"expiresAt": t1, "expired": t1});
-    assert_eq!(base().exception("store-17.a", json!({"a": 2}), expired).values(), json!({"a": 1}));
+    assert_eq!(base().with_override("store-17.a", json!({"a": 2}), expired).values(), json!({"a": 1}));
     let extended = json!({"expiresAt": t2, "expired": t1});
-    assert_eq!(base().exception("store-17.a", json!({"a": 2}), extended).values(), json!({"a": 2}));
+    assert_eq!(base().with_override("store-17.a", json!({"a": 2}), extended).values(), json!({"a": 2}));
 }
 
 #[test]
 fn a_local_override_acts_where_the_site_allows_it_and_is_shown_as_denied_elsewhere() {
     let base = |site: Value| {
-        Fleet::new().site(site).profile("p", 1, json!({"pos": {"replicas": 1, "x": 1}}), json!({})).exception(
-            "store-17.local",
-            json!({"pos": {"replicas": 9, "x": 9}}),
-            json!({"vars": {"v": 1}, "apps": [{"app": "pos", "channel": "c"}]}),
-        )
+        ResolutionFixture::new()
+            .site(site)
+            .profile("p", 1, json!({"pos": {"replicas": 1, "x": 1}}), json!({}))
+            .with_override(
+                "store-17.local",
+                json!({"pos": {"replicas": 9, "x": 9}}),
+                json!({"vars": {"v": 1}, "apps": [{"app": "pos", "channel": "c"}]}),
+            )
     };
     let allowed = base(json!({"localOverride": {"allow": true, "paths": ["pos.replicas"]}}));
     assert_eq!(allowed.values(), json!({"pos": {"replicas": 9, "x": 1}}));
@@ -296,9 +315,9 @@ fn an_enforced_leaf_cannot_be_touched_at_below_or_above() {
             let selector = if name == "wide" { json!({"selector": {"matchAll": true}}) } else { json!({}) };
             let mut both = write.clone();
             both["pos"] = json!(2);
-            let fleet = Fleet::new()
+            let fleet = ResolutionFixture::new()
                 .profile("p", 1, tree.clone(), json!({"enforced": ["net.policy"]}))
-                .exception(name, both, selector);
+                .with_override(name, both, selector);
             let resolution = fleet.resolve();
             assert_eq!(resolution.values, with(tree.clone(), json!({"pos": 2})), "{write} by {name}");
             assert_eq!(resolution.denied[0].path, denied, "{write}");
@@ -310,27 +329,22 @@ fn an_enforced_leaf_cannot_be_touched_at_below_or_above() {
 
 #[test]
 fn enforcement_pins_leaves_and_leaves_their_neighbours_free() {
-    let fleet = Fleet::new()
+    let fleet = ResolutionFixture::new()
         .profile("p", 1, json!({"net": {"policy": "deny"}}), json!({"enforced": ["net"]}))
-        .exception("store-17.a", json!({"net": {"mtu": 9000}}), json!({}));
+        .with_override("store-17.a", json!({"net": {"mtu": 9000}}), json!({}));
     assert_eq!(fleet.values(), json!({"net": {"policy": "deny", "mtu": 9000}}));
     assert_eq!(fleet.conditions(), Vec::<String>::new());
-    let unset = Fleet::new().profile("p", 1, json!({"a": 1}), json!({"enforced": ["net"]})).exception(
-        "store-17.a",
-        json!({"net": {"mtu": 9000}}),
-        json!({}),
-    );
+    let unset = ResolutionFixture::new()
+        .profile("p", 1, json!({"a": 1}), json!({"enforced": ["net"]}))
+        .with_override("store-17.a", json!({"net": {"mtu": 9000}}), json!({}));
     assert_eq!(unset.values(), json!({"a": 1, "net": {"mtu": 9000}}));
 }
 
 #[test]
 fn an_enforced_leaf_beats_profiles_of_higher_priority_that_do_not_enforce_it() {
-    let fleet = Fleet::new().profile("low", 1, json!({"a": "low"}), json!({"enforced": ["a"]})).profile(
-        "high",
-        9,
-        json!({"a": "high"}),
-        json!({}),
-    );
+    let fleet = ResolutionFixture::new()
+        .profile("low", 1, json!({"a": "low"}), json!({"enforced": ["a"]}))
+        .profile("high", 9, json!({"a": "high"}), json!({}));
     assert_eq!(fleet.values(), json!({"a": "low"}));
     let two = fleet.profile("mid", 5, json!({"a": "mid"}), json!({"enforced": ["a"]}));
     assert_eq!(two.values(), json!({"a": "mid"}));
@@ -338,38 +352,36 @@ fn an_enforced_leaf_beats_profiles_of_higher_priority_that_do_not_enforce_it() {
 
 #[test]
 fn enforced_removals_replacements_and_whole_lists_hold() {
-    let removed = Fleet::new()
+    let removed = ResolutionFixture::new()
         .profile("p", 1, json!({"a": {"$delete": true}}), json!({"enforced": ["a"]}))
         .profile("q", 2, json!({"a": 1}), json!({}))
-        .exception("store-17.a", json!({"a": 2}), json!({}));
+        .with_override("store-17.a", json!({"a": 2}), json!({}));
     assert_eq!(removed.values(), json!({}));
-    let inner = Fleet::new()
+    let inner = ResolutionFixture::new()
         .profile(
             "p",
             1,
             json!({"net": {"$replace": {"policy": "deny", "mtu": 1}}}),
             json!({"enforced": ["net.policy"]}),
         )
-        .exception("store-17.a", json!({"net": {"policy": "allow", "mtu": 2}}), json!({}));
+        .with_override("store-17.a", json!({"net": {"policy": "allow", "mtu": 2}}), json!({}));
     assert_eq!(inner.values(), json!({"net": {"policy": "deny", "mtu": 2}}));
-    let whole = Fleet::new()
+    let whole = ResolutionFixture::new()
         .profile("p", 1, json!({"net": {"$replace": {"policy": "deny"}}}), json!({"enforced": ["net"]}))
-        .exception("store-17.a", json!({"net": {"mtu": 2}}), json!({}));
+        .with_override("store-17.a", json!({"net": {"mtu": 2}}), json!({}));
     assert_eq!(whole.values(), json!({"net": {"policy": "deny"}}), "a replacement is one leaf");
-    let list = Fleet::new().profile("p", 1, json!({"dns": ["a"]}), json!({"enforced": ["dns"]})).exception(
-        "store-17.a",
-        json!({"dns": ["b"]}),
-        json!({}),
-    );
+    let list = ResolutionFixture::new()
+        .profile("p", 1, json!({"dns": ["a"]}), json!({"enforced": ["dns"]}))
+        .with_override("store-17.a", json!({"dns": ["b"]}), json!({}));
     assert_eq!(list.values(), json!({"dns": ["a"]}));
 }
 
 #[test]
 fn an_empty_map_enforces_nothing_and_a_replacement_by_one_does() {
     let enforcing = |values: Value, write: Value| {
-        Fleet::new()
+        ResolutionFixture::new()
             .profile("p", 1, values, json!({"enforced": ["b.a"]}))
-            .exception("store-17.a", write, json!({}))
+            .with_override("store-17.a", write, json!({}))
             .values()
     };
     let replaced = enforcing(json!({"b": {"a": {}}}), json!({"b": {"$replace": {"a": 7}}}));
@@ -382,7 +394,7 @@ fn an_empty_map_enforces_nothing_and_a_replacement_by_one_does() {
 fn an_override_cannot_change_an_enforced_value_through_its_variables() {
     let policy =
         json!({"enforced": ["net"], "variables": [{"name": "mode", "type": "string", "default": "deny"}]});
-    let fleet = Fleet::new().profile("p", 1, json!({"net": "${mode}"}), policy).exception(
+    let fleet = ResolutionFixture::new().profile("p", 1, json!({"net": "${mode}"}), policy).with_override(
         "store-17.a",
         json!({}),
         json!({"vars": {"mode": "allow"}}),
@@ -398,9 +410,9 @@ fn an_override_cannot_choose_which_element_an_enforced_removal_removes() {
         "listKeys": {"users": "name"},
         "variables": [{"name": "who", "type": "string", "default": "guest"}],
     });
-    let fleet = Fleet::new()
+    let fleet = ResolutionFixture::new()
         .profile("p", 1, json!({"users": [{"name": "${who}", "$delete": true}]}), policy)
-        .exception("store-17.a", json!({}), json!({"vars": {"who": "admin"}}));
+        .with_override("store-17.a", json!({}), json!({"vars": {"who": "admin"}}));
     assert_eq!(fleet.resolve().denied[0].path, "vars.who");
 }
 
@@ -416,7 +428,7 @@ fn integers_that_are_one_double_are_two_values() {
 fn keyed_lists_merge_by_element_in_order_of_first_appearance() {
     let keys = json!({"listKeys": {"users": "name"}});
     let over = |higher: Value| {
-        Fleet::new()
+        ResolutionFixture::new()
             .profile(
                 "a",
                 1,
@@ -471,20 +483,18 @@ fn keyed_lists_merge_by_element_in_order_of_first_appearance() {
 #[test]
 fn the_highest_profile_that_declares_a_list_decides_its_key() {
     let list = |role: &str| json!({"users": [{"name": "ops", "id": 1, "role": role}]});
-    let fleet = Fleet::new().profile("a", 1, list("x"), json!({"listKeys": {"users": "name"}})).profile(
-        "b",
-        2,
-        json!({"users": [{"id": 1, "role": "y"}]}),
-        json!({"listKeys": {"users": "id"}}),
-    );
+    let fleet = ResolutionFixture::new()
+        .profile("a", 1, list("x"), json!({"listKeys": {"users": "name"}}))
+        .profile("b", 2, json!({"users": [{"id": 1, "role": "y"}]}), json!({"listKeys": {"users": "id"}}));
     assert_eq!(fleet.values(), json!({"users": [{"id": 1, "name": "ops", "role": "y"}]}));
 }
 
 #[test]
 fn enforcement_reaches_into_keyed_lists_element_by_element() {
     let keys = json!({"listKeys": {"users": "name"}, "enforced": ["users"]});
-    let fleet =
-        Fleet::new().profile("a", 1, json!({"users": [{"name": "ops", "role": "admin"}]}), keys).exception(
+    let fleet = ResolutionFixture::new()
+        .profile("a", 1, json!({"users": [{"name": "ops", "role": "admin"}]}), keys)
+        .with_override(
             "store-17.a",
             json!({"users": [{"name": "ops", "role": "none", "shell": "sh"}, {"name": "me", "role": "x"}]}),
             json!({}),
@@ -495,11 +505,11 @@ fn enforcement_reaches_into_keyed_lists_element_by_element() {
 }
 
 #[test]
-fn the_hash_is_that_of_values_and_apps_alone() {
-    let fleet = Fleet::new().profile("p", 1, json!({"b": 1, "a": 1.0}), json!({}));
+fn config_hash_covers_only_values_and_apps() {
+    let fleet = ResolutionFixture::new().profile("p", 1, json!({"b": 1, "a": 1.0}), json!({}));
     let expected = blake3::hash(br#"{"apps":{},"values":{"a":1,"b":1}}"#).to_hex().to_string();
     assert_eq!(fleet.resolve().config_hash, expected);
-    let renamed = Fleet::new().profile("q", 2, json!({"b": 1, "a": 1}), json!({}));
+    let renamed = ResolutionFixture::new().profile("q", 2, json!({"b": 1, "a": 1}), json!({}));
     assert_eq!(renamed.resolve().config_hash, expected);
     let printed = fleet.resolve().to_json();
     assert_eq!(printed["profiles"][0]["revision"].as_str().unwrap().len(), REVISION_SHORT_DIGITS);
@@ -507,14 +517,14 @@ fn the_hash_is_that_of_values_and_apps_alone() {
 }
 
 #[test]
-fn a_profile_can_pin_the_revision_that_it_is() {
-    let fleet = Fleet::new().profile("p", 1, json!({"a": 1}), json!({}));
+fn profile_can_pin_its_own_revision() {
+    let fleet = ResolutionFixture::new().profile("p", 1, json!({"a": 1}), json!({}));
     let own = revision(&fleet.profiles[0].1);
     assert_eq!(own.len(), 64);
-    let pinned = Fleet::new().profile("p", 1, json!({"a": 1}), json!({"revision": short(&own)}));
+    let pinned = ResolutionFixture::new().profile("p", 1, json!({"a": 1}), json!({"revision": short(&own)}));
     assert_eq!(pinned.values(), json!({"a": 1}));
     assert_eq!(revision(&pinned.profiles[0].1), own);
-    let edited = Fleet::new().profile("p", 1, json!({"a": 2}), json!({"revision": own}));
+    let edited = ResolutionFixture::new().profile("p", 1, json!({"a": 2}), json!({"revision": own}));
     assert_eq!(edited.failure().0, "PinnedRevisionMissing");
 }
 

@@ -6,11 +6,11 @@
 //! is flushed and the format record is atomically replaced to name it. At any interruption, that record names a
 //! generation with every acknowledged batch. The next start removes the other generation.
 
-use super::directory::Directory;
-use super::engine::{Change, StoreEngine};
-use super::generation::{Generation, Sizes};
+use super::directory::StoreDirectory;
+use super::engine::{EngineChange, StoreEngine};
+use super::generation::{Generation, SizeChange};
 use super::{DiskOptions, record};
-use crate::store::{Order, StoreError};
+use crate::store::{ScanOrder, StoreError};
 
 /// Bytes that one step copies and flushes, unless a single entry is larger. A step takes some milliseconds.
 const STEP_BYTES: usize = 256 << 10;
@@ -20,22 +20,26 @@ const RESERVED_BYTES_MIN: usize = 1 << 10;
 
 /// A compaction in progress: the new generation and the copy position.
 #[derive(Debug)]
-pub(super) struct Rewrite {
+pub(super) struct GenerationCopy {
     to: Generation,
     engine: StoreEngine,
     /// Key of the first entry that is not copied yet.
     next: Vec<u8>,
 }
 
-impl Rewrite {
+impl GenerationCopy {
     pub(super) fn begin(
-        directory: &Directory,
+        directory: &StoreDirectory,
         engine: StoreEngine,
         options: &DiskOptions,
-    ) -> Result<Rewrite, StoreError> {
+    ) -> Result<GenerationCopy, StoreError> {
         let dir = directory.next();
-        Generation::found(&dir)?;
-        Ok(Rewrite { to: Generation::open(&dir, engine, options)?, engine, next: record::head_key(b"") })
+        Generation::create(&dir)?;
+        Ok(GenerationCopy {
+            to: Generation::open(&dir, engine, options)?,
+            engine,
+            next: record::head_key(b""),
+        })
     }
 
     /// Returns the live bytes of the copied records.
@@ -44,17 +48,22 @@ impl Rewrite {
     }
 
     /// Applies to the new generation those changes that affect entries already copied.
-    pub(super) fn repeat(&mut self, changes: &[Change], sizes: &[Sizes]) -> Result<(), StoreError> {
+    pub(super) fn mirror(
+        &mut self,
+        changes: &[EngineChange],
+        sizes: &[SizeChange],
+    ) -> Result<(), StoreError> {
         let is_copied = |entry_key: &[u8]| entry_key < self.next.as_slice();
-        let changes: Vec<Change> =
+        let changes: Vec<EngineChange> =
             changes.iter().filter(|(entry_key, _)| is_copied(entry_key)).cloned().collect();
-        let sizes: Vec<Sizes> = sizes.iter().filter(|sizes| is_copied(&sizes.head_key)).cloned().collect();
+        let sizes: Vec<SizeChange> =
+            sizes.iter().filter(|sizes| is_copied(&sizes.head_key)).cloned().collect();
         if changes.is_empty() { Ok(()) } else { self.to.fill(&changes, &sizes) }
     }
 
     /// Copies the next part and makes it durable. Returns true once every entry is copied.
     pub(super) fn copy(&mut self, from: &Generation) -> Result<bool, StoreError> {
-        let mut entries = from.entries(self.next.clone()..vec![u8::MAX], Order::Ascending)?;
+        let mut entries = from.entries(self.next.clone()..vec![u8::MAX], ScanOrder::Ascending)?;
         let mut part = vec![];
         let mut bytes = 0;
         while bytes < STEP_BYTES {
@@ -83,18 +92,18 @@ impl Rewrite {
         self.to.fail_to_sync();
     }
 
-    fn apply(&mut self, part: Vec<Change>) -> Result<(), StoreError> {
+    fn apply(&mut self, part: Vec<EngineChange>) -> Result<(), StoreError> {
         let sizes = part.iter().filter_map(|(entry_key, head)| {
             let after = record::live_bytes(record::key_of_head(entry_key)?, head.as_ref()?);
-            Some(Sizes { head_key: entry_key.clone(), before: 0, after })
+            Some(SizeChange { head_key: entry_key.clone(), before: 0, after })
         });
-        let sizes: Vec<Sizes> = sizes.collect();
+        let sizes: Vec<SizeChange> = sizes.collect();
         // Pre-insert the keys: sled rewrites each page that it splits, and would otherwise write each value twice.
         if self.engine == StoreEngine::Sled {
             let large = part
                 .iter()
                 .filter(|(_, value)| value.as_ref().is_some_and(|it| it.len() >= RESERVED_BYTES_MIN));
-            let reserved: Vec<Change> =
+            let reserved: Vec<EngineChange> =
                 large.map(|(entry_key, _)| (entry_key.clone(), Some(vec![]))).collect();
             self.to.fill(&reserved, &[])?;
         }

@@ -12,22 +12,22 @@ use super::files::io_error;
 use crate::store::StoreError;
 
 /// Syncs every file in a directory tree and drops its cached pages. The next reads come from the device.
-pub(super) fn forget_cached(dir: &Path) -> Result<(), StoreError> {
+pub(super) fn drop_page_cache(dir: &Path) -> Result<(), StoreError> {
     let listing = |source| io_error("listing the directory", dir)(source);
     for entry in fs::read_dir(dir).map_err(listing)? {
         let entry = entry.map_err(listing)?;
         let path = entry.path();
         let kind = entry.file_type().map_err(listing)?;
         if kind.is_dir() {
-            forget_cached(&path)?;
+            drop_page_cache(&path)?;
         } else if kind.is_file() {
-            forget_file(&path).map_err(io_error("syncing before reading", &path))?;
+            sync_and_drop_pages(&path).map_err(io_error("syncing before reading", &path))?;
         }
     }
     Ok(())
 }
 
-fn forget_file(path: &Path) -> io::Result<()> {
+fn sync_and_drop_pages(path: &Path) -> io::Result<()> {
     let file = File::open(path)?;
     // The first sync may report a write that failed before this start. The second one shows the present
     // state.

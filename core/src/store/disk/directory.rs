@@ -18,12 +18,12 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::device::forget_cached;
+use super::device::drop_page_cache;
 use super::durable_watermark::MARK_FILE;
 use super::engine::StoreEngine;
 use super::files::{io_error, sync_dir};
 use super::generation::Generation;
-use crate::store::{DiskRoom, StoreError};
+use crate::store::{FreeDiskSpace, StoreError};
 
 /// Newest on-disk format that this version reads.
 pub const STORE_FORMAT: u32 = 3;
@@ -33,12 +33,12 @@ const FORMAT_FILE_UNFINISHED: &str = "format.new";
 const FORMAT_PREFIX: &str = "driftless store format ";
 const FORMAT_BYTES_MAX: u64 = 128;
 /// Disk space that a generation needs in addition to its records.
-const NEW_BYTES: u64 = 4 << 20;
+const GENERATION_OVERHEAD_BYTES: u64 = 4 << 20;
 const GENERATION_PREFIX: &str = "generation ";
 const GENERATION_DIR_PREFIX: &str = "generation.";
 const FIRST_GENERATION: u64 = 1;
 /// Files of format 1, which are next to the format record. Names of sled's snapshots start with [`SNAPSHOT_PREFIX`].
-const FORMER_FILES: [&str; 4] = [MARK_FILE, "db", "conf", "blobs"];
+const FORMAT_1_FILES: [&str; 4] = [MARK_FILE, "db", "conf", "blobs"];
 const SNAPSHOT_PREFIX: &str = "snap.";
 pub(super) const LOCK_FILE: &str = "lock";
 const LOCK_BYTES_MAX: u64 = 32;
@@ -47,28 +47,28 @@ const BLOCK_BYTES: u64 = 512;
 
 /// A directory that this process has locked, with a store of a readable format.
 #[derive(Debug)]
-pub(super) struct Directory {
+pub(super) struct StoreDirectory {
     pub(super) path: PathBuf,
     record: FormatRecord,
     /// Closing the file releases the lock.
     _lock: File,
 }
 
-impl Directory {
+impl StoreDirectory {
     /// Locks the directory, and creates a store with `engine` if it is empty or absent.
     ///
     /// Changes nothing in a directory that is locked, not a store, or of a newer format.
-    pub(super) fn claim(path: &Path, engine: StoreEngine) -> Result<Directory, StoreError> {
+    pub(super) fn claim(path: &Path, engine: StoreEngine) -> Result<StoreDirectory, StoreError> {
         fs::create_dir_all(path).map_err(io_error("creating the directory", path))?;
-        check(path)?;
+        read_format_record(path)?;
         let lock = lock(path)?;
-        forget_cached(path)?;
+        drop_page_cache(path)?;
         // Another process may have created the store before this one got the lock.
-        let record = match check(path)? {
+        let record = match read_format_record(path)? {
             Some(record) => record,
-            None => found(path, engine)?,
+            None => create_store(path, engine)?,
         };
-        Ok(Directory { path: path.to_path_buf(), record, _lock: lock })
+        Ok(StoreDirectory { path: path.to_path_buf(), record, _lock: lock })
     }
 
     /// Returns the store's engine, which follows from its format.
@@ -84,9 +84,9 @@ impl Directory {
     /// Checks that the free disk space above the reserve suffices for a new generation of `bytes`.
     ///
     /// Succeeds if the system does not report the free space.
-    pub(super) fn check_room(&self, bytes: u64) -> Result<(), StoreError> {
-        let needed_bytes = bytes.saturating_add(NEW_BYTES);
-        match DiskRoom::of(&self.path).map(|room| room.free_bytes.saturating_sub(room.reserve_bytes)) {
+    pub(super) fn check_free_space(&self, bytes: u64) -> Result<(), StoreError> {
+        let needed_bytes = bytes.saturating_add(GENERATION_OVERHEAD_BYTES);
+        match FreeDiskSpace::of(&self.path).map(|room| room.free_bytes.saturating_sub(room.reserve_bytes)) {
             Some(free_bytes) if free_bytes < needed_bytes => {
                 Err(StoreError::NoRoomToRewrite { dir: self.path.clone(), free_bytes, needed_bytes })
             }
@@ -126,7 +126,7 @@ impl Directory {
             let name = entry.file_name().to_string_lossy().into_owned();
             let path = entry.path();
             let is_former = self.record.format > 1
-                && (FORMER_FILES.contains(&name.as_str()) || name.starts_with(SNAPSHOT_PREFIX));
+                && (FORMAT_1_FILES.contains(&name.as_str()) || name.starts_with(SNAPSHOT_PREFIX));
             if path == current || !(is_former || name.starts_with(GENERATION_DIR_PREFIX)) {
                 continue;
             }
@@ -200,7 +200,7 @@ fn generation_dir(dir: &Path, generation: u64) -> PathBuf {
 }
 
 /// Reads the format record. Returns `None` if the store is new and has none.
-fn check(dir: &Path) -> Result<Option<FormatRecord>, StoreError> {
+fn read_format_record(dir: &Path) -> Result<Option<FormatRecord>, StoreError> {
     let path = dir.join(FORMAT_FILE);
     let mut text = Vec::new();
     match File::open(&path) {
@@ -292,9 +292,9 @@ fn lock(dir: &Path) -> Result<File, StoreError> {
 }
 
 /// Creates a store. The format record is written last, so the generation that it names exists.
-fn found(dir: &Path, engine: StoreEngine) -> Result<FormatRecord, StoreError> {
+fn create_store(dir: &Path, engine: StoreEngine) -> Result<FormatRecord, StoreError> {
     let record = FormatRecord { format: engine.format(), generation: FIRST_GENERATION };
-    Generation::found(&generation_dir(dir, record.generation))?;
+    Generation::create(&generation_dir(dir, record.generation))?;
     sync_ancestors(dir)?;
     record.write(dir)?;
     Ok(record)

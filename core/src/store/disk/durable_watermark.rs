@@ -25,22 +25,22 @@ const SLOT_BYTES: usize = 2 * COUNT_BYTES;
 
 /// An open acknowledgement mark.
 #[derive(Debug)]
-pub(super) struct Mark {
+pub(super) struct AcknowledgementMark {
     file: File,
     flushes: u64,
     next_slot: usize,
 }
 
-impl Mark {
+impl AcknowledgementMark {
     /// Creates the file with a mark of 0, in place of any other. The mark is durable on return.
-    pub(super) fn create(dir: &Path) -> io::Result<Mark> {
+    pub(super) fn create(dir: &Path) -> io::Result<AcknowledgementMark> {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
             .create(true)
             .truncate(true)
             .open(dir.join(MARK_FILE))?;
-        let mut mark = Mark { file, flushes: 0, next_slot: 0 };
+        let mut mark = AcknowledgementMark { file, flushes: 0, next_slot: 0 };
         mark.file.set_len((SLOTS * SLOT_STRIDE_BYTES) as u64)?;
         mark.write(0)?;
         mark.write(0)?;
@@ -49,7 +49,7 @@ impl Mark {
     }
 
     /// Opens the file. Returns `None` if it is missing or has no valid slot.
-    pub(super) fn open(dir: &Path) -> io::Result<Option<Mark>> {
+    pub(super) fn open(dir: &Path) -> io::Result<Option<AcknowledgementMark>> {
         let mut file = match OpenOptions::new().read(true).write(true).open(dir.join(MARK_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened?,
@@ -57,7 +57,7 @@ impl Mark {
         let mut bytes = Vec::new();
         Read::by_ref(&mut file).take((SLOTS * SLOT_STRIDE_BYTES) as u64).read_to_end(&mut bytes)?;
         let newest = (0..SLOTS).filter_map(|slot| Some((decode(&bytes, slot)?, slot))).max();
-        Ok(newest.map(|(flushes, slot)| Mark { file, flushes, next_slot: (slot + 1) % SLOTS }))
+        Ok(newest.map(|(flushes, slot)| AcknowledgementMark { file, flushes, next_slot: (slot + 1) % SLOTS }))
     }
 
     /// Returns the number of durable flushes at the time of the last write of the mark.
@@ -106,10 +106,10 @@ mod tests {
     #[test]
     fn the_mark_survives_reopening_and_the_loss_of_its_newest_slot() {
         let dir = tempfile::tempdir().unwrap();
-        let mut mark = Mark::create(dir.path()).unwrap();
+        let mut mark = AcknowledgementMark::create(dir.path()).unwrap();
         for flushes in [3, 8, 21] {
             mark.write(flushes).unwrap();
-            assert_eq!(Mark::open(dir.path()).unwrap().unwrap().flushes(), flushes);
+            assert_eq!(AcknowledgementMark::open(dir.path()).unwrap().unwrap().flushes(), flushes);
         }
 
         let path = dir.path().join(MARK_FILE);
@@ -117,11 +117,11 @@ mod tests {
         let newest = (0..SLOTS).find(|slot| decode(&bytes, *slot) == Some(21)).unwrap();
         bytes[newest * SLOT_STRIDE_BYTES + 7] ^= 0x40;
         std::fs::write(&path, &bytes).unwrap();
-        assert_eq!(Mark::open(dir.path()).unwrap().unwrap().flushes(), 8);
+        assert_eq!(AcknowledgementMark::open(dir.path()).unwrap().unwrap().flushes(), 8);
 
         std::fs::write(&path, [0xaa; 100]).unwrap();
-        assert!(Mark::open(dir.path()).unwrap().is_none());
+        assert!(AcknowledgementMark::open(dir.path()).unwrap().is_none());
         std::fs::remove_file(&path).unwrap();
-        assert!(Mark::open(dir.path()).unwrap().is_none());
+        assert!(AcknowledgementMark::open(dir.path()).unwrap().is_none());
     }
 }

@@ -18,15 +18,15 @@ use self::redb::Redb;
 use self::sled::Sled;
 use super::DiskOptions;
 use super::files::io_error;
-use crate::store::{Order, PowerLossRisk, StoreError};
+use crate::store::{PowerLossRisk, ScanOrder, StoreError};
 
 pub use self::sled::BACKGROUND_MS;
 
 /// A change of one entry: its key and its new value. `None` removes the entry.
-pub(super) type Change = (Vec<u8>, Option<Vec<u8>>);
+pub(super) type EngineChange = (Vec<u8>, Option<Vec<u8>>);
 
 /// A key-value pair in the engine.
-pub(super) type Entry = (Vec<u8>, Vec<u8>);
+pub(super) type EngineEntry = (Vec<u8>, Vec<u8>);
 
 /// Visitor of the byte ranges that an engine would recover and that may contain the flush counter. It breaks to stop
 /// the inspection.
@@ -108,12 +108,12 @@ impl FromStr for StoreEngine {
 
 /// An open database.
 #[derive(Debug)]
-pub(super) enum Engine {
+pub(super) enum OpenEngine {
     Sled(Sled),
     Redb(Redb),
 }
 
-impl Engine {
+impl OpenEngine {
     /// Inspects an existing database without changing it, and calls `visit` with the bytes from which the counter
     /// `count_name` would be recovered.
     pub(super) fn inspect(
@@ -136,63 +136,67 @@ impl Engine {
     /// Opens the database in a directory, or creates an empty one.
     ///
     /// Everything readable on return is durable, except for the directory entries.
-    pub(super) fn open(engine: StoreEngine, dir: &Path, options: &DiskOptions) -> Result<Engine, StoreError> {
+    pub(super) fn open(
+        engine: StoreEngine,
+        dir: &Path,
+        options: &DiskOptions,
+    ) -> Result<OpenEngine, StoreError> {
         match engine {
-            StoreEngine::Sled => Sled::open(dir, options).map(Engine::Sled),
-            StoreEngine::Redb => Redb::open(dir, options).map(Engine::Redb),
+            StoreEngine::Sled => Sled::open(dir, options).map(OpenEngine::Sled),
+            StoreEngine::Redb => Redb::open(dir, options).map(OpenEngine::Redb),
         }
     }
 
     /// Reads one entry. A failure names `key`, the record that the entry belongs to.
     pub(super) fn get(&self, entry: &[u8], key: Option<&[u8]>) -> Result<Option<Vec<u8>>, StoreError> {
         match self {
-            Engine::Sled(sled) => sled.get(entry, key),
-            Engine::Redb(redb) => redb.get(entry, key),
+            OpenEngine::Sled(sled) => sled.get(entry, key),
+            OpenEngine::Redb(redb) => redb.get(entry, key),
         }
     }
 
     /// Returns a double-ended iterator over the entries of a range.
-    pub(super) fn entries(&self, range: Range<Vec<u8>>) -> Result<Entries<'_>, StoreError> {
+    pub(super) fn entries(&self, range: Range<Vec<u8>>) -> Result<EngineIter<'_>, StoreError> {
         match self {
-            Engine::Sled(sled) => Ok(Entries::Sled(sled.entries(range))),
-            Engine::Redb(redb) => redb.entries(range).map(Entries::Redb),
+            OpenEngine::Sled(sled) => Ok(EngineIter::Sled(sled.entries(range))),
+            OpenEngine::Redb(redb) => redb.entries(range).map(EngineIter::Redb),
         }
     }
 
     /// Returns whether one [`OpenEngine::apply`] is atomic with respect to crashes.
     pub(super) fn is_atomic(&self) -> bool {
-        matches!(self, Engine::Redb(_))
+        matches!(self, OpenEngine::Redb(_))
     }
 
     /// Returns why the engine's way of writing is unsafe on this file system.
     pub(super) fn power_loss_risk(&self) -> Option<PowerLossRisk> {
         match self {
-            Engine::Sled(sled) => sled.power_loss_risk(),
-            Engine::Redb(_) => None,
+            OpenEngine::Sled(sled) => sled.power_loss_risk(),
+            OpenEngine::Redb(_) => None,
         }
     }
 
     /// Applies changes and then the counter entry `count`. If the counter survives a crash, so do all these changes.
-    pub(super) fn apply(&mut self, changes: &[Change], count: &Entry) -> Result<(), StoreError> {
+    pub(super) fn apply(&mut self, changes: &[EngineChange], count: &EngineEntry) -> Result<(), StoreError> {
         match self {
-            Engine::Sled(sled) => sled.apply(changes, count),
-            Engine::Redb(redb) => redb.apply(changes, count),
+            OpenEngine::Sled(sled) => sled.apply(changes, count),
+            OpenEngine::Redb(redb) => redb.apply(changes, count),
         }
     }
 
     /// Reads a counter entry, such as the flush count.
     pub(super) fn count(&self, name: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         match self {
-            Engine::Sled(sled) => sled.count(name),
-            Engine::Redb(redb) => redb.count(name),
+            OpenEngine::Sled(sled) => sled.count(name),
+            OpenEngine::Redb(redb) => redb.count(name),
         }
     }
 
     /// Returns once every applied change is on the device.
     pub(super) fn flush(&mut self) -> Result<(), StoreError> {
         match self {
-            Engine::Sled(sled) => sled.flush(),
-            Engine::Redb(redb) => redb.flush(),
+            OpenEngine::Sled(sled) => sled.flush(),
+            OpenEngine::Redb(redb) => redb.flush(),
         }
     }
 
@@ -200,30 +204,30 @@ impl Engine {
     #[cfg(test)]
     pub(super) fn fail_to_sync(&mut self) {
         match self {
-            Engine::Sled(sled) => sled.fail_to_sync(),
-            Engine::Redb(redb) => redb.fail_to_sync(),
+            OpenEngine::Sled(sled) => sled.fail_to_sync(),
+            OpenEngine::Redb(redb) => redb.fail_to_sync(),
         }
     }
 }
 
 /// A double-ended iterator over a range of either engine.
-pub(super) enum Entries<'a> {
-    Sled(sled::Entries<'a>),
-    Redb(redb::Entries<'a>),
+pub(super) enum EngineIter<'a> {
+    Sled(sled::SledIter<'a>),
+    Redb(redb::RedbIter<'a>),
 }
 
-impl Entries<'_> {
+impl EngineIter<'_> {
     /// Returns the next entry from the end at which `order` begins.
-    pub(super) fn next(&mut self, order: Order) -> Result<Option<Entry>, StoreError> {
+    pub(super) fn next(&mut self, order: ScanOrder) -> Result<Option<EngineEntry>, StoreError> {
         match self {
-            Entries::Sled(entries) => entries.next(order),
-            Entries::Redb(entries) => entries.next(order),
+            EngineIter::Sled(entries) => entries.next(order),
+            EngineIter::Redb(entries) => entries.next(order),
         }
     }
 }
 
 /// The cause that an engine reports for a failure.
-enum Failure {
+enum EngineFailure {
     /// The device or the operating system failed.
     Io(io::Error),
     /// The stored data is damaged.
@@ -232,7 +236,7 @@ enum Failure {
 
 /// Runs an engine call and turns its errors and panics into a [`StoreError`]. Engines panic on some damaged
 /// files.
-fn guarded<T, E: Into<Failure>>(
+fn guarded<T, E: Into<EngineFailure>>(
     dir: &Path,
     during: &'static str,
     key: Option<&[u8]>,
@@ -241,13 +245,13 @@ fn guarded<T, E: Into<Failure>>(
     let what = match catch_unwind(AssertUnwindSafe(run)) {
         Ok(Ok(value)) => return Ok(value),
         Ok(Err(error)) => match error.into() {
-            Failure::Io(source) => return Err(io_error(during, dir)(source)),
-            Failure::Damage(what) => what,
+            EngineFailure::Io(source) => return Err(io_error(during, dir)(source)),
+            EngineFailure::Damage(what) => what,
         },
         Err(panic) => {
-            let said = panic.downcast_ref::<String>().map(String::as_str);
-            let said = said.or_else(|| panic.downcast_ref::<&str>().copied());
-            format!("an inconsistency ({})", said.unwrap_or("no message"))
+            let message = panic.downcast_ref::<String>().map(String::as_str);
+            let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
+            format!("an inconsistency ({})", message.unwrap_or("no message"))
         }
     };
     let reason = advice(dir, &format!("{during} found {what}"));

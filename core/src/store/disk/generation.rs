@@ -14,13 +14,13 @@ use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 
 use super::DiskOptions;
-use super::durable_watermark::{MARK_FILE, Mark};
-use super::engine::{self, Change, Engine, Entry, StoreEngine, damaged};
+use super::durable_watermark::{AcknowledgementMark, MARK_FILE};
+use super::engine::{self, EngineChange, EngineEntry, OpenEngine, StoreEngine, damaged};
 use super::file_system::is_volatile;
 use super::files::{io_error, sync_dir};
-use super::journal::{Changed, Journal};
-use super::record::{self, Head};
-use crate::store::{Order, PowerLossRisk, StoreError};
+use super::journal::{Journal, JournalRange};
+use super::record::{self, RecordHead};
+use crate::store::{PowerLossRisk, ScanOrder, StoreError};
 
 /// Name of the record that counts flushes. Since format 2 it also holds the live bytes.
 const COUNT_NAME: &[u8] = b"flushes";
@@ -32,21 +32,21 @@ const MARK_MISSING: &str = "its acknowledgement mark is missing or unreadable";
 /// An engine, its journal and its mark.
 #[derive(Debug)]
 pub(super) struct Generation {
-    engine: Engine,
+    engine: OpenEngine,
     journal: Journal,
     /// Total size of all keys and values. A crash may leave the last batch uncounted; compaction recomputes the total.
     pub(super) live_bytes: u64,
     /// Flushes since this generation was created. A count lost in a crash is not restored.
     flushes: u64,
     unflushed: Unflushed,
-    mark: Mark,
+    mark: AcknowledgementMark,
     risk: Option<PowerLossRisk>,
     dir: PathBuf,
 }
 
 /// The result of a read-only inspection of a generation.
 #[derive(Debug)]
-pub(super) struct Findings {
+pub(super) struct GenerationReport {
     /// A description of the acknowledged data that the generation has lost, if any.
     pub(super) loss: Option<String>,
     /// Ranges of the engine's file that the engine cannot read, and may overwrite when it opens.
@@ -63,12 +63,12 @@ enum Unflushed {
 
 impl Generation {
     /// Creates an empty generation for [`Generation::open`], and removes any unfinished one in its place.
-    pub(super) fn found(dir: &Path) -> Result<(), StoreError> {
+    pub(super) fn create(dir: &Path) -> Result<(), StoreError> {
         if dir.exists() {
             fs::remove_dir_all(dir).map_err(io_error("removing an unfinished generation", dir))?;
         }
         fs::create_dir(dir).map_err(io_error("creating the directory", dir))?;
-        let created = Mark::create(dir).map(drop);
+        let created = AcknowledgementMark::create(dir).map(drop);
         created.map_err(io_error("creating the acknowledgement mark", &dir.join(MARK_FILE)))?;
         sync_dir(dir)
     }
@@ -78,17 +78,18 @@ impl Generation {
         dir: &Path,
         engine: StoreEngine,
         options: &DiskOptions,
-    ) -> Result<Findings, StoreError> {
-        let mark = Mark::open(dir).map_err(io_error("reading the mark", &dir.join(MARK_FILE)))?;
-        let acknowledged = mark.as_ref().map_or(0, Mark::flushes);
+    ) -> Result<GenerationReport, StoreError> {
+        let mark =
+            AcknowledgementMark::open(dir).map_err(io_error("reading the mark", &dir.join(MARK_FILE)))?;
+        let acknowledged = mark.as_ref().map_or(0, AcknowledgementMark::flushes);
         let mut loss = mark.is_none().then(|| MARK_MISSING.to_owned());
         if !dir.join(engine.file()).exists() {
             let missing = (acknowledged > 0).then(|| format!("its file `{}` is missing", engine.file()));
-            return Ok(Findings { loss: loss.or(missing), unreadable: vec![] });
+            return Ok(GenerationReport { loss: loss.or(missing), unreadable: vec![] });
         }
         let with_journal = |count: u64| Ok(count.saturating_add(Journal::open(dir, count)?.0.records()));
         let mut found: Result<u64, StoreError> = with_journal(0);
-        let inspection = Engine::inspect(engine, dir, options, COUNT_NAME, &mut |bytes| {
+        let inspection = OpenEngine::inspect(engine, dir, options, COUNT_NAME, &mut |bytes| {
             for count in counts_in(bytes) {
                 if let Ok(highest) = found {
                     found = with_journal(count).map(|flushes| flushes.max(highest));
@@ -103,7 +104,7 @@ impl Generation {
         } else if inspection.is_truncated {
             loss = Some(format!("a part of `{}` that was durable is unreadable", engine.file()));
         }
-        Ok(Findings { loss, unreadable: inspection.unreadable })
+        Ok(GenerationReport { loss, unreadable: inspection.unreadable })
     }
 
     /// Opens a generation. Everything readable on return is durable.
@@ -114,8 +115,9 @@ impl Generation {
         engine: StoreEngine,
         options: &DiskOptions,
     ) -> Result<Generation, StoreError> {
-        let mark = Mark::open(dir).map_err(io_error("reading the mark", &dir.join(MARK_FILE)))?;
-        let mut engine = Engine::open(engine, dir, options)?;
+        let mark =
+            AcknowledgementMark::open(dir).map_err(io_error("reading the mark", &dir.join(MARK_FILE)))?;
+        let mut engine = OpenEngine::open(engine, dir, options)?;
         sync_dir(dir)?;
         let counted = read_count(dir, &engine)?.unwrap_or_default();
         // A killed process may have left this count only in the page cache. Make it durable before the journal records
@@ -125,7 +127,7 @@ impl Generation {
         }
         let (journal, live_bytes) = Journal::open(dir, counted.flushes)?;
         let found = counted.flushes + journal.records();
-        let (mark, flushes) = settle_mark(dir, mark, found, options.accept_loss)?;
+        let (mark, flushes) = verify_mark(dir, mark, found, options.accept_loss)?;
         let live_bytes = live_bytes.unwrap_or(counted.live_bytes);
         let volatile = is_volatile(dir).then(|| PowerLossRisk::VolatileFileSystem { dir: dir.to_path_buf() });
         let risk = volatile.or_else(|| engine.power_loss_risk());
@@ -153,13 +155,17 @@ impl Generation {
     }
 
     /// Returns the entries of a range, which must not end before its start.
-    pub(super) fn entries(&self, range: Range<Vec<u8>>, order: Order) -> Result<Entries<'_>, StoreError> {
+    pub(super) fn entries(
+        &self,
+        range: Range<Vec<u8>>,
+        order: ScanOrder,
+    ) -> Result<GenerationIter<'_>, StoreError> {
         let changed = self.journal.range(range.clone());
-        Ok(Entries { stored: self.engine.entries(range)?, next_stored: None, changed, order })
+        Ok(GenerationIter { stored: self.engine.entries(range)?, next_stored: None, changed, order })
     }
 
     /// Applies changes, all or nothing. `sizes` holds the sizes of the changed records.
-    pub(super) fn apply(&mut self, changes: &[Change], sizes: &[Sizes]) -> Result<(), StoreError> {
+    pub(super) fn apply(&mut self, changes: &[EngineChange], sizes: &[SizeChange]) -> Result<(), StoreError> {
         let is_in_engine = self.unflushed == Unflushed::InEngine;
         if self.engine.is_atomic() && (is_in_engine || !self.journal.fits(changes)) {
             return self.fill(changes, sizes);
@@ -174,22 +180,22 @@ impl Generation {
     /// Applies changes directly to the engine, bypassing the journal. With sled, this is not crash-atomic.
     ///
     /// That suffices for compaction, whose generation is used only once it is complete.
-    pub(super) fn fill(&mut self, changes: &[Change], sizes: &[Sizes]) -> Result<(), StoreError> {
+    pub(super) fn fill(&mut self, changes: &[EngineChange], sizes: &[SizeChange]) -> Result<(), StoreError> {
         if self.unflushed != Unflushed::InEngine {
-            self.hand_over()?;
+            self.drain_journal()?;
         }
         self.count_bytes(sizes);
         self.apply_to_engine(changes)
     }
 
-    fn count_bytes(&mut self, sizes: &[Sizes]) {
-        for Sizes { before, after, .. } in sizes {
+    fn count_bytes(&mut self, sizes: &[SizeChange]) {
+        for SizeChange { before, after, .. } in sizes {
             self.live_bytes = (self.live_bytes + after).saturating_sub(*before);
         }
     }
 
     /// Moves the journal's changes into the engine, which also receives all further changes until the next flush.
-    fn hand_over(&mut self) -> Result<(), StoreError> {
+    fn drain_journal(&mut self) -> Result<(), StoreError> {
         // Sync the journal first, or after a crash its older values would overwrite some of these changes.
         if self.unflushed == Unflushed::InJournal {
             self.sync_unflushed()?;
@@ -201,7 +207,7 @@ impl Generation {
     }
 
     /// Applies changes to the engine, together with the flush count that the next flush will reach.
-    fn apply_to_engine(&mut self, changes: &[Change]) -> Result<(), StoreError> {
+    fn apply_to_engine(&mut self, changes: &[EngineChange]) -> Result<(), StoreError> {
         let count = [(self.flushes + 1).to_be_bytes(), self.live_bytes.to_be_bytes()].concat();
         self.engine.apply(changes, &(COUNT_NAME.to_vec(), record::encode(COUNT_NAME, &count).0))
     }
@@ -214,7 +220,7 @@ impl Generation {
 
     /// Moves the journal's changes into the engine, and makes them durable there.
     fn checkpoint(&mut self) -> Result<(), StoreError> {
-        self.hand_over()?;
+        self.drain_journal()?;
         self.sync_unflushed()
     }
 
@@ -272,23 +278,23 @@ impl Generation {
 }
 
 /// A merging iterator over a range: the engine's entries, overlaid with the journal's changes.
-pub(super) struct Entries<'a> {
-    stored: engine::Entries<'a>,
+pub(super) struct GenerationIter<'a> {
+    stored: engine::EngineIter<'a>,
     /// Lookahead: an engine entry that was read but sorts after the next journal change.
-    next_stored: Option<Entry>,
-    changed: Changed<'a>,
-    order: Order,
+    next_stored: Option<EngineEntry>,
+    changed: JournalRange<'a>,
+    order: ScanOrder,
 }
 
-impl Entries<'_> {
-    pub(super) fn next(&mut self) -> Result<Option<Entry>, StoreError> {
+impl GenerationIter<'_> {
+    pub(super) fn next(&mut self) -> Result<Option<EngineEntry>, StoreError> {
         loop {
             let stored = match self.next_stored.take() {
                 Some(stored) => Some(stored),
                 None => self.stored.next(self.order)?,
             };
             let mut rest = self.changed.clone();
-            let is_ascending = self.order == Order::Ascending;
+            let is_ascending = self.order == ScanOrder::Ascending;
             let changed = if is_ascending { rest.next() } else { rest.next_back() };
             let Some((key, value)) = changed else { return Ok(stored) };
             match stored {
@@ -305,14 +311,14 @@ impl Entries<'_> {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Count {
+struct GenerationCounters {
     flushes: u64,
     live_bytes: u64,
 }
 
-fn read_count(dir: &Path, engine: &Engine) -> Result<Option<Count>, StoreError> {
+fn read_count(dir: &Path, engine: &OpenEngine) -> Result<Option<GenerationCounters>, StoreError> {
     let Some(head) = engine.count(COUNT_NAME)? else { return Ok(None) };
-    let Some(Head::Whole(count)) = record::decode_head(COUNT_NAME, &head) else {
+    let Some(RecordHead::Whole(count)) = record::decode_head(COUNT_NAME, &head) else {
         return Err(damaged(dir, "its count of flushes does not match its checksum"));
     };
     let numbers: Vec<u64> = count
@@ -320,9 +326,9 @@ fn read_count(dir: &Path, engine: &Engine) -> Result<Option<Count>, StoreError> 
         .filter_map(|number| Some(u64::from_be_bytes(number.try_into().ok()?)))
         .collect();
     match numbers[..] {
-        [flushes, live_bytes] => Ok(Some(Count { flushes, live_bytes })),
+        [flushes, live_bytes] => Ok(Some(GenerationCounters { flushes, live_bytes })),
         // Format 1 counts only flushes.
-        [flushes] => Ok(Some(Count { flushes, live_bytes: 0 })),
+        [flushes] => Ok(Some(GenerationCounters { flushes, live_bytes: 0 })),
         _ => Err(damaged(dir, "its count of flushes has a wrong length")),
     }
 }
@@ -337,19 +343,19 @@ fn counts_in(bytes: &[u8]) -> impl Iterator<Item = u64> {
     let heads =
         heads.filter(|head| head[record::HEAD_PREFIX_BYTES..].starts_with(&[0; 3]) && head[..8] != [0; 8]);
     heads.filter_map(|head| match record::decode_head(COUNT_NAME, head)? {
-        Head::Whole(count) => count.first_chunk().copied().map(u64::from_be_bytes),
-        Head::Split { .. } => None,
+        RecordHead::Whole(count) => count.first_chunk().copied().map(u64::from_be_bytes),
+        RecordHead::Split { .. } => None,
     })
 }
 
 /// Checks the flush count of engine and journal against the mark, and fails on a loss unless `accept_loss` is set.
 /// Returns the mark and the count to continue from.
-fn settle_mark(
+fn verify_mark(
     dir: &Path,
-    mark: Option<Mark>,
+    mark: Option<AcknowledgementMark>,
     count: u64,
     accept_loss: bool,
-) -> Result<(Mark, u64), StoreError> {
+) -> Result<(AcknowledgementMark, u64), StoreError> {
     match mark {
         Some(mark) if mark.flushes() <= count => Ok((mark, count)),
         Some(mark) if accept_loss => {
@@ -361,7 +367,8 @@ fn settle_mark(
             Err(damaged(dir, &format!("{missing} acknowledged flushes are missing")))
         }
         None if accept_loss => {
-            let mut mark = Mark::create(dir).map_err(io_error("creating the mark", &dir.join(MARK_FILE)))?;
+            let mut mark = AcknowledgementMark::create(dir)
+                .map_err(io_error("creating the mark", &dir.join(MARK_FILE)))?;
             mark.write(count).map_err(io_error("writing the mark", &dir.join(MARK_FILE)))?;
             Ok((mark, count))
         }
@@ -371,7 +378,7 @@ fn settle_mark(
 
 /// Bytes of a record's key and value before and after a change. An absent record has 0 bytes.
 #[derive(Debug, Clone)]
-pub(super) struct Sizes {
+pub(super) struct SizeChange {
     /// Key of the record's head.
     pub(super) head_key: Vec<u8>,
     pub(super) before: u64,

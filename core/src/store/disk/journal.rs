@@ -18,9 +18,9 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use super::engine::Change;
+use super::engine::EngineChange;
 use super::files::{io_error, sync_dir};
-use crate::event::codec::{DecodeError, Reader, Writer};
+use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
 use crate::store::{BATCH_KEYS_MAX, StoreError};
 
 /// Name of the file in the generation's directory.
@@ -38,14 +38,14 @@ const HEADER_BYTES: usize = CHECKSUM_BYTES + 4 + 8;
 type Checksum = [u8; CHECKSUM_BYTES];
 
 /// Changed entries in the order of their keys. `None` is a removal.
-pub(super) type Changed<'a> = btree_map::Range<'a, Vec<u8>, Option<Vec<u8>>>;
+pub(super) type JournalRange<'a> = btree_map::Range<'a, Vec<u8>, Option<Vec<u8>>>;
 
 /// The write-ahead journal: the changes that the engine does not have yet.
 #[derive(Debug)]
 pub(super) struct Journal {
     changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// The encoded changes since the last record.
-    unwritten: Writer,
+    unwritten: BinaryWriter,
     /// Number of records, their bytes, and the checksum of the last one.
     records: u64,
     written_bytes: usize,
@@ -69,7 +69,7 @@ impl Journal {
         }
         let mut journal = Self {
             changes: BTreeMap::new(),
-            unwritten: Writer::default(),
+            unwritten: BinaryWriter::default(),
             records: 0,
             written_bytes: 0,
             last: first_link(flushes),
@@ -78,7 +78,7 @@ impl Journal {
             dir: dir.to_path_buf(),
         };
         let mut live_bytes = None;
-        while let Some(record) = Record::read(&bytes[journal.written_bytes..], &journal.last) {
+        while let Some(record) = JournalRecord::read(&bytes[journal.written_bytes..], &journal.last) {
             journal.changes.extend(record.changes);
             journal.records += 1;
             journal.written_bytes += record.bytes;
@@ -99,7 +99,7 @@ impl Journal {
     }
 
     /// Returns the changes of a range, which must not end before its start.
-    pub(super) fn range(&self, range: Range<Vec<u8>>) -> Changed<'_> {
+    pub(super) fn range(&self, range: Range<Vec<u8>>) -> JournalRange<'_> {
         self.changes.range(range)
     }
 
@@ -109,15 +109,15 @@ impl Journal {
     }
 
     /// Returns whether the journal could take changes without becoming full.
-    pub(super) fn fits(&self, changes: &[Change]) -> bool {
+    pub(super) fn fits(&self, changes: &[EngineChange]) -> bool {
         // Each change has a tag, and two lengths of at most three bytes.
-        let bytes = |(entry, value): &Change| 7 + entry.len() + value.as_ref().map_or(0, Vec::len);
+        let bytes = |(entry, value): &EngineChange| 7 + entry.len() + value.as_ref().map_or(0, Vec::len);
         self.bytes() + HEADER_BYTES + changes.iter().map(bytes).sum::<usize>() < JOURNAL_BYTES
             && self.changes.len() + changes.len() <= BATCH_KEYS_MAX
     }
 
     /// Buffers changes for the next record.
-    pub(super) fn add(&mut self, changes: &[Change]) {
+    pub(super) fn add(&mut self, changes: &[EngineChange]) {
         for (entry, value) in changes {
             self.unwritten.blob(entry);
             self.unwritten.byte(value.is_some().into());
@@ -148,7 +148,7 @@ impl Journal {
 
     /// Removes and returns all changes, for a checkpoint. They stay in the file until the first record after
     /// [`Journal::restart`].
-    pub(super) fn take(&mut self) -> Vec<Change> {
+    pub(super) fn take(&mut self) -> Vec<EngineChange> {
         assert!(
             self.unwritten.bytes.is_empty(),
             "changes must be written to the journal before the engine gets them"
@@ -178,14 +178,14 @@ impl Journal {
 }
 
 /// A decoded journal record, which holds the changes of one flush.
-struct Record {
+struct JournalRecord {
     checksum: Checksum,
     bytes: usize,
     live_bytes: u64,
-    changes: Vec<Change>,
+    changes: Vec<EngineChange>,
 }
 
-impl Record {
+impl JournalRecord {
     /// Decodes the record at the start of `bytes`, if it is complete and its checksum chains to `before`.
     fn read(bytes: &[u8], before: &Checksum) -> Option<Self> {
         let (stored, checked) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
@@ -201,8 +201,8 @@ impl Record {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<Vec<Change>, DecodeError> {
-    let mut reader = Reader::new(bytes);
+fn decode(bytes: &[u8]) -> Result<Vec<EngineChange>, DecodeError> {
+    let mut reader = BinaryReader::new(bytes);
     let mut changes = vec![];
     while reader.remaining() > 0 {
         let entry = reader.blob(bytes.len(), "the key of an entry")?.to_vec();

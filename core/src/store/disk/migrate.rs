@@ -16,8 +16,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::DiskOptions;
-use super::compact::Rewrite;
-use super::directory::{Directory, LOCK_FILE};
+use super::compact::GenerationCopy;
+use super::directory::{LOCK_FILE, StoreDirectory};
 use super::engine::StoreEngine;
 use super::files::{io_error, sync_dir};
 use super::recovery;
@@ -28,15 +28,15 @@ const BACKUP_UNFINISHED: &str = "before-format-new";
 
 /// Moves a store to an engine and its format, and returns the path of the backup.
 pub(super) fn migrate(
-    directory: &mut Directory,
+    directory: &mut StoreDirectory,
     to: StoreEngine,
     options: &DiskOptions,
 ) -> Result<PathBuf, StoreError> {
     // Opening also removes the files of an interrupted attempt, which frees disk space for this one.
     let mut former = recovery::open_current(directory, options)?;
     let bytes = directory.bytes().map_err(io_error("measuring the store", &directory.path))?;
-    directory.check_room(bytes)?;
-    let mut rewrite = Rewrite::begin(directory, to, options)?;
+    directory.check_free_space(bytes)?;
+    let mut rewrite = GenerationCopy::begin(directory, to, options)?;
     while !rewrite.copy(&former)? {}
     drop(rewrite.finish()?);
     // Closing the old engine makes the backup complete.
@@ -51,7 +51,7 @@ pub(super) fn migrate(
 ///
 /// A release that reads the old format accepts that directory as a store. Links are safe and take no space, because the
 /// old files are never written after the migration. File systems without hard links get copies.
-fn back_up(directory: &Directory, to: StoreEngine) -> Result<PathBuf, StoreError> {
+fn back_up(directory: &StoreDirectory, to: StoreEngine) -> Result<PathBuf, StoreError> {
     let dir = &directory.path;
     let unfinished = dir.join(BACKUP_UNFINISHED);
     let backup = dir.join(format!("{BACKUP_PREFIX}{}", to.format()));

@@ -47,7 +47,7 @@ pub(super) const HEAD_PREFIX_BYTES: usize = CHECKSUM_BYTES + 1;
 
 /// The decoded head of a record: its value, or the description of a split value.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Head<'a> {
+pub(super) enum RecordHead<'a> {
     /// The value itself.
     Whole(&'a [u8]),
     /// The value is split into pieces.
@@ -97,19 +97,19 @@ pub(super) fn encode<'a>(key: &[u8], value: &'a [u8]) -> (Vec<u8>, impl ExactSiz
 }
 
 /// Decodes a head. Returns `None` if it does not match its checksum or its layout.
-pub(super) fn decode_head<'a>(key: &[u8], head: &'a [u8]) -> Option<Head<'a>> {
+pub(super) fn decode_head<'a>(key: &[u8], head: &'a [u8]) -> Option<RecordHead<'a>> {
     let (stored, rest) = head.split_at_checked(CHECKSUM_BYTES)?;
     let (&kind, payload) = rest.split_first()?;
     if stored != checksum(key, kind, payload) {
         return None;
     }
     match kind {
-        KIND_WHOLE => Some(Head::Whole(payload)),
+        KIND_WHOLE => Some(RecordHead::Whole(payload)),
         KIND_SPLIT => {
             let (bytes, digest) = payload.split_first_chunk()?;
             let bytes = u32::from_be_bytes(*bytes) as usize;
             let digest = digest.try_into().ok()?;
-            (bytes <= VALUE_BYTES_MAX).then_some(Head::Split { bytes, digest })
+            (bytes <= VALUE_BYTES_MAX).then_some(RecordHead::Split { bytes, digest })
         }
         _ => None,
     }
@@ -118,8 +118,8 @@ pub(super) fn decode_head<'a>(key: &[u8], head: &'a [u8]) -> Option<Head<'a>> {
 /// Returns the bytes of a record's key and value. A damaged head counts with its own length.
 pub(super) fn live_bytes(key: &[u8], head: &[u8]) -> u64 {
     let value_bytes = match decode_head(key, head) {
-        Some(Head::Whole(value)) => value.len(),
-        Some(Head::Split { bytes, .. }) => bytes,
+        Some(RecordHead::Whole(value)) => value.len(),
+        Some(RecordHead::Split { bytes, .. }) => bytes,
         None => head.len(),
     };
     (key.len() + value_bytes) as u64
@@ -163,10 +163,10 @@ mod tests {
                 let (head, value_pieces) = encode(&key, &value);
                 assert!(head_key(&key).len() + head.len() <= ENTRY_BYTES_MAX);
                 match decode_head(&key, &head).unwrap() {
-                    Head::Whole(whole) => {
+                    RecordHead::Whole(whole) => {
                         assert_eq!((whole, value_pieces.len()), (value.as_slice(), 0));
                     }
-                    Head::Split { bytes, digest } => {
+                    RecordHead::Split { bytes, digest } => {
                         assert_eq!(bytes, value_bytes);
                         assert_eq!(digest, *blake3::hash(&value).as_bytes());
                         assert_eq!(value_pieces.len(), usize::from(pieces(bytes)));

@@ -19,7 +19,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use super::DiskOptions;
-use super::directory::{Directory, FORMAT_FILE, LOCK_FILE};
+use super::directory::{FORMAT_FILE, LOCK_FILE, StoreDirectory};
 use super::engine::damaged;
 use super::files::{io_error, sync_dir};
 use super::generation::Generation;
@@ -34,7 +34,10 @@ const FULL_BACKUPS_MAX: usize = 3;
 /// Opens the generation that the format record names, and then removes all others.
 ///
 /// The others stay if this one does not open, because they may be the only intact copy.
-pub(super) fn open_current(directory: &Directory, options: &DiskOptions) -> Result<Generation, StoreError> {
+pub(super) fn open_current(
+    directory: &StoreDirectory,
+    options: &DiskOptions,
+) -> Result<Generation, StoreError> {
     let (dir, engine) = (directory.files(), directory.engine());
     let findings = Generation::inspect(&dir, engine, options)?;
     let is_lossy = findings.loss.is_some();
@@ -65,7 +68,7 @@ struct Backup {
 }
 
 fn open_damaged(
-    directory: &Directory,
+    directory: &StoreDirectory,
     options: &DiskOptions,
     backup: &Backup,
 ) -> Result<Generation, StoreError> {
@@ -91,7 +94,7 @@ fn open_damaged(
 }
 
 /// Rolls the current generation back to a backup, and then removes the backup.
-fn restore(directory: &Directory, backup: &Path) -> io::Result<()> {
+fn restore(directory: &StoreDirectory, backup: &Path) -> io::Result<()> {
     let (dir, saved) = (directory.files(), generation_in(directory, backup)?);
     for entry in fs::read_dir(&dir)? {
         let entry = entry?;
@@ -107,7 +110,11 @@ fn restore(directory: &Directory, backup: &Path) -> io::Result<()> {
 }
 
 /// Copies the current generation, unless a backup of the same damage exists.
-fn back_up(directory: &Directory, is_lossy: bool, unreadable: &[Range<u64>]) -> Result<Backup, StoreError> {
+fn back_up(
+    directory: &StoreDirectory,
+    is_lossy: bool,
+    unreadable: &[Range<u64>],
+) -> Result<Backup, StoreError> {
     let root = &directory.path;
     let failed = |source| io_error("backing up the damaged store", root)(source);
     let log = directory.files().join(directory.engine().file());
@@ -120,7 +127,7 @@ fn back_up(directory: &Directory, is_lossy: bool, unreadable: &[Range<u64>]) -> 
     if unfinished.exists() {
         fs::remove_dir_all(&unfinished).map_err(failed)?;
     }
-    let space = directory.check_room(directory.bytes().map_err(failed)?);
+    let space = directory.check_free_space(directory.bytes().map_err(failed)?);
     let only = match space {
         Err(error) if is_lossy => return Err(error),
         Ok(()) if is_lossy || count_backups(root).map_err(failed)? < FULL_BACKUPS_MAX => None,
@@ -155,7 +162,7 @@ fn count_backups(root: &Path) -> io::Result<usize> {
 }
 
 /// Copies the format record and the current generation. With `only`, the engine's file gets just these ranges.
-fn copy_store(directory: &Directory, to: &Path, only: Option<&[Range<u64>]>) -> io::Result<()> {
+fn copy_store(directory: &StoreDirectory, to: &Path, only: Option<&[Range<u64>]>) -> io::Result<()> {
     let (from, generation) = (directory.files(), generation_in(directory, to)?);
     let log = directory.engine().file();
     copy_generation(&from, &generation, only.map(|_| log))?;
@@ -171,7 +178,7 @@ fn copy_store(directory: &Directory, to: &Path, only: Option<&[Range<u64>]>) -> 
 }
 
 /// Returns the path of the current generation within a backup.
-fn generation_in(directory: &Directory, backup: &Path) -> io::Result<PathBuf> {
+fn generation_in(directory: &StoreDirectory, backup: &Path) -> io::Result<PathBuf> {
     Ok(backup.join(directory.files().strip_prefix(&directory.path).map_err(io::Error::other)?))
 }
 

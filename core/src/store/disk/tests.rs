@@ -51,7 +51,7 @@ fn a_failed_sync_poisons_and_keeps_what_was_flushed() {
         let (dir, mut store) = new(engine);
         put(&mut store, "till-1", b"open");
         store.flush().unwrap();
-        store.held.fail_to_sync();
+        store.current.fail_to_sync();
 
         let store = conformance::poisoned_after_a_failed_flush(store);
 
@@ -129,7 +129,7 @@ fn a_path_that_is_a_file_is_an_io_error() {
 }
 
 #[test]
-fn a_creation_that_was_cut_short_is_finished() {
+fn interrupted_creation_is_completed() {
     with_each(|engine| {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("lock"), "").unwrap();
@@ -147,16 +147,16 @@ fn a_creation_that_was_cut_short_is_finished() {
 
 /// A process was killed after it created the store, while redb was creating its file.
 #[test]
-fn a_database_that_was_made_by_half_is_made_again() {
+fn half_created_database_is_recreated() {
     let dir = tempfile::tempdir().unwrap();
-    drop(Directory::claim(dir.path(), StoreEngine::Redb).unwrap());
-    fs::write(held(dir.path()).join("records.redb.new"), [0; 9_000]).unwrap();
+    drop(StoreDirectory::claim(dir.path(), StoreEngine::Redb).unwrap());
+    fs::write(current_generation_dir(dir.path()).join("records.redb.new"), [0; 9_000]).unwrap();
 
     let mut store = open(dir.path()).unwrap();
 
     put(&mut store, "till-1", b"open");
     store.flush().unwrap();
-    assert!(!held(dir.path()).join("records.redb.new").exists());
+    assert!(!current_generation_dir(dir.path()).join("records.redb.new").exists());
 }
 
 /// After a crash the mark lags behind the flush count, which is not a loss.
@@ -181,7 +181,7 @@ fn pieces_of_replaced_values_are_removed() {
         }
         assert_eq!(entries(&store), 1 + usize::from(record::pieces(30_000)));
 
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         batch.delete("catalog");
         store.apply(batch).unwrap();
 
@@ -252,24 +252,25 @@ fn value(number: usize) -> Vec<u8> {
 }
 
 fn put(store: &mut DiskStore, key: &str, value: &[u8]) {
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     batch.put(key, value);
     store.apply(batch).unwrap();
 }
 
 /// Writes an entry directly into the engine.
 fn insert(store: &mut DiskStore, entry_key: Vec<u8>, value: Vec<u8>) {
-    store.held.apply(&[(entry_key, Some(value))], &[]).unwrap();
+    store.current.apply(&[(entry_key, Some(value))], &[]).unwrap();
 }
 
 /// Counts the heads and pieces.
 fn entries(store: &DiskStore) -> usize {
-    let mut entries = store.held.entries(record::head_key(b"")..vec![u8::MAX], Order::Ascending).unwrap();
+    let mut entries =
+        store.current.entries(record::head_key(b"")..vec![u8::MAX], ScanOrder::Ascending).unwrap();
     std::iter::from_fn(|| entries.next().unwrap()).count()
 }
 
 /// Returns the directory of the current generation.
-fn held(dir: &Path) -> PathBuf {
+fn current_generation_dir(dir: &Path) -> PathBuf {
     let format = fs::read_to_string(dir.join("format")).unwrap();
     dir.join(format.lines().nth(1).unwrap().replace(' ', "."))
 }

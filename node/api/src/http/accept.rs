@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 /// Representation of a response, negotiated from the `Accept` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum Representation {
     /// JSON; the handler chooses between resources and a `Table`.
     Json,
     Yaml,
@@ -19,10 +19,10 @@ pub(super) enum Form {
     Metadata,
 }
 
-impl Form {
+impl Representation {
     /// Returns the representation that the client prefers, or 406 if it accepts none. Paths outside the Kubernetes API
     /// negotiate their own formats.
-    pub(super) fn wanted(request: &Request) -> Result<Self, StatusError> {
+    pub(super) fn negotiate(request: &Request) -> Result<Self, StatusError> {
         if request.uri().path().starts_with("/api") {
             Self::parse(request.headers()).ok_or_else(StatusError::not_acceptable)
         } else {
@@ -83,19 +83,19 @@ impl Form {
 
 /// Parses one media range of an `Accept` header into its weight and representation. The latter is `None` if it is
 /// unsupported or has weight 0.
-fn alternative(text: &str) -> Option<(f32, Option<Form>)> {
+fn alternative(text: &str) -> Option<(f32, Option<Representation>)> {
     let mut parts = text.split(';').map(str::trim);
     let media_type = parts.next().filter(|media_type| !media_type.is_empty())?.to_ascii_lowercase();
     let parts: Vec<&str> = parts.collect();
     let parameter = |name: &str| parts.iter().find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
     let form = match (media_type.as_str(), parameter("as")) {
         ("application/json" | "application/*" | "*/*", None | Some("APIGroupDiscoveryList")) => {
-            Some(Form::Json)
+            Some(Representation::Json)
         }
-        ("application/yaml", None) => Some(Form::Yaml),
+        ("application/yaml", None) => Some(Representation::Yaml),
         ("application/json", Some(kind)) if parameter("v") == Some("v1") => match kind {
-            "Table" => Some(Form::Json),
-            "PartialObjectMetadata" | "PartialObjectMetadataList" => Some(Form::Metadata),
+            "Table" => Some(Representation::Json),
+            "PartialObjectMetadata" | "PartialObjectMetadataList" => Some(Representation::Metadata),
             _ => None,
         },
         _ => None,
@@ -134,22 +134,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_client_gets_what_it_prefers() {
+    fn accept_header_selects_preferred_representation() {
         let form = |accept: &'static str| {
-            Form::parse(&HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static(accept))]))
+            Representation::parse(&HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static(accept))]))
         };
-        assert_eq!(Form::parse(&HeaderMap::new()), Some(Form::Json));
+        assert_eq!(Representation::parse(&HeaderMap::new()), Some(Representation::Json));
         // kubectl, curl, a browser
-        assert_eq!(form("application/vnd.kubernetes.protobuf,application/json"), Some(Form::Json));
-        assert_eq!(form("application/json;as=Table;v=v1;g=meta.k8s.io,application/json"), Some(Form::Json));
-        assert_eq!(form("*/*"), Some(Form::Json));
-        assert_eq!(form("text/html,application/xml;q=0.9,*/*;q=0.8"), Some(Form::Json));
-        assert_eq!(form("application/yaml"), Some(Form::Yaml));
-        assert_eq!(form("application/json;q=0.5, application/yaml"), Some(Form::Yaml));
+        assert_eq!(form("application/vnd.kubernetes.protobuf,application/json"), Some(Representation::Json));
+        assert_eq!(
+            form("application/json;as=Table;v=v1;g=meta.k8s.io,application/json"),
+            Some(Representation::Json)
+        );
+        assert_eq!(form("*/*"), Some(Representation::Json));
+        assert_eq!(form("text/html,application/xml;q=0.9,*/*;q=0.8"), Some(Representation::Json));
+        assert_eq!(form("application/yaml"), Some(Representation::Yaml));
+        assert_eq!(form("application/json;q=0.5, application/yaml"), Some(Representation::Yaml));
         assert_eq!(form("application/vnd.kubernetes.protobuf"), None);
         assert_eq!(form("application/json;q=0"), None);
         assert_eq!(form("application/json;as=Table;v=v9;g=meta.k8s.io"), None);
         let metadata = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
-        assert_eq!(form(metadata), Some(Form::Metadata));
+        assert_eq!(form(metadata), Some(Representation::Metadata));
     }
 }

@@ -7,16 +7,16 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use driftless_control::error::StatusError;
 use driftless_format::time::{human_duration, parse_duration, rfc3339};
-use driftless_identity::caller::{Caller, Right, Shown, Voucher};
-use driftless_identity::quota::Share;
+use driftless_identity::caller::{Caller, CallerCredential, CredentialOrigin, Right};
+use driftless_identity::quota::QuotaPermit;
 use hyper::body::Body as _;
 use serde::Deserialize;
 
-use super::accept::Form;
-use super::metrics::Timed;
+use super::accept::Representation;
+use super::metrics::RequestTimer;
 use super::request::{ListQuery, bearer, is_true, query};
-use super::server::{Holder, Newcomer, Presented, Stop};
-use crate::access::{Needs, Rule};
+use super::server::{ConnectionHandle, CredentialHolder, PresentedChain, RequestStop};
+use crate::access::{RoutePermission, RouteRule};
 use crate::ui::session;
 use crate::{Api, Freshness, REQUESTS_MAX, REQUESTS_PER_CALLER_MAX};
 
@@ -30,9 +30,9 @@ const IMPERSONATION: &str = "impersonate-";
 
 /// Admits or rejects a request before its handler runs, and adds the common response headers.
 pub(crate) async fn gate(State(api): State<Api>, request: Request, next: Next) -> Response {
-    let timed = Timed::begin(&request);
+    let timed = RequestTimer::begin(&request);
     // If the client accepts no supported representation, `admit` rejects the request.
-    let form = Form::wanted(&request).unwrap_or(Form::Json);
+    let form = Representation::negotiate(&request).unwrap_or(Representation::Json);
     let is_watch = query(request.uri()).is_ok_and(|query: ListQuery| is_true(query.watch.as_deref()));
     let response = match admit(&api, request) {
         Ok((request, permit)) => {
@@ -44,26 +44,26 @@ pub(crate) async fn gate(State(api): State<Api>, request: Request, next: Next) -
         Err(error) => error.into_response(),
     };
     let mut response = form.write(response, is_watch).await;
-    api.0.counters.answered(&timed, response.status());
-    say_to_proxies(&mut response);
-    say_how_fresh(&api, response.headers_mut());
+    api.0.counters.record_response(&timed, response.status());
+    add_proxy_headers(&mut response);
+    add_freshness_headers(&api, response.headers_mut());
     response
 }
 
-fn admit(api: &Api, mut request: Request) -> Result<(Request, Option<Admission>), StatusError> {
+fn admit(api: &Api, mut request: Request) -> Result<(Request, Option<RequestPermits>), StatusError> {
     let _step = tracing::trace_span!("check").entered();
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
     // Without a rule, the path or method does not exist. Only authenticated callers may learn that.
-    let rule = route.and_then(|route| Rule::of_route(request.method(), &route));
-    if rule.is_some_and(|rule| rule.needs == Needs::Nothing) {
+    let rule = route.and_then(|route| RouteRule::of_route(request.method(), &route));
+    if rule.is_some_and(|rule| rule.needs == RoutePermission::Nothing) {
         return Ok((request, None));
     }
     let by_token = request.extensions().get::<Caller>().is_none();
     if by_token {
         let holder = holder_of_token(api, &request)?;
         request.extensions_mut().insert(holder().ok_or_else(StatusError::refused_meanwhile)?);
-        if let Some(stop) = request.extensions_mut().get_mut::<Stop>() {
-            stop.asked_by(holder);
+        if let Some(stop) = request.extensions_mut().get_mut::<RequestStop>() {
+            stop.set_holder(holder);
         }
     }
     let caller = request.extensions().get::<Caller>().ok_or_else(StatusError::unauthorized)?;
@@ -76,13 +76,15 @@ fn admit(api: &Api, mut request: Request) -> Result<(Request, Option<Admission>)
     if let Some(rule) = rule {
         rule.allows(caller, api.local()).map_err(|why| refused(&why))?;
         // A web UI session must not be able to create credentials that outlive it.
-        let administers =
-            matches!(rule.needs, Needs::Everywhere(Right::Administer) | Needs::There(Right::Administer));
+        let administers = matches!(
+            rule.needs,
+            RoutePermission::Everywhere(Right::Administer) | RoutePermission::There(Right::Administer)
+        );
         if administers && bearer(request.headers()).is_some_and(|token| token.starts_with(session::PREFIX)) {
             return Err(refused("a web UI session may not administer; use the command line"));
         }
     }
-    Form::wanted(&request)?;
+    Representation::negotiate(&request)?;
     check_staleness(api, request.uri())?;
     let share = api.0.callers.take(caller.quota_key(), "requests");
     let share = share.ok_or_else(|| {
@@ -94,61 +96,67 @@ fn admit(api: &Api, mut request: Request) -> Result<(Request, Option<Admission>)
     let permit = permit.map_err(|_| {
         StatusError::too_many_requests(&format!("this node answers {REQUESTS_MAX} requests at a time"))
     })?;
-    let vouched = Vouched::of(&request, by_token);
+    let vouched = PresentedCredential::of(&request, by_token);
     request.extensions_mut().insert(vouched);
     Ok((request, Some((permit, share))))
 }
 
 /// Slot in the node's concurrent-request limit, and one unit of the caller's own quota.
-type Admission = (tokio::sync::OwnedSemaphorePermit, Share<String>);
+type RequestPermits = (tokio::sync::OwnedSemaphorePermit, QuotaPermit<String>);
 
 /// Credential that the caller presented, kept for the few handlers that need its issuer. The issuer is determined
 /// lazily, because that costs two signature verifications.
 #[derive(Clone)]
-pub(crate) struct Vouched {
+pub(crate) struct PresentedCredential {
     token: Option<String>,
-    certificates: Option<Presented>,
+    certificates: Option<PresentedChain>,
 }
 
-impl Vouched {
+impl PresentedCredential {
     fn of(request: &Request, by_token: bool) -> Self {
         let token = bearer(request.headers()).filter(|_| by_token).map(str::to_owned);
         Self { token, certificates: request.extensions().get().cloned() }
     }
 
-    pub(crate) fn by(&self, api: &Api) -> Voucher {
+    pub(crate) fn issuer(&self, api: &Api) -> CredentialOrigin {
         match (&self.token, &self.certificates) {
-            (Some(token), _) => api.backend().voucher(Shown::Token(token)),
-            (None, Some(Presented(chain))) => api.backend().voucher(Shown::Certificates(chain)),
+            (Some(token), _) => api.backend().voucher(CallerCredential::Token(token)),
+            (None, Some(PresentedChain(chain))) => {
+                api.backend().voucher(CallerCredential::Certificates(chain))
+            }
             // A program that embeds the node calls it in-process, and already has its keys.
-            (None, None) => Voucher::Own,
+            (None, None) => CredentialOrigin::Own,
         }
     }
 }
 
 /// Authenticates the request's bearer token. A rejection is counted, and logged with the client's address.
-fn holder_of_token(api: &Api, request: &Request) -> Result<Holder, StatusError> {
-    let has_certificate = request.extensions().get().is_some_and(|Presented(chain)| !chain.is_empty());
+fn holder_of_token(api: &Api, request: &Request) -> Result<CredentialHolder, StatusError> {
+    let has_certificate = request.extensions().get().is_some_and(|PresentedChain(chain)| !chain.is_empty());
     let refusal = if has_certificate { StatusError::refused_certificate } else { StatusError::unauthorized };
     let token = bearer(request.headers()).ok_or_else(refusal)?;
     holder_of(api, token, request.extensions().get())
 }
 
 /// Returns the holder of an access token or a web UI session token.
-pub(crate) fn holder_of(api: &Api, token: &str, newcomer: Option<&Newcomer>) -> Result<Holder, StatusError> {
+pub(crate) fn holder_of(
+    api: &Api,
+    token: &str,
+    newcomer: Option<&ConnectionHandle>,
+) -> Result<CredentialHolder, StatusError> {
     if token.starts_with(session::PREFIX) {
         let holder = session::holder(api, token).ok_or_else(StatusError::session_ended)?;
-        newcomer.inspect(|newcomer| newcomer.is_known());
+        newcomer.inspect(|newcomer| newcomer.mark_authenticated());
         return Ok(holder);
     }
     match api.backend().bearer(token) {
         Ok(holder) => {
-            newcomer.inspect(|newcomer| newcomer.is_known());
+            newcomer.inspect(|newcomer| newcomer.mark_authenticated());
             Ok(holder)
         }
         Err(why) => {
             api.0.counters.refused_token();
-            newcomer.inspect(|newcomer| newcomer.is_refused(&why));
+            newcomer.inspect(|newcomer| newcomer.log_rejected_token(&why));
             Err(StatusError::refused_token(&why))
         }
     }
@@ -182,7 +190,7 @@ fn check_staleness(api: &Api, uri: &Uri) -> Result<(), StatusError> {
 }
 
 /// Adds headers that tell proxies not to cache the response, and not to buffer a streamed one.
-fn say_to_proxies(response: &mut Response) {
+fn add_proxy_headers(response: &mut Response) {
     let is_stream = response.body().size_hint().exact().is_none();
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
@@ -192,7 +200,7 @@ fn say_to_proxies(response: &mut Response) {
     }
 }
 
-fn say_how_fresh(api: &Api, headers: &mut HeaderMap) {
+fn add_freshness_headers(api: &Api, headers: &mut HeaderMap) {
     let Freshness { as_of_ms, last_contact_ms } = api.backend().freshness();
     let time = |time_ms: Option<u64>| time_ms.map_or("unknown".to_owned(), rfc3339);
     let position = *api.backend().positions().borrow();

@@ -11,15 +11,15 @@ use driftless_control::error::StatusError;
 use crate::Api;
 
 /// Query parameters of the health endpoints. Unknown ones that Kubernetes probes send, such as `exclude`, are ignored.
-type Parameters = Query<BTreeMap<String, String>>;
+type ProbeParameters = Query<BTreeMap<String, String>>;
 
 /// Liveness probe: succeeds whenever the process serves requests.
-pub(super) async fn healthz(Query(parameters): Parameters) -> String {
+pub(super) async fn healthz(Query(parameters): ProbeParameters) -> String {
     passed("healthz", "ping", &parameters)
 }
 
 /// Same as [`healthz`], under the path that newer Kubernetes versions use.
-pub(super) async fn livez(Query(parameters): Parameters) -> String {
+pub(super) async fn livez(Query(parameters): ProbeParameters) -> String {
     passed("livez", "ping", &parameters)
 }
 
@@ -27,7 +27,7 @@ pub(super) async fn livez(Query(parameters): Parameters) -> String {
 ///
 /// A node that has just joined may still be waiting for its own enrolment event, and accepts writes only after
 /// receiving it.
-pub(super) async fn readyz(State(api): State<Api>, Query(parameters): Parameters) -> Response {
+pub(super) async fn readyz(State(api): State<Api>, Query(parameters): ProbeParameters) -> Response {
     match api.backend().ready() {
         Ok(()) => passed("readyz", "store", &parameters).into_response(),
         Err(why) => StatusError::unavailable(format!("not ready: {why}")).into_response(),

@@ -13,28 +13,28 @@ use axum::response::IntoResponse;
 use driftless_core::name::Kind;
 use driftless_core::store::Store as _;
 
-use self::text::{Exposition, Format};
+use self::text::{Exposition, ExpositionFormat};
 use super::metric::{Metric, MetricKind};
 use crate::Api;
 use driftless_control::error::StatusError;
 
-pub(crate) use self::latency::Timed;
+pub(crate) use self::latency::RequestTimer;
 
 /// Counters and caches behind the API's own metrics.
 #[derive(Default)]
-pub(crate) struct Counters {
+pub(crate) struct ApiCounters {
     /// Number of responses per status class, from 1xx to 5xx.
-    answers: [AtomicU64; 5],
+    responses: [AtomicU64; 5],
     refused_tokens: AtomicU64,
     latency: latency::Latency,
     last_counts: sites::LastCounts,
 }
 
-impl Counters {
-    pub(crate) fn answered(&self, timed: &Timed, status: StatusCode) {
-        self.latency.answered(timed, status);
+impl ApiCounters {
+    pub(crate) fn record_response(&self, timed: &RequestTimer, status: StatusCode) {
+        self.latency.record_response(timed, status);
         let class = usize::from(status.as_u16() / 100).clamp(1, 5) - 1;
-        self.answers[class].fetch_add(1, Ordering::Relaxed);
+        self.responses[class].fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn refused_token(&self) {
@@ -55,7 +55,7 @@ pub(crate) async fn metrics(
     if api.local().site.is_none() {
         families.extend(api.progress_metrics().await?);
     }
-    let format = Format::preferred(&headers);
+    let format = ExpositionFormat::preferred(&headers);
     let mut text = Exposition::new(format);
     families.iter().for_each(|family| text.add(family));
     api.0.counters.latency.write(&mut text);
@@ -63,7 +63,7 @@ pub(crate) async fn metrics(
 }
 
 fn of_api(api: &Api) -> Vec<Metric> {
-    let counters = &api.0.counters.answers;
+    let counters = &api.0.counters.responses;
     let answers = counters.iter().enumerate().map(|(class, count)| {
         let label = vec![("class", format!("{}xx", class + 1))];
         (label, count.load(Ordering::Relaxed) as f64)

@@ -6,11 +6,11 @@ use axum::body::{Body, Bytes};
 use axum::extract::Query;
 use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
-use driftless_control::error::{Named, StatusError};
-use driftless_control::kinds::Served;
+use driftless_control::error::{ResourceName, StatusError};
+use driftless_control::kinds::ServedKind;
 use driftless_control::write::site_limits::MaxSites;
 use driftless_control::write::warnings::WarningCode;
-use driftless_core::event::Batch;
+use driftless_core::event::BatchId;
 use driftless_core::name::Document;
 use futures_util::StreamExt as _;
 use hyper::body::Body as _;
@@ -46,13 +46,13 @@ pub(crate) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, StatusError> {
 }
 
 #[derive(Deserialize)]
-struct OfNamespace {
+struct NamespaceQuery {
     namespace: Option<String>,
 }
 
 /// Returns the namespace in a query, if it names one.
 pub(crate) fn namespace(uri: &Uri) -> Result<Option<String>, StatusError> {
-    let OfNamespace { namespace } = query(uri)?;
+    let NamespaceQuery { namespace } = query(uri)?;
     Ok(namespace.filter(|namespace| !namespace.is_empty()))
 }
 
@@ -117,8 +117,8 @@ pub(crate) async fn large_json<'a>(
     if raw.size_hint().lower() <= BODY_BYTES_MAX as u64 {
         return Ok((json(headers, raw).await?, None));
     }
-    let turn = api.0.large_questions.acquire().await.map_err(StatusError::internal)?;
-    Ok((parse(&body_within(raw, LARGE_BYTES_MAX).await?)?, Some(turn)))
+    let permit = api.0.large_queries.acquire().await.map_err(StatusError::internal)?;
+    Ok((parse(&body_within(raw, LARGE_BYTES_MAX).await?)?, Some(permit)))
 }
 
 /// Parses JSON.
@@ -134,7 +134,7 @@ pub(crate) fn media_type(headers: &HeaderMap) -> &str {
 }
 
 /// Returns whether the request's `If-None-Match` header matches the ETag `tag` (RFC 9110, section 13.1.2).
-pub(crate) fn holds(headers: &HeaderMap, tag: &str) -> bool {
+pub(crate) fn matches_if_none_match(headers: &HeaderMap, tag: &str) -> bool {
     let values = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
     let mut held = values.flat_map(|value| value.split(',')).map(str::trim);
     held.any(|held| held == "*" || held.trim_start_matches("W/").trim_matches('"') == tag)
@@ -222,10 +222,10 @@ impl WriteQuery {
         MaxSites::parse(self.max_sites.as_deref(), self.permit_sites.as_deref())
     }
 
-    pub(crate) fn batch(&self) -> Result<Option<Batch>, StatusError> {
+    pub(crate) fn batch(&self) -> Result<Option<BatchId>, StatusError> {
         let parse = |text: &str| {
             let is_hex =
-                text.len() == 2 * size_of::<Batch>() && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+                text.len() == 2 * size_of::<BatchId>() && text.bytes().all(|digit| digit.is_ascii_hexdigit());
             let number = u64::from_str_radix(text, 16).ok().filter(|_| is_hex);
             number
                 .map(u64::to_be_bytes)
@@ -254,8 +254,8 @@ impl WriteQuery {
 
 /// Kind and namespace that a request path addresses.
 #[derive(Debug, Clone)]
-pub(crate) struct Target {
-    pub(crate) served: &'static Served,
+pub(crate) struct ResourceTarget {
+    pub(crate) served: &'static ServedKind,
     /// Namespace; `None` for all namespaces, or for a fleet-wide kind.
     pub(crate) namespace: Option<String>,
 }
@@ -270,17 +270,17 @@ pub(crate) struct ResourcePath {
 
 impl ResourcePath {
     /// Resolves the path's kind and namespace. Fails for an unknown kind, or a namespace on a fleet-wide kind.
-    pub(crate) fn target(&self) -> Result<Target, StatusError> {
+    pub(crate) fn target(&self) -> Result<ResourceTarget, StatusError> {
         let missing = || StatusError::no_such_path(&format!("{}/{}", crate::GROUP_VERSION, self.plural));
-        let served = Served::by_plural(&self.plural).ok_or_else(missing)?;
+        let served = ServedKind::by_plural(&self.plural).ok_or_else(missing)?;
         if !served.namespaced() && self.namespace.is_some() {
             return Err(missing());
         }
-        Ok(Target { served, namespace: self.namespace.clone() })
+        Ok(ResourceTarget { served, namespace: self.namespace.clone() })
     }
 
     /// Returns the resource that the path names.
-    pub(crate) fn document(&self, api: &Api) -> Result<(Target, Document), StatusError> {
+    pub(crate) fn document(&self, api: &Api) -> Result<(ResourceTarget, Document), StatusError> {
         let mut target = self.target()?;
         let name = self.name.as_deref().unwrap_or_default();
         if target.served.namespaced() && target.namespace.is_none() {
@@ -296,9 +296,9 @@ impl ResourcePath {
     }
 }
 
-impl Target {
-    pub(crate) fn named<'a>(&self, name: &'a str) -> Named<'a> {
-        Named { plural: self.served.plural, kind: self.served.kind.name(), name }
+impl ResourceTarget {
+    pub(crate) fn named<'a>(&self, name: &'a str) -> ResourceName<'a> {
+        ResourceName { plural: self.served.plural, kind: self.served.kind.name(), name }
     }
 }
 
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_are_for_those_who_ask_in_a_version_that_we_speak() {
+    fn table_is_served_only_for_supported_accept_version() {
         assert!(accepts(
             "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json"
         ));
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn queries_that_make_no_sense_are_bad_requests() {
+    fn malformed_queries_are_bad_requests() {
         let uri = |text: &'static str| Uri::from_static(text);
         let list: ListQuery =
             query(&uri("/x?labelSelector=a%3Db&watch=true&timeoutSeconds=5&unknown=1")).unwrap();

@@ -5,7 +5,7 @@ use axum::http::Method;
 use driftless_identity::caller::Right::{Administer, Read, Write};
 
 use super::{health, metrics};
-use crate::access::Needs::{Credential, Everywhere, Glance, Nothing, There};
+use crate::access::RoutePermission::{Credential, Everywhere, Glance, Nothing, There};
 use crate::access::Routes;
 use crate::kubernetes::resources::writes;
 use crate::kubernetes::{access_review, batch_get, discovery, events, namespaces, openapi, resources};
@@ -29,7 +29,7 @@ const LOG: &str = "/v1/logs/{namespace}/{site}/{space}/{log}";
 
 /// Returns every route.
 pub(crate) fn routes() -> Routes {
-    of_page(of_entries(changing(reading(kubernetes(Routes::default())))))
+    web_ui(of_entries(changing(reading(kubernetes(Routes::default())))))
 }
 
 /// Adds the routes for a site's entries, logs and change feed.
@@ -47,7 +47,7 @@ fn of_entries(routes: Routes) -> Routes {
 }
 
 /// Adds the web UI and the routes that only it uses.
-fn of_page(routes: Routes) -> Routes {
+fn web_ui(routes: Routes) -> Routes {
     routes
         .get("/ui", Nothing, ui::index)
         .get("/ui/{file}", Nothing, ui::file)
@@ -137,8 +137,8 @@ fn reading(routes: Routes) -> Routes {
         .get("/v1/config", There(Read), active::config)
         .get("/v1/cluster", There(Read), cluster::goal)
         .post("/v1/resolve", There(Read), resolve::resolve)
-        .post("/v1/resources", There(Read), batch_get::named_ones)
-        .post("/v1/impact", There(Read), impact::of_question)
+        .post("/v1/resources", There(Read), batch_get::batch_get)
+        .post("/v1/impact", There(Read), impact::serve)
         .get("/v1/render", There(Read), render::render)
         .get("/v1/spread", There(Read), spread::values)
         .get("/v1/why", There(Read), why::why)

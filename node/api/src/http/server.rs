@@ -23,20 +23,23 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use self::credential::{RequestCredential, ResponseMonitor};
-use self::places::Places;
+use self::places::ConnectionSlots;
 use driftless_control::error::StatusError;
 
-pub use self::credential::Holder;
-pub(crate) use self::places::Newcomer;
+pub use self::credential::CredentialHolder;
+pub(crate) use self::places::ConnectionHandle;
 pub use self::places::RESERVED_FILES;
+
+#[doc(hidden)]
+pub use crate::compat::http_server::*;
 
 /// Maximum number of connections, reduced if the open-file limit is low. At the limit, a new connection evicts the
 /// oldest unauthenticated one, or is closed if there is none.
 pub const CONNECTIONS_MAX: usize = 4_096;
 /// Maximum number of unauthenticated connections. At the limit, a new connection evicts the oldest.
-pub const STRANGERS_MAX: usize = 1_024;
+pub const UNAUTHENTICATED_MAX: usize = 1_024;
 /// Maximum number of unauthenticated connections from one address. Further ones are closed immediately.
-pub const STRANGERS_PER_ADDRESS_MAX: usize = 256;
+pub const UNAUTHENTICATED_PER_ADDRESS_MAX: usize = 256;
 /// Maximum duration of a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reading request headers, which is also the idle timeout of a connection.
@@ -45,7 +48,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Otherwise its next request could race with the close and get no response.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout for reading request headers on an unauthenticated connection, which is also its idle timeout.
-pub const STRANGER_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+pub const UNAUTHENTICATED_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Grace period for in-flight requests when the node stops.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a request's headers, in bytes.
@@ -54,22 +57,22 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Identifies a client by its verified certificate chain. `None` leaves the connection anonymous.
-pub type Identify = Arc<dyn Fn(&[CertificateDer<'static>]) -> Option<Holder> + Send + Sync>;
+pub type Identify = Arc<dyn Fn(&[CertificateDer<'static>]) -> Option<CredentialHolder> + Send + Sync>;
 
 /// Certificate chain that the client presented, leaf first. It is attached to each request of the connection.
 #[derive(Clone)]
-pub(crate) struct Presented(pub(crate) Arc<[CertificateDer<'static>]>);
+pub(crate) struct PresentedChain(pub(crate) Arc<[CertificateDer<'static>]>);
 
 /// Cancellation signal for watches and long polls, which ends them when the node stops or the caller's credential is
 /// revoked. Requests that reach the router without the server have no such signal, and are never cancelled.
 #[derive(Clone)]
-pub struct Stop {
+pub struct RequestStop {
     /// Turns true when the node stops.
     node: watch::Receiver<bool>,
     credential: RequestCredential,
 }
 
-impl Stop {
+impl RequestStop {
     /// Returns when the node stops. Without a server, it never returns.
     pub(crate) async fn stopped(stop: &mut Option<Self>) {
         match stop {
@@ -79,12 +82,12 @@ impl Stop {
     }
 
     /// Records the credential of a request that authenticated with a bearer token.
-    pub(crate) fn asked_by(&self, holder: Holder) {
+    pub(crate) fn set_holder(&self, holder: CredentialHolder) {
         self.credential.set(holder);
     }
 
     /// Returns the holder of the request's credential.
-    pub(crate) fn holder(&self) -> Option<Holder> {
+    pub(crate) fn holder(&self) -> Option<CredentialHolder> {
         self.credential.holder()
     }
 
@@ -99,7 +102,7 @@ impl Stop {
 
 /// HTTPS server for the API.
 #[derive(Clone)]
-pub struct Server {
+pub struct ApiServer {
     /// Current TLS configuration; client certificates are optional in it.
     pub tls: watch::Receiver<Arc<rustls::ServerConfig>>,
     /// Identifies the holder of a certificate.
@@ -108,11 +111,11 @@ pub struct Server {
     pub router: Router,
 }
 
-impl Server {
+impl ApiServer {
     /// Serves until `stop` turns true or its sender is gone. Then waits for running requests for up to
     /// [`DRAIN_TIMEOUT`].
     pub async fn run(self, listener: TcpListener, mut stop: watch::Receiver<bool>) {
-        let places = Places::of_process();
+        let places = ConnectionSlots::of_process();
         let mut connections = JoinSet::new();
         let mut is_failing = false;
         loop {
@@ -137,7 +140,7 @@ impl Server {
             connections.spawn(async move {
                 tokio::select! {
                     () = served => {}
-                    () = newcomer.has_to_leave() => {}
+                    () = newcomer.evicted() => {}
                 }
                 // Release the slot only after the connection is closed.
                 drop(place);
@@ -150,7 +153,12 @@ impl Server {
         }
     }
 
-    async fn connection(self, stream: TcpStream, newcomer: Newcomer, mut stop: watch::Receiver<bool>) {
+    async fn connection(
+        self,
+        stream: TcpStream,
+        newcomer: ConnectionHandle,
+        mut stop: watch::Receiver<bool>,
+    ) {
         // Disable Nagle's algorithm: watch events are small and must be sent at once.
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "connection lost before the handshake");
@@ -169,8 +177,8 @@ impl Server {
         let holder = (!presented.is_empty()).then(|| (self.identify)(&presented)).flatten();
         let holder = holder.filter(|holder| holder().is_some());
         match &holder {
-            Some(_) => newcomer.is_known(),
-            None => newcomer.is_heard(),
+            Some(_) => newcomer.mark_authenticated(),
+            None => newcomer.record_activity(),
         }
         let router = self.router;
         let monitor = ResponseMonitor::default();
@@ -184,14 +192,16 @@ impl Server {
                 }
                 None => drop(request.extensions_mut().insert(newcomer.clone())),
             }
-            request.extensions_mut().insert(Stop { node: node.clone(), credential: credential.clone() });
-            request.extensions_mut().insert(Presented(Arc::clone(&presented)));
-            let answer = exchange::answer(router.clone(), request, credential.clone());
+            request
+                .extensions_mut()
+                .insert(RequestStop { node: node.clone(), credential: credential.clone() });
+            request.extensions_mut().insert(PresentedChain(Arc::clone(&presented)));
+            let answer = exchange::serve_request(router.clone(), request, credential.clone());
             let (newcomer, responses) = (newcomer.clone(), responses.clone());
             async move {
-                newcomer.is_heard();
+                newcomer.record_activity();
                 let response = answer.await;
-                newcomer.is_heard();
+                newcomer.record_activity();
                 Ok::<_, Infallible>(responses.monitor(response, credential))
             }
         });

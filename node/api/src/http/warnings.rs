@@ -2,7 +2,7 @@
 
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use driftless_control::read_model::statuses::can_move;
+use driftless_control::read_model::statuses::affects_status;
 use driftless_core::name::Kind;
 
 use crate::{Api, Caller};
@@ -23,7 +23,7 @@ impl Api {
     ) -> Response {
         let mut damaged = self.damaged().all();
         damaged.retain(|document| {
-            kind.is_none_or(|kind| kind == document.kind() || can_move(document.kind(), kind))
+            kind.is_none_or(|kind| kind == document.kind() || affects_status(document.kind(), kind))
                 && namespace.is_none_or(|namespace| namespace == document.namespace())
                 && caller.may_read_document(self.local(), document).is_ok()
         });
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_warning_is_one_quoted_line() {
+    fn warning_header_is_one_quoted_line() {
         let said = quoted("say \"ö\"\nor \\ this");
         assert_eq!(said.as_bytes(), "299 - \"say \\\"ö\\\" or \\\\ this\"".as_bytes());
         assert!(quoted(&"x".repeat(9_000)).len() < 2 * CHARS_MAX);

@@ -10,16 +10,16 @@ use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, Method, Uri};
 use axum::response::Response;
-use driftless_control::error::{Cause, Named, StatusError};
-use driftless_control::kinds::Served;
+use driftless_control::error::{ResourceName, StatusCause, StatusError};
+use driftless_control::kinds::ServedKind;
 use driftless_core::name::{Document, Kind};
 use driftless_fleet::own_revocation;
-use driftless_identity::caller::{Local, Right};
+use driftless_identity::caller::{Right, ServingNode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::access::Rule;
-use crate::http::gate::Vouched;
+use crate::access::RouteRule;
+use crate::http::gate::PresentedCredential;
 use crate::http::request;
 use crate::v1::bundle::check_keys;
 use crate::v1::operations::check_authority;
@@ -34,7 +34,7 @@ const ALL: &str = "*";
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Spec {
+struct AccessReviewSpec {
     resource_attributes: Option<ResourceAttributes>,
     non_resource_attributes: Option<NonResourceAttributes>,
 }
@@ -60,27 +60,29 @@ struct NonResourceAttributes {
 pub(crate) async fn access_review(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    Extension(vouched): Extension<Vouched>,
+    Extension(vouched): Extension<PresentedCredential>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, StatusError> {
     let mut review = review(&headers, body, protobuf::access_review).await?;
-    let spec: Option<Spec> = serde_json::from_value(review["spec"].clone())
+    let spec: Option<AccessReviewSpec> = serde_json::from_value(review["spec"].clone())
         .map_err(|error| StatusError::bad_request(format!("spec: {error}")))?;
     let spec = spec.unwrap_or_default();
     let answer = match (spec.resource_attributes, spec.non_resource_attributes) {
-        (Some(wish), None) => match may(&caller, api.local(), &wish) {
-            Ok(()) if !READS.contains(&wish.verb.as_str()) => {
-                api.read(own_revocation::refuses).await?.map_err(StatusError::internal)?.map_or(Ok(()), Err)
-            }
+        (Some(attributes), None) => match may(&caller, api.local(), &attributes) {
+            Ok(()) if !READS.contains(&attributes.verb.as_str()) => api
+                .read(own_revocation::hub_block_reason)
+                .await?
+                .map_err(StatusError::internal)?
+                .map_or(Ok(()), Err),
             answer => answer,
         },
-        (None, Some(wish)) => may_ask(&api, &vouched, &caller, &wish),
+        (None, Some(attributes)) => may_use_path(&api, &vouched, &caller, &attributes),
         _ => {
             let review = "SelfSubjectAccessReview";
-            let named = Named { plural: "selfsubjectaccessreviews", kind: review, name: "" };
+            let named = ResourceName { plural: "selfsubjectaccessreviews", kind: review, name: "" };
             let message = "needs one of resourceAttributes and nonResourceAttributes".to_owned();
-            return Err(StatusError::invalid(named, vec![Cause { field: "spec".to_owned(), message }]));
+            return Err(StatusError::invalid(named, vec![StatusCause { field: "spec".to_owned(), message }]));
         }
     };
     review["status"] = match answer {
@@ -99,7 +101,7 @@ pub(crate) async fn rules_review(
 ) -> Result<Response, StatusError> {
     let mut review = review(&headers, body, protobuf::rules_review).await?;
     let namespace = review["spec"]["namespace"].as_str().unwrap_or_default().to_owned();
-    let refuses = api.read(own_revocation::refuses).await?.map_err(StatusError::internal)?;
+    let refuses = api.read(own_revocation::hub_block_reason).await?.map_err(StatusError::internal)?;
     review["status"] = rules::status(&caller, api.local(), &namespace, refuses.is_none());
     Ok(request::created(review))
 }
@@ -129,16 +131,16 @@ pub(crate) async fn subject_review(Extension(caller): Extension<Caller>, uri: Ur
 }
 
 /// Checks that a caller may use a non-resource URL for at least one of the objects that it can address.
-fn may_ask(
+fn may_use_path(
     api: &Api,
-    vouched: &Vouched,
+    vouched: &PresentedCredential,
     caller: &Caller,
-    wish: &NonResourceAttributes,
+    attributes: &NonResourceAttributes,
 ) -> Result<(), String> {
-    let (path, query) = wish.path.split_once('?').unwrap_or((&wish.path, ""));
-    let method = Method::from_bytes(wish.verb.to_ascii_uppercase().as_bytes());
-    let Some(rule) = method.ok().and_then(|method| Rule::of_path(&method, path)) else {
-        return Err(format!("this node has no path {path:?} with the verb {:?}", wish.verb));
+    let (path, query) = attributes.path.split_once('?').unwrap_or((&attributes.path, ""));
+    let method = Method::from_bytes(attributes.verb.to_ascii_uppercase().as_bytes());
+    let Some(rule) = method.ok().and_then(|method| RouteRule::of_path(&method, path)) else {
+        return Err(format!("this node has no path {path:?} with the verb {:?}", attributes.verb));
     };
     rule.allows(caller, api.local())?;
     let answer = match rule.path {
@@ -149,10 +151,10 @@ fn may_ask(
     answer.map_err(|refusal| refusal.message().to_owned())
 }
 
-fn may(caller: &Caller, local: &Local, wish: &ResourceAttributes) -> Result<(), String> {
-    let verb = wish.verb.as_str();
-    let namespace = Some(wish.namespace.as_str()).filter(|namespace| !namespace.is_empty());
-    if wish.resource == ALL {
+fn may(caller: &Caller, local: &ServingNode, attributes: &ResourceAttributes) -> Result<(), String> {
+    let verb = attributes.verb.as_str();
+    let namespace = Some(attributes.namespace.as_str()).filter(|namespace| !namespace.is_empty());
+    if attributes.resource == ALL {
         // Only the role matters here, although no role lets users write the kinds that only nodes write.
         return if READS.contains(&verb) {
             caller.may(Right::Read, namespace)
@@ -160,44 +162,45 @@ fn may(caller: &Caller, local: &Local, wish: &ResourceAttributes) -> Result<(), 
             caller.may_at_home(local, Right::Write, namespace)
         };
     }
-    let served = Served::by_plural(&wish.resource).filter(|_| [GROUP, ALL].contains(&wish.group.as_str()));
-    let is_core = wish.group.is_empty() && CORE.contains(&wish.resource.as_str());
+    let served = ServedKind::by_plural(&attributes.resource)
+        .filter(|_| [GROUP, ALL].contains(&attributes.group.as_str()));
+    let is_core = attributes.group.is_empty() && CORE.contains(&attributes.resource.as_str());
     let verbs = match served {
         Some(served) => served.verbs(),
         None if is_core => &READS[..],
-        None => return Err(format!("this node has no resource type {:?}", wish.resource)),
+        None => return Err(format!("this node has no resource type {:?}", attributes.resource)),
     };
     if verb == ALL {
         let each = |verb: &&str| {
-            may(caller, local, &ResourceAttributes { verb: (*verb).to_owned(), ..wish.clone() })
+            may(caller, local, &ResourceAttributes { verb: (*verb).to_owned(), ..attributes.clone() })
         };
         return verbs.iter().try_for_each(each);
     }
     let Some(served) = served else {
-        return may_core(caller, wish);
+        return may_core(caller, attributes);
     };
     if READS.contains(&verb) {
         let namespace = namespace.filter(|_| served.namespaced());
-        if wish.name.is_empty() {
+        if attributes.name.is_empty() {
             return caller.may(Right::Read, namespace);
         }
         let namespace = namespace.unwrap_or(if served.namespaced() { &local.namespace } else { "" });
         let document =
-            Document::new(served.kind, namespace, &wish.name).map_err(|error| error.to_string())?;
+            Document::new(served.kind, namespace, &attributes.name).map_err(|error| error.to_string())?;
         return caller.may_read_document(local, &document);
     }
     served.may_be_written()?;
     if !verbs.contains(&verb) {
         return Err(format!("there is no verb {verb:?} here, only {}", verbs.join(", ")));
     }
-    let namespace = match (served.namespaced(), wish.namespace.as_str()) {
+    let namespace = match (served.namespaced(), attributes.namespace.as_str()) {
         (false, _) => "",
         (true, "") => &local.namespace,
         (true, namespace) => namespace,
     };
-    if !wish.name.is_empty() {
+    if !attributes.name.is_empty() {
         let document =
-            Document::new(served.kind, namespace, &wish.name).map_err(|error| error.to_string())?;
+            Document::new(served.kind, namespace, &attributes.name).map_err(|error| error.to_string())?;
         return caller.may_write_document(local, &document);
     }
     let mut refusal = None;
@@ -211,21 +214,22 @@ fn may(caller: &Caller, local: &Local, wish: &ResourceAttributes) -> Result<(), 
 }
 
 /// Checks a verb on a resource of the core group.
-fn may_core(caller: &Caller, wish: &ResourceAttributes) -> Result<(), String> {
-    if !READS.contains(&wish.verb.as_str()) {
-        return Err(match wish.resource.as_str() {
+fn may_core(caller: &Caller, attributes: &ResourceAttributes) -> Result<(), String> {
+    if !READS.contains(&attributes.verb.as_str()) {
+        return Err(match attributes.resource.as_str() {
             "namespaces" => "a namespace exists as soon as it holds a resource".to_owned(),
             _ => "the node derives events from what it holds".to_owned(),
         });
     }
     // A single namespace is addressed by name; without a name, the review is for listing them.
-    let namespace = if wish.resource == "namespaces" { &wish.name } else { &wish.namespace };
+    let namespace =
+        if attributes.resource == "namespaces" { &attributes.name } else { &attributes.namespace };
     caller.may(Right::Read, Some(namespace.as_str()).filter(|namespace| !namespace.is_empty()))
 }
 
 /// Returns representative documents of a kind for a review without a name: the local override's name and the plain name
 /// of the node's own site, or of a placeholder site on a hub.
-fn examples(local: &Local, kind: Kind, namespace: &str) -> impl Iterator<Item = Document> {
+fn examples(local: &ServingNode, kind: Kind, namespace: &str) -> impl Iterator<Item = Document> {
     let site = local.site.as_ref().map_or("any", |(_, site)| site.as_str());
     [format!("{site}.local"), site.to_owned()]
         .into_iter()

@@ -13,8 +13,8 @@ use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use driftless_control::authorization::check_reading;
 use driftless_control::error::StatusError;
-use driftless_control::feed::Subject;
-use driftless_control::feed::{Need, object};
+use driftless_control::feed::ResourceType;
+use driftless_control::feed::{ReadConsistency, object};
 use driftless_control::write::warnings::of_provisional;
 use driftless_core::name::{Document, Kind};
 use serde::Deserialize;
@@ -30,12 +30,12 @@ const NAMED_MAX: usize = 1_024;
 const WARNINGS_MAX: usize = 10;
 
 #[derive(Deserialize)]
-struct Question {
-    resources: Vec<Name>,
+struct ImpactRequest {
+    resources: Vec<BatchGetItem>,
 }
 
 #[derive(Deserialize)]
-struct Name {
+struct BatchGetItem {
     kind: String,
     #[serde(default)]
     namespace: String,
@@ -43,7 +43,7 @@ struct Name {
 }
 
 /// Returns the requested resources in request order, with null for each missing one.
-pub(crate) async fn named_ones(
+pub(crate) async fn batch_get(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
@@ -52,46 +52,44 @@ pub(crate) async fn named_ones(
     let refused = |why: &dyn Display| {
         StatusError::bad_request(format!("expected {{resources: [{{kind, namespace, name}}]}}: {why}"))
     };
-    let question: Question =
+    let batch: ImpactRequest =
         serde_json::from_value(request::json(&headers, body).await?).map_err(|error| refused(&error))?;
-    if question.resources.len() > NAMED_MAX {
+    if batch.resources.len() > NAMED_MAX {
         return Err(StatusError::bad_request(format!("one request reads at most {NAMED_MAX} resources")));
     }
-    let mut documents = Vec::with_capacity(question.resources.len());
-    for Name { kind, namespace, name } in question.resources {
+    let mut documents = Vec::with_capacity(batch.resources.len());
+    for BatchGetItem { kind, namespace, name } in batch.resources {
         let kind: Kind = kind.parse().map_err(|error| refused(&error))?;
         let namespace = if kind.is_fleet_wide() { "" } else { &namespace };
         // No resource can have an invalid name.
         documents.push(Document::new(kind, namespace, &name).ok());
     }
-    let named_well: Vec<Document> = documents.iter().flatten().cloned().collect();
-    named_well.iter().try_for_each(|document| check_reading(&api, &caller, document))?;
-    let kinds: BTreeSet<Kind> = named_well.iter().map(Document::kind).collect();
+    let valid: Vec<Document> = documents.iter().flatten().cloned().collect();
+    valid.iter().try_for_each(|document| check_reading(&api, &caller, document))?;
+    let kinds: BTreeSet<Kind> = valid.iter().map(Document::kind).collect();
     let mut feeds = BTreeMap::new();
     for kind in kinds {
-        let feed = api.feed(Subject::Documents(kind));
-        feed.catch_up(&api, Need::Documents).await?;
+        let feed = api.feed(ResourceType::Documents(kind));
+        feed.catch_up(&api, ReadConsistency::Documents).await?;
         feeds.insert(kind, feed);
     }
     // A client would mistake a damaged resource for a missing one, and plan to create it.
     let damaged = api.damaged().all();
-    if named_well.iter().any(|document| damaged.contains(document)) {
-        api.refuse_damaged(
-            named_well.iter().filter(|document| damaged.contains(document)).cloned().collect(),
-        )
-        .await?;
+    if valid.iter().any(|document| damaged.contains(document)) {
+        api.fail_if_damaged(valid.iter().filter(|document| damaged.contains(document)).cloned().collect())
+            .await?;
     }
     // Warn about provisional events: a client that finds its manifest unchanged sends no write, and would assume that
     // sites already run it.
     let provisional = api.read_briefly(move |held| {
-        let found = named_well.iter().filter_map(|document| of_provisional(held, document).transpose());
+        let found = valid.iter().filter_map(|document| of_provisional(held, document).transpose());
         found.take(WARNINGS_MAX).collect::<Result<Vec<_>, _>>()
     });
     let provisional = provisional.await?.map_err(StatusError::internal)?;
     let resource = |document: &Option<Document>| {
         let document = document.as_ref()?;
         let feed = &feeds[&document.kind()];
-        let object = feed.changes().object(&object::Name::of(document)).cloned()?;
+        let object = feed.changes().object(&object::FeedKey::of(document)).cloned()?;
         Some(object.written_json(feed, api.feeds().versions()))
     };
     let resources: Vec<Option<Value>> = documents.iter().map(resource).collect();

@@ -8,7 +8,7 @@ use axum::Json;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use driftless_control::error::StatusError;
-use driftless_control::kinds::{SERVED, Served};
+use driftless_control::kinds::{SERVED, ServedKind};
 use serde_json::{Value, json};
 
 use crate::{GROUP, GROUP_VERSION};
@@ -152,7 +152,7 @@ fn group_fields() -> Value {
     json!({"name": GROUP, "versions": [version], "preferredVersion": version})
 }
 
-fn resource(served: &Served) -> Value {
+fn resource(served: &ServedKind) -> Value {
     json!({
         "name": served.plural,
         "singularName": served.singular,

@@ -19,17 +19,17 @@ use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
 
-use self::derived::{Source, of_document, of_site};
+use self::derived::{EventReporter, of_document, of_site};
 use crate::http::request::{self, ListQuery, is_true};
-use crate::http::server::Stop;
+use crate::http::server::RequestStop;
 use crate::v1::changes::waiter;
 use crate::{Api, Caller};
 use driftless_control::authorization::check_reading_in;
 use driftless_control::documents::DOCUMENTS_PER_READ;
-use driftless_control::error::{Named, StatusError};
+use driftless_control::error::{ResourceName, StatusError};
 use driftless_control::read_model::resolved_sites::every_site;
 use driftless_control::read_model::sites::some_sites;
-use driftless_control::selector::{FieldSelector, LabelSelector, SelectorError};
+use driftless_control::selector::{FieldSelector, ListLabelSelector, SelectorError};
 
 /// Maximum number of events per response. The newest are kept.
 const EVENTS_MAX: usize = 500;
@@ -38,7 +38,7 @@ const RESOURCES_MAX: usize = 250;
 /// Maximum duration of a watch, after which clients reconnect.
 const WATCH_MAX: Duration = Duration::from_secs(3_600);
 /// Minimum interval at which a watch recomputes its events.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Kinds that a list covers unless it selects one resource. The other kinds are status reports that nodes write
 /// continuously.
@@ -77,11 +77,11 @@ const NAME: &str = "/involvedObject/name";
 pub(crate) async fn of_fleet(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, StatusError> {
-    answer(api, caller, None, stop, &headers, &uri).await
+    list_or_watch(api, caller, None, stop, &headers, &uri).await
 }
 
 /// `GET /api/v1/namespaces/{namespace}/events`.
@@ -89,11 +89,11 @@ pub(crate) async fn of_namespace(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     Path(namespace): Path<String>,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, StatusError> {
-    answer(api, caller, Some(namespace), stop, &headers, &uri).await
+    list_or_watch(api, caller, Some(namespace), stop, &headers, &uri).await
 }
 
 /// `GET /api/v1/namespaces/{namespace}/events/{name}`.
@@ -103,24 +103,24 @@ pub(crate) async fn read(
     Path((namespace, name)): Path<(String, String)>,
     headers: HeaderMap,
 ) -> Result<Json<Value>, StatusError> {
-    let selection = Selection::new(caller, Some(namespace), &ListQuery::default())?;
+    let selection = EventSelection::new(caller, Some(namespace), &ListQuery::default())?;
     let (_, events) = selection.events(&api).await?;
     let found = events.into_iter().find(|event| event["metadata"]["name"] == *name);
-    let missing = || StatusError::not_found(Named { plural: "events", kind: "Event", name: &name });
+    let missing = || StatusError::not_found(ResourceName { plural: "events", kind: "Event", name: &name });
     let event = found.ok_or_else(missing)?;
     Ok(Json(if request::wants_table(&headers) { table(&[event], json!({}), api.now_ms()) } else { event }))
 }
 
-async fn answer(
+async fn list_or_watch(
     api: Api,
     caller: Caller,
     namespace: Option<String>,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     headers: &HeaderMap,
     uri: &Uri,
 ) -> Result<Response, StatusError> {
     let query: ListQuery = request::query(uri)?;
-    let selection = Selection::new(caller, namespace, &query)?;
+    let selection = EventSelection::new(caller, namespace, &query)?;
     let as_table = request::wants_table(headers);
     if is_true(query.watch.as_deref()) {
         return watch(api, selection, &query, as_table, stop.map(|Extension(stop)| stop)).await;
@@ -136,21 +136,21 @@ async fn answer(
 }
 
 /// Caller, namespace and selectors of a request for events.
-struct Selection {
+struct EventSelection {
     caller: Caller,
     namespace: Option<String>,
-    labels: LabelSelector,
+    labels: ListLabelSelector,
     fields: FieldSelector,
 }
 
-impl Selection {
+impl EventSelection {
     fn new(caller: Caller, namespace: Option<String>, query: &ListQuery) -> Result<Self, StatusError> {
         check_reading_in(&caller, namespace.as_deref())?;
         let refused = |error: SelectorError| StatusError::bad_request(error.to_string());
         Ok(Self {
             caller,
             namespace,
-            labels: LabelSelector::parse(&query.label_selector).map_err(refused)?,
+            labels: ListLabelSelector::parse(&query.label_selector).map_err(refused)?,
             fields: FieldSelector::parse_with(&query.field_selector, FIELDS).map_err(refused)?,
         })
     }
@@ -158,7 +158,8 @@ impl Selection {
     /// Returns the newest matching events, oldest first, and the log position that they reflect.
     async fn events(&self, api: &Api) -> Result<(u64, Vec<Value>), StatusError> {
         let (position, documents) = self.documents(api).await?;
-        let source = Source { node: api.local().node.clone(), version: api.versions().format(position) };
+        let source =
+            EventReporter { node: api.local().node.clone(), version: api.versions().format(position) };
         let mut events = Vec::new();
         for documents in documents.chunks(DOCUMENTS_PER_READ) {
             let (own, documents) = (api.clone(), documents.to_vec());
@@ -227,7 +228,7 @@ impl Selection {
         &self,
         api: &Api,
         documents: &[Document],
-        source: &Source,
+        source: &EventReporter,
     ) -> Result<Vec<Value>, StatusError> {
         let mut sites = Vec::new();
         if self.named().is_some() {
@@ -296,44 +297,44 @@ fn text(event: &Value, pointer: &str) -> String {
 }
 
 /// Watch on Kubernetes events, which recomputes them after the replica changes and sends the new ones.
-struct Watcher {
+struct EventWatcher {
     api: Api,
-    selection: Selection,
+    selection: EventSelection,
     changed: signal::Receiver<u64>,
     /// Names of the events that the client already has.
     known: BTreeSet<String>,
     lines: VecDeque<Bytes>,
     as_table: bool,
     ends_at: Instant,
-    look_at: Instant,
-    stop: Option<Stop>,
+    next_poll: Instant,
+    stop: Option<RequestStop>,
     _permit: OwnedSemaphorePermit,
 }
 
 async fn watch(
     api: Api,
-    selection: Selection,
+    selection: EventSelection,
     query: &ListQuery,
     as_table: bool,
-    stop: Option<Stop>,
+    stop: Option<RequestStop>,
 ) -> Result<Response, StatusError> {
     let permit = waiter(&api)?;
     let changed = api.backend().positions();
-    let news = changed_since(&api, &query.resource_version).await?;
+    let changed_resources = changed_since(&api, &query.resource_version).await?;
     let (_, mut events) = selection.events(&api).await?;
-    let known = news.map_or_else(BTreeSet::new, |news| {
-        let is_known = |event: &Value| !news.contains(&(text(event, KIND), text(event, NAME)));
+    let known = changed_resources.map_or_else(BTreeSet::new, |changed_resources| {
+        let is_known = |event: &Value| !changed_resources.contains(&(text(event, KIND), text(event, NAME)));
         events.extract_if(.., |event| is_known(event)).map(|event| text(&event, "/metadata/name")).collect()
     });
     let lasts = query.timeout_seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs);
     let now = Instant::now();
-    let mut watcher = Watcher {
+    let mut watcher = EventWatcher {
         changed,
         known,
         lines: VecDeque::new(),
         as_table,
         ends_at: now + lasts.map_or(WATCH_MAX, |lasts| lasts.min(WATCH_MAX)),
-        look_at: now,
+        next_poll: now,
         stop,
         api,
         selection,
@@ -358,7 +359,7 @@ async fn changed_since(api: &Api, version: &str) -> Result<Option<BTreeSet<(Stri
     changed.await?.map(Some)
 }
 
-impl Watcher {
+impl EventWatcher {
     fn announce(&mut self, events: Vec<Value>) {
         for event in events {
             if self.known.insert(text(&event, "/metadata/name")) {
@@ -382,20 +383,20 @@ impl Watcher {
             tokio::select! {
                 biased;
                 () = sleep_until(self.ends_at) => return None,
-                () = Stop::stopped(&mut self.stop) => return None,
-                news = self.changed.changed() => news.ok()?,
+                () = RequestStop::stopped(&mut self.stop) => return None,
+                changed_resources = self.changed.changed() => changed_resources.ok()?,
             }
             tokio::select! {
-                () = sleep_until(self.look_at) => {}
-                () = Stop::stopped(&mut self.stop) => return None,
+                () = sleep_until(self.next_poll) => {}
+                () = RequestStop::stopped(&mut self.stop) => return None,
             }
-            self.look_at = Instant::now() + LOOK_EVERY;
+            self.next_poll = Instant::now() + POLL_INTERVAL;
             self.changed.mark_unchanged();
-            let looked = match Stop::check(self.stop.as_ref()) {
+            let polled = match RequestStop::check(self.stop.as_ref()) {
                 Ok(()) => self.selection.events(&self.api).await,
                 Err(error) => Err(error),
             };
-            match looked {
+            match polled {
                 Ok((_, events)) => self.announce(events),
                 Err(error) => {
                     self.push("ERROR", &error.to_json());

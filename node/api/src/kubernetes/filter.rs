@@ -1,34 +1,34 @@
 //! Filters resources for lists and watches, and renders them without a computed status.
 
 use driftless_control::error::StatusError;
-use driftless_control::feed::Subject;
-use driftless_control::selector::{FieldSelector, LabelSelector};
+use driftless_control::feed::ResourceType;
+use driftless_control::selector::{FieldSelector, ListLabelSelector};
 use driftless_core::name::{Document, Kind};
-use driftless_fleet::held::Held;
-use driftless_identity::caller::{Local, Right};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::caller::{Right, ServingNode};
 use serde_json::Value;
 
-use crate::http::request::{ListQuery, Target};
+use crate::http::request::{ListQuery, ResourceTarget};
 use crate::{Api, Caller};
 
 /// Filter of a list or watch: kind, namespace, selectors and the caller's read permissions.
 #[derive(Debug, Clone)]
-pub(crate) struct Filter {
-    subject: Subject,
+pub(crate) struct ListFilter {
+    subject: ResourceType,
     namespace: Option<String>,
-    labels: LabelSelector,
+    labels: ListLabelSelector,
     fields: FieldSelector,
     caller: Caller,
-    local: Local,
+    local: ServingNode,
 }
 
-impl Filter {
+impl ListFilter {
     /// Creates a filter for the resources that a caller may read. Listing across all namespaces requires a fleet-wide
     /// role.
     pub(super) fn new(
         api: &Api,
         caller: Caller,
-        target: &Target,
+        target: &ResourceTarget,
         query: &ListQuery,
     ) -> Result<Self, StatusError> {
         let namespace = target.namespace.as_deref();
@@ -40,7 +40,7 @@ impl Filter {
         may.map_err(|why| StatusError::forbidden(target.named(namespace.unwrap_or_default()), &why))?;
         let all = Self::of_namespaces(api, caller, query)?;
         Ok(Self {
-            subject: Subject::Documents(target.served.kind),
+            subject: ResourceType::Documents(target.served.kind),
             namespace: target.namespace.clone(),
             ..all
         })
@@ -51,9 +51,9 @@ impl Filter {
         let refused =
             |error: driftless_control::selector::SelectorError| StatusError::bad_request(error.to_string());
         Ok(Self {
-            subject: Subject::Namespaces,
+            subject: ResourceType::Namespaces,
             namespace: None,
-            labels: LabelSelector::parse(&query.label_selector).map_err(refused)?,
+            labels: ListLabelSelector::parse(&query.label_selector).map_err(refused)?,
             fields: FieldSelector::parse(&query.field_selector).map_err(refused)?,
             caller,
             local: api.local().clone(),
@@ -71,7 +71,7 @@ impl Filter {
 
     /// Returns whether the filter could cover a document, judging by its name alone.
     pub(crate) fn is_about(&self, document: &Document) -> bool {
-        self.subject == Subject::Documents(document.kind())
+        self.subject == ResourceType::Documents(document.kind())
             && self.namespace.as_deref().is_none_or(|namespace| namespace == document.namespace())
             && self.fields.name().is_none_or(|name| name == document.name())
             && self.may_read(document.namespace(), document.name())
@@ -79,14 +79,14 @@ impl Filter {
 
     /// Returns whether the caller may read a document. Only site credentials are restricted to part of a namespace.
     fn may_read(&self, namespace: &str, name: &str) -> bool {
-        let (Subject::Documents(kind), Some(_)) = (self.subject, &self.caller.site) else { return true };
+        let (ResourceType::Documents(kind), Some(_)) = (self.subject, &self.caller.site) else { return true };
         let document = Document::new(kind, namespace, name);
         document.is_ok_and(|document| self.caller.may_read_document(&self.local, &document).is_ok())
     }
 
     /// Returns the only site that the filter can cover, if it fixes one.
     pub(crate) fn site(&self) -> Option<Document> {
-        let kind = Subject::Documents(Kind::Site);
+        let kind = ResourceType::Documents(Kind::Site);
         let namespace = self.namespace.as_deref().filter(|_| self.subject == kind)?;
         Document::new(Kind::Site, namespace, self.fields.name()?).ok()
     }
@@ -97,12 +97,12 @@ impl Filter {
     /// label.
     pub(super) fn names_after(
         &self,
-        held: &Held,
+        held: &NodeReplica,
         after: (&str, &str),
         limit: usize,
         by_labels: bool,
     ) -> Vec<Document> {
-        let Subject::Documents(kind) = self.subject else { return vec![] };
+        let ResourceType::Documents(kind) = self.subject else { return vec![] };
         let (namespace, labels) = (self.namespace.as_deref(), self.labels.fixed());
         let after = after.max((namespace.unwrap_or_default(), ""));
         let mut names = match labels.is_empty() || !by_labels {

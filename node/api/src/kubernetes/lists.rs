@@ -8,18 +8,18 @@ use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use driftless_control::error::{Cause, Named, StatusError};
-use driftless_control::feed::Subject;
-use driftless_control::feed::changes::Object;
-use driftless_control::feed::object::Name;
-use driftless_control::feed::{Feed, Need};
+use driftless_control::error::{ResourceName, StatusCause, StatusError};
+use driftless_control::feed::ResourceType;
+use driftless_control::feed::changes::FeedObject;
+use driftless_control::feed::object::FeedKey;
+use driftless_control::feed::{Feed, ReadConsistency};
 use driftless_control::read_model::presence::with_times;
-use driftless_control::resource_version::Versions;
+use driftless_control::resource_version::ResourceVersionCodec;
 use driftless_control::threads::blocking;
 use driftless_core::name::{Document, Kind};
 use serde_json::{Value, json};
 
-use super::filter::Filter;
+use super::filter::ListFilter;
 use super::table::{RowObject, table};
 use crate::Api;
 use crate::http::request::{ListQuery, is_true};
@@ -36,7 +36,7 @@ pub(super) const PART_BYTES: usize = 64 << 10;
 pub(super) async fn list(
     api: &Api,
     feed: Arc<Feed>,
-    filter: &Filter,
+    filter: &ListFilter,
     query: &ListQuery,
     wants_table: bool,
 ) -> Result<Response, StatusError> {
@@ -44,13 +44,13 @@ pub(super) async fn list(
     // The current state satisfies any version of this feed, unless the client requests an exact match.
     let wanted = versions.parse(&query.resource_version)?;
     let exactly = wanted.filter(|_| query.resource_version_match == "Exact");
-    let from = Continued::parse(&query.continued)?;
+    let from = ContinueToken::parse(&query.continued)?;
     // As in Kubernetes, `resourceVersion=0` ignores the limit and returns a single page. Informers start this way.
     let is_any = query.resource_version == "0" && from.is_none();
     let limit = query.limit.filter(|limit| *limit > 0 && !is_any);
     let limit = limit.and_then(|limit| usize::try_from(limit).ok());
     if let Some(limit) = limit.filter(|_| exactly.is_none() && filter.site().is_none())
-        && large::is_due(api, &feed, from.as_ref()).await?
+        && large::should_bypass_feed(api, &feed, from.as_ref()).await?
     {
         return large::page(api, feed, filter, from, limit, wants_table.then(|| query.rows())).await;
     }
@@ -76,7 +76,7 @@ pub(super) async fn list(
     let version = from.map_or_else(|| versions.format(last), |from| from.version);
     let mut metadata = json!({"resourceVersion": version});
     if let Some(last) = objects.last().filter(|_| left > 0) {
-        metadata["continue"] = json!(Continued { version, after: last.name.clone() }.to_text());
+        metadata["continue"] = json!(ContinueToken { version, after: last.name.clone() }.to_text());
         if !filter.has_selector() {
             metadata["remainingItemCount"] = json!(left);
         }
@@ -88,7 +88,7 @@ pub(super) async fn list(
     let api = api.clone();
     // Rendering thousands of rows takes milliseconds, so it runs on a blocking thread to avoid delaying other requests.
     let table = blocking(move || {
-        let resource = |object: &Arc<Object>| object.to_json(&feed, &versions.format(object.number));
+        let resource = |object: &Arc<FeedObject>| object.to_json(&feed, &versions.format(object.number));
         let resources = objects.iter().map(resource).collect();
         shown_as_table(&api, feed.subject(), resources, metadata, rows)
     });
@@ -117,10 +117,11 @@ pub(super) fn check_options(query: &ListQuery) -> Result<(), StatusError> {
             (sends, "sendInitialEvents", "only watches take it"),
         ]
     };
-    let cause = |(_, field, why): (bool, &str, &str)| Cause { field: field.into(), message: why.into() };
-    let causes: Vec<Cause> = refusals.into_iter().filter(|(applies, ..)| *applies).map(cause).collect();
+    let cause =
+        |(_, field, why): (bool, &str, &str)| StatusCause { field: field.into(), message: why.into() };
+    let causes: Vec<StatusCause> = refusals.into_iter().filter(|(applies, ..)| *applies).map(cause).collect();
     if !causes.is_empty() {
-        return Err(StatusError::invalid(Named { plural: "", kind: "ListOptions", name: "" }, causes));
+        return Err(StatusError::invalid(ResourceName { plural: "", kind: "ListOptions", name: "" }, causes));
     }
     if !query.continued.is_empty() && !matches!(version, "" | "0") {
         return Err(StatusError::bad_request("a list that continues takes no resourceVersion"));
@@ -129,7 +130,13 @@ pub(super) fn check_options(query: &ListQuery) -> Result<(), StatusError> {
 }
 
 /// Renders a response with one object.
-pub(super) fn one(api: &Api, feed: &Feed, object: &Object, query: &ListQuery, wants_table: bool) -> Response {
+pub(super) fn one(
+    api: &Api,
+    feed: &Feed,
+    object: &FeedObject,
+    query: &ListQuery,
+    wants_table: bool,
+) -> Response {
     let version = api.feeds().versions().format(object.number);
     if wants_table {
         let metadata = json!({"resourceVersion": version});
@@ -145,29 +152,36 @@ pub(super) fn one(api: &Api, feed: &Feed, object: &Object, query: &ListQuery, wa
 ///
 /// A client may poll one site until its `Synced` condition is true, so that site's presence must reflect all durable
 /// events.
-pub(super) async fn need(api: &Api, site: Option<Document>) -> Need {
-    let Some(site) = site else { return Need::Statuses };
+pub(super) async fn need(api: &Api, site: Option<Document>) -> ReadConsistency {
+    let Some(site) = site else { return ReadConsistency::Statuses };
     api.backend().look_again().await;
-    Need::Site(site)
+    ReadConsistency::Site(site)
 }
 
 /// Renders resources of a feed as a table.
 pub(super) fn shown_as_table(
     api: &Api,
-    subject: Subject,
+    subject: ResourceType,
     resources: Vec<Value>,
     metadata: Value,
     rows: RowObject,
 ) -> Value {
     let resources: Vec<Value> = match subject {
-        Subject::Documents(Kind::Site) => resources.into_iter().map(|site| with_times(api, site)).collect(),
+        ResourceType::Documents(Kind::Site) => {
+            resources.into_iter().map(|site| with_times(api, site)).collect()
+        }
         _ => resources,
     };
     table(subject, &resources, metadata, rows, api.now_ms())
 }
 
 /// Streams a JSON list in chunks, so that a long list is never fully serialised in memory.
-fn json_list(feed: &Feed, versions: Versions, metadata: &Value, objects: Vec<Arc<Object>>) -> Response {
+fn json_list(
+    feed: &Feed,
+    versions: ResourceVersionCodec,
+    metadata: &Value,
+    objects: Vec<Arc<FeedObject>>,
+) -> Response {
     let opening = feed.opening();
     let mut text = list_opening(feed, metadata);
     let mut objects = objects.into_iter().peekable();
@@ -200,13 +214,13 @@ fn list_opening(feed: &Feed, metadata: &Value) -> String {
 }
 
 /// Decoded `continue` token: where the next page of a list starts.
-struct Continued {
+struct ContinueToken {
     /// Version of the first page.
     version: String,
-    after: Name,
+    after: FeedKey,
 }
 
-impl Continued {
+impl ContinueToken {
     /// Parses a token, which may come from another node. Returns `None` for an empty string.
     fn parse(token: &str) -> Result<Option<Self>, StatusError> {
         if token.is_empty() {
@@ -215,7 +229,7 @@ impl Continued {
         let parts: Vec<&str> = token.split('/').collect();
         match parts[..] {
             [version, namespace, name] if version.parse::<u64>().is_ok() => {
-                Ok(Some(Self { version: version.to_owned(), after: Name::new(namespace, name) }))
+                Ok(Some(Self { version: version.to_owned(), after: FeedKey::new(namespace, name) }))
             }
             _ => Err(StatusError::bad_request("continue key is not valid: list again from the start")),
         }

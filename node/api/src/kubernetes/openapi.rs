@@ -11,9 +11,9 @@ mod v2;
 use axum::Json;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
-use driftless_control::kinds::{SERVED, Served};
+use driftless_control::kinds::{SERVED, ServedKind};
 use driftless_core::schema::kinds;
-use driftless_core::schema::shape::{Field, Shape};
+use driftless_core::schema::shape::{Field, FieldShape};
 use serde_json::{Map, Value, json};
 
 use crate::GROUP;
@@ -77,19 +77,19 @@ pub fn schemas() -> Value {
     SERVED.iter().map(|served| (schema_name(served), schema(served))).collect::<Map<String, Value>>().into()
 }
 
-fn group_version_kind(served: &Served) -> Value {
+fn group_version_kind(served: &ServedKind) -> Value {
     json!({"group": GROUP, "version": "v1", "kind": served.kind.name()})
 }
 
-fn schema_name(served: &Served) -> String {
+fn schema_name(served: &ServedKind) -> String {
     format!("dev.driftless.v1.{}", served.kind.name())
 }
 
-fn list_name(served: &Served) -> String {
+fn list_name(served: &ServedKind) -> String {
     format!("{}List", schema_name(served))
 }
 
-fn list_schema(served: &Served) -> Value {
+fn list_schema(served: &ServedKind) -> Value {
     json!({
         "type": "object",
         "required": ["items"],
@@ -106,7 +106,7 @@ fn list_schema(served: &Served) -> Value {
 }
 
 /// Returns the schema of a kind, with the fields that validation reads.
-fn schema(served: &Served) -> Value {
+fn schema(served: &ServedKind) -> Value {
     let mut schema = match kinds::by_name(served.kind.name()) {
         Some(kind) => fields_schema(kind.fields),
         // Kinds that only daemons write are described, but not validated.
@@ -149,23 +149,23 @@ fn fields_schema(fields: &[Field]) -> Value {
     schema
 }
 
-fn shape_schema(shape: &Shape) -> Value {
+fn shape_schema(shape: &FieldShape) -> Value {
     match shape {
-        Shape::Text | Shape::Checked(_) => json!({"type": "string"}),
-        Shape::Word(words) => json!({"type": "string", "enum": words}),
-        Shape::Boolean => json!({"type": "boolean"}),
-        Shape::Integer(min, max) => json!({"type": "integer", "minimum": min, "maximum": max}),
-        Shape::Number => json!({"type": "number"}),
-        Shape::List(item) => json!({"type": "array", "items": shape_schema(item)}),
-        Shape::Map(item) => json!({"type": "object", "additionalProperties": shape_schema(item)}),
-        Shape::Labels | Shape::PathMap => {
+        FieldShape::Text | FieldShape::Checked(_) => json!({"type": "string"}),
+        FieldShape::Word(words) => json!({"type": "string", "enum": words}),
+        FieldShape::Boolean => json!({"type": "boolean"}),
+        FieldShape::Integer(min, max) => json!({"type": "integer", "minimum": min, "maximum": max}),
+        FieldShape::Number => json!({"type": "number"}),
+        FieldShape::List(item) => json!({"type": "array", "items": shape_schema(item)}),
+        FieldShape::Map(item) => json!({"type": "object", "additionalProperties": shape_schema(item)}),
+        FieldShape::Labels | FieldShape::PathMap => {
             json!({"type": "object", "additionalProperties": {"type": "string"}})
         }
-        Shape::Fields(fields) => fields_schema(fields),
-        Shape::Paths => json!({"type": "array", "items": {"type": "string"}}),
-        Shape::Selector => selector_schema(),
-        Shape::Tree => json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
-        Shape::Scalar | Shape::Value(_) | Shape::Open => {
+        FieldShape::Fields(fields) => fields_schema(fields),
+        FieldShape::Paths => json!({"type": "array", "items": {"type": "string"}}),
+        FieldShape::Selector => selector_schema(),
+        FieldShape::Tree => json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
+        FieldShape::Scalar | FieldShape::Value(_) | FieldShape::Open => {
             json!({"x-kubernetes-preserve-unknown-fields": true})
         }
     }

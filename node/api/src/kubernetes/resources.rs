@@ -7,43 +7,43 @@ use axum::response::{IntoResponse, Response};
 use driftless_control::as_of;
 use driftless_control::authorization::check_reading;
 use driftless_control::error::StatusError;
-use driftless_control::feed::Subject;
-use driftless_control::feed::object::Name;
-use driftless_control::feed::object::as_it_was;
+use driftless_control::feed::ResourceType;
+use driftless_control::feed::object::FeedKey;
+use driftless_control::feed::object::render_stored;
 use driftless_core::name::Kind;
 use serde_json::{Value, json};
 
-use super::filter::Filter;
+use super::filter::ListFilter;
 use super::table::table;
 use super::{lists, watch};
-use crate::http::request::{self, ListQuery, ResourcePath, Target, is_true};
-use crate::http::server::Stop;
+use crate::http::request::{self, ListQuery, ResourcePath, ResourceTarget, is_true};
+use crate::http::server::RequestStop;
 use crate::{Api, Caller, GROUP_VERSION};
 
 mod body;
 mod options;
 pub(crate) mod writes;
 
-type Answer = Result<Response, StatusError>;
+type ReadResponse = Result<Response, StatusError>;
 
 /// `GET` on a collection: a list, or a watch.
 pub(crate) async fn list(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     Path(path): Path<ResourcePath>,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     headers: HeaderMap,
     uri: Uri,
-) -> Answer {
+) -> ReadResponse {
     let query: ListQuery = request::query(&uri)?;
     lists::check_options(&query)?;
     let target = path.target()?;
-    let filter = Filter::new(&api, caller.clone(), &target, &query)?;
+    let filter = ListFilter::new(&api, caller.clone(), &target, &query)?;
     let wants_table = request::wants_table(&headers);
     if let Some(at_ms) = as_of::moment_of(&api, query.at.as_deref()).await? {
         return list_past(&api, &target, &filter, &query, at_ms, wants_table).await;
     }
-    let feed = api.feed(Subject::Documents(target.served.kind));
+    let feed = api.feed(ResourceType::Documents(target.served.kind));
     let answer = if is_true(query.watch.as_deref()) {
         watch::watch(api.clone(), feed, filter, &query, wants_table, stop.map(|Extension(stop)| stop)).await?
     } else {
@@ -68,7 +68,7 @@ pub(crate) async fn read(
     Path(path): Path<ResourcePath>,
     headers: HeaderMap,
     uri: Uri,
-) -> Answer {
+) -> ReadResponse {
     let query: ListQuery = request::query(&uri)?;
     let (target, document) = path.document(&api)?;
     check_reading(&api, &caller, &document)?;
@@ -77,9 +77,10 @@ pub(crate) async fn read(
         let past = as_of::documents(&api, [document.clone()].into(), at_ms).await?;
         let view = past.view(&document).map_err(|forgotten| as_of::gone(&forgotten))?;
         let view = view.ok_or_else(|| StatusError::not_found(target.named(&name)))?;
-        let mut shown = as_it_was(&api, &view);
+        let mut shown = render_stored(&api, &view);
         if request::wants_table(&headers) {
-            shown = table(Subject::Documents(target.served.kind), &[shown], json!({}), query.rows(), at_ms);
+            shown =
+                table(ResourceType::Documents(target.served.kind), &[shown], json!({}), query.rows(), at_ms);
         }
         return Ok(Json(shown).into_response());
     }
@@ -88,16 +89,16 @@ pub(crate) async fn read(
         Err(error) if error.reason() == "BadRequest" => return Err(error),
         _ => {}
     }
-    let feed = api.feed(Subject::Documents(target.served.kind));
+    let feed = api.feed(ResourceType::Documents(target.served.kind));
     let object = if document.kind() == Kind::Site {
         feed.catch_up(&api, lists::need(&api, Some(document.clone())).await).await?;
-        feed.changes().object(&Name::of(&document)).cloned()
+        feed.changes().object(&FeedKey::of(&document)).cloned()
     } else {
         feed.one(&api, &document).await?
     };
     let Some(object) = object else {
         // A damaged document is also missing from the feed, but must not be reported as deleted.
-        api.refuse_damaged(vec![document]).await?;
+        api.fail_if_damaged(vec![document]).await?;
         return Err(StatusError::not_found(target.named(&name)));
     };
     let answer = lists::one(&api, &feed, &object, &query, request::wants_table(&headers));
@@ -107,12 +108,12 @@ pub(crate) async fn read(
 /// Lists resources as of a past time.
 async fn list_past(
     api: &Api,
-    target: &Target,
-    filter: &Filter,
+    target: &ResourceTarget,
+    filter: &ListFilter,
     query: &ListQuery,
     at_ms: u64,
     wants_table: bool,
-) -> Answer {
+) -> ReadResponse {
     if is_true(query.watch.as_deref()) {
         return Err(StatusError::bad_request("at: the past does not change; leave out the watch"));
     }
@@ -123,9 +124,9 @@ async fn list_past(
     let past = as_of::documents(api, wanted, at_ms).await?;
     let mut views = past.views(served.kind).map_err(|forgotten| as_of::gone(&forgotten))?;
     views.retain(|view| filter.selects(&view.resource));
-    let resources: Vec<Value> = views.iter().map(|view| as_it_was(api, view)).collect();
+    let resources: Vec<Value> = views.iter().map(|view| render_stored(api, view)).collect();
     let answer = if wants_table {
-        table(Subject::Documents(served.kind), &resources, json!({}), query.rows(), at_ms)
+        table(ResourceType::Documents(served.kind), &resources, json!({}), query.rows(), at_ms)
     } else {
         list_json(served.kind, json!({}), resources)
     };

@@ -3,7 +3,7 @@
 //! Cells are computed from the resource as served, so a table never shows more than `-o json`. An unknown value is
 //! shown as `Unknown`, because a blank could be mistaken for healthy.
 
-use driftless_control::feed::Subject;
+use driftless_control::feed::ResourceType;
 use driftless_core::name::Kind;
 use driftless_fleet::hubs::capabilities::NodeVersion;
 use driftless_fleet::site_reports::CLUSTER;
@@ -44,22 +44,22 @@ impl RowObject {
 
 /// Renders objects of one kind. `metadata` is that of the list, or empty for a watch event.
 pub(crate) fn table(
-    subject: Subject,
+    subject: ResourceType,
     resources: &[Value],
     metadata: Value,
     object: RowObject,
     now_ms: u64,
 ) -> Value {
     let columns = match subject {
-        Subject::Namespaces => vec![NAME, text("Status", |namespace, _| at(namespace, "/status/phase"))],
-        Subject::Documents(Kind::Site) => {
+        ResourceType::Namespaces => vec![NAME, text("Status", |namespace, _| at(namespace, "/status/phase"))],
+        ResourceType::Documents(Kind::Site) => {
             // Fleets without clusters see this column only in wide tables.
             let has_cluster = resources.iter().any(|site| site["status"][CLUSTER].is_object());
             let apps =
                 Column { priority: u8::from(!has_cluster), ..text("Apps", |site, _| ready_apps(site)) };
             sites().into_iter().chain([apps]).collect()
         }
-        Subject::Documents(kind) => columns(kind),
+        ResourceType::Documents(kind) => columns(kind),
     };
     let definitions: Vec<Value> = columns.iter().map(definition).collect();
     let rows: Vec<Value> = resources
@@ -169,7 +169,7 @@ fn sites() -> Vec<Column> {
         wide("Ambiguous", |site, _| or_unknown(site, "/status/counts/ambiguous")),
         wide("Denied", |site, _| or_unknown(site, "/status/counts/denied")),
         wide("Version", |site, _| names(site, "/status/versions")),
-        wide("Why", |site, _| complaint(site)),
+        wide("Why", |site, _| first_problem_reason(site)),
     ]
 }
 
@@ -368,7 +368,7 @@ fn condition(resource: &Value, pointer: &str, kind: &str) -> Value {
 }
 
 /// Returns the reason of the first condition that shows a problem.
-fn complaint(resource: &Value) -> Value {
+fn first_problem_reason(resource: &Value) -> Value {
     let conditions = resource.pointer(CONDITIONS).and_then(Value::as_array);
     let found = conditions.into_iter().flatten().find(|condition| {
         let good = if matches!(

@@ -11,19 +11,19 @@ use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use driftless_control::error::StatusError;
-use driftless_control::feed::changes::{EventType, Object};
-use driftless_control::feed::object::Name;
-use driftless_control::feed::{Feed, Need, expired};
+use driftless_control::feed::changes::{EventType, FeedObject};
+use driftless_control::feed::object::FeedKey;
+use driftless_control::feed::{Feed, ReadConsistency, expired};
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
 
-use super::filter::Filter;
+use super::filter::ListFilter;
 use super::lists::{PART_BYTES, large, shown_as_table};
 use super::table::{RowObject, table};
 use crate::Api;
 use crate::http::request::{ListQuery, is_true};
-use crate::http::server::Stop;
+use crate::http::server::RequestStop;
 
 /// Maximum duration of a watch, after which clients reconnect.
 const WATCH_MAX: Duration = Duration::from_secs(3_600);
@@ -34,10 +34,10 @@ const BOOKMARK_EVERY: Duration = Duration::from_secs(30);
 pub(crate) async fn watch(
     api: Api,
     feed: Arc<Feed>,
-    filter: Filter,
+    filter: ListFilter,
     query: &ListQuery,
     as_table: bool,
-    stop: Option<Stop>,
+    stop: Option<RequestStop>,
 ) -> Result<Response, StatusError> {
     let permit = Arc::clone(&api.0.waiters).try_acquire_owned().map_err(|_| {
         StatusError::too_many_requests("this node serves 1024 watches and long polls at a time")
@@ -47,13 +47,13 @@ pub(crate) async fn watch(
     let start = api.feeds().versions().parse(&query.resource_version);
     // As in Kubernetes, a timeout of 0 means the server's default.
     let lasts = query.timeout_seconds.filter(|seconds| *seconds > 0).map_or(WATCH_MAX, Duration::from_secs);
-    let mut watcher = Watcher {
+    let mut watcher = ResourceWatcher {
         durable: api.backend().positions(),
-        news: feed.news(),
+        feed_updates: feed.subscribe(),
         after: 0,
         initial: Vec::new(),
         created: None,
-        begins: false,
+        needs_initial_bookmark: false,
         ends_at: Instant::now() + lasts.min(WATCH_MAX),
         bookmark_at: Instant::now() + BOOKMARK_EVERY,
         bookmarks: is_true(query.allow_watch_bookmarks.as_deref()),
@@ -73,12 +73,12 @@ pub(crate) async fn watch(
         Ok(_) => watcher.begin(sends_initial || query.send_initial_events.is_none()).await?,
         // Clients expect 410 as an event in the stream. Many never relist after an HTTP error.
         Err(error) if error.reason() == "Expired" => {
-            let goes_on = !sends_initial && watcher.follow_large_list(&query.resource_version).await?;
-            watcher.failure = (!goes_on).then_some(error);
+            let is_resumed = !sends_initial && watcher.follow_large_list(&query.resource_version).await?;
+            watcher.failure = (!is_resumed).then_some(error);
         }
         Err(error) => return Err(error),
     }
-    watcher.begins = sends_initial && watcher.bookmarks;
+    watcher.needs_initial_bookmark = sends_initial && watcher.bookmarks;
     let parts = futures_util::stream::unfold(watcher, async |mut watcher| {
         let lines = watcher.next().await?;
         Some((Ok::<_, std::convert::Infallible>(Bytes::from(lines)), watcher))
@@ -86,21 +86,21 @@ pub(crate) async fn watch(
     Ok(([(header::CONTENT_TYPE, "application/json")], Body::from_stream(parts)).into_response())
 }
 
-struct Watcher {
+struct ResourceWatcher {
     api: Api,
     feed: Arc<Feed>,
-    filter: Filter,
+    filter: ListFilter,
     durable: signal::Receiver<u64>,
-    news: signal::Receiver<u64>,
+    feed_updates: signal::Receiver<u64>,
     /// Number of the last change that has been processed for the client.
     after: u64,
     /// Initial objects still to be sent, newest first (they are popped from the end).
-    initial: Vec<Arc<Object>>,
+    initial: Vec<Arc<FeedObject>>,
     /// When resuming after an uncached list, the initial objects that were created since; the others are sent as
     /// `MODIFIED`.
-    created: Option<BTreeSet<Name>>,
+    created: Option<BTreeSet<FeedKey>>,
     /// Whether the `initial-events-end` bookmark is still to be sent.
-    begins: bool,
+    needs_initial_bookmark: bool,
     ends_at: Instant,
     bookmark_at: Instant,
     bookmarks: bool,
@@ -111,14 +111,14 @@ struct Watcher {
     /// Error to send as the first and only event, if the watch cannot start.
     failure: Option<StatusError>,
     is_over: bool,
-    stop: Option<Stop>,
+    stop: Option<RequestStop>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Watcher {
+impl ResourceWatcher {
     /// Starts at the feed's current version, and queues the current objects if `wants_initial` is set.
     async fn begin(&mut self, wants_initial: bool) -> Result<(), StatusError> {
-        self.feed.catch_up(&self.api, Need::Statuses).await?;
+        self.feed.catch_up(&self.api, ReadConsistency::Statuses).await?;
         let changes = self.feed.changes();
         self.after = changes.last();
         if !wants_initial {
@@ -147,10 +147,15 @@ impl Watcher {
             Some(changes.filter(|change| filter.is_about(&change.document)).collect::<Vec<_>>())
         });
         let Some(changes) = changed.await? else { return Ok(false) };
-        let mut changed: BTreeSet<Name> = changes.iter().map(|change| Name::of(&change.document)).collect();
+        let mut changed: BTreeSet<FeedKey> =
+            changes.iter().map(|change| FeedKey::of(&change.document)).collect();
         self.initial.retain(|object| changed.remove(&object.name) || object.state.status.is_some());
         self.created = Some(
-            changes.iter().filter(|change| change.created).map(|change| Name::of(&change.document)).collect(),
+            changes
+                .iter()
+                .filter(|change| change.created)
+                .map(|change| FeedKey::of(&change.document))
+                .collect(),
         );
         Ok(changed.is_empty())
     }
@@ -172,7 +177,7 @@ impl Watcher {
 
     /// Appends pending events to `lines`, or waits until there may be some.
     async fn step(&mut self, lines: &mut String) -> Result<(), StatusError> {
-        Stop::check(self.stop.as_ref())?;
+        RequestStop::check(self.stop.as_ref())?;
         self.failure.take().map_or(Ok(()), Err)?;
         while lines.len() < PART_BYTES {
             let Some(object) = self.initial.pop() else { break };
@@ -184,7 +189,7 @@ impl Watcher {
                 object.number,
             );
         }
-        if self.initial.is_empty() && std::mem::take(&mut self.begins) {
+        if self.initial.is_empty() && std::mem::take(&mut self.needs_initial_bookmark) {
             self.bookmark(lines, json!({"annotations": {"k8s.io/initial-events-end": "true"}}));
         }
         if lines.is_empty() {
@@ -194,21 +199,21 @@ impl Watcher {
             return Ok(());
         }
         self.durable.mark_unchanged();
-        self.news.mark_unchanged();
-        let look_at = self.feed.catch_up(&self.api, Need::Documents).await?;
+        self.feed_updates.mark_unchanged();
+        let poll_at = self.feed.catch_up(&self.api, ReadConsistency::Documents).await?;
         self.take_changes(lines)?;
         if !lines.is_empty() {
             return Ok(());
         }
         let bookmark_at = self.bookmarks.then_some(self.bookmark_at);
-        let wake_at = [Some(self.ends_at), bookmark_at, look_at].into_iter().flatten().min();
+        let wake_at = [Some(self.ends_at), bookmark_at, poll_at].into_iter().flatten().min();
         tokio::select! {
             changed = self.durable.changed() => {
                 // The node is stopping, so end the watch cleanly and let the client relist elsewhere.
                 self.is_over |= changed.is_err();
             }
-            _ = self.news.changed() => {}
-            () = Stop::stopped(&mut self.stop) => self.is_over = true,
+            _ = self.feed_updates.changed() => {}
+            () = RequestStop::stopped(&mut self.stop) => self.is_over = true,
             () = sleep_until(wake_at.unwrap_or(self.ends_at)) => {}
         }
         let now = Instant::now();
@@ -236,7 +241,7 @@ impl Watcher {
         Ok(())
     }
 
-    fn write(&self, lines: &mut String, event: EventType, object: &Object, number: u64) {
+    fn write(&self, lines: &mut String, event: EventType, object: &FeedObject, number: u64) {
         let version = self.api.feeds().versions().format(number);
         if self.as_table {
             let resources = vec![object.to_json(&self.feed, &version)];

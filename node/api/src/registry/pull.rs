@@ -11,13 +11,16 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use driftless_content::blobs::BlobError;
 use driftless_content::oci::{DEFAULT_REGISTRY, INDEX, MANIFEST_BYTES_MAX};
-use driftless_content::registry::{AnyDigest, Key, Link, Name, Outline, Released, Repository, folder_of};
-use driftless_content::{BlobId, Content};
+use driftless_content::registry::{
+    AnyDigest, RegistryManifest, ReleaseRepositories, Repository, RepositoryKey, RepositoryLink,
+    RepositoryName, folder_of,
+};
+use driftless_content::{BlobId, ContentStore};
 use driftless_control::authorization::check_reading_in;
 use serde_json::json;
 
 use super::error::Error;
-use super::route::{CONTENT_DIGEST, Route, Target};
+use super::route::{CONTENT_DIGEST, RegistryEndpoint, RegistryRoute};
 use crate::v1::content::{holdings, planned};
 use crate::{Api, Caller};
 
@@ -27,38 +30,42 @@ const READ_BYTES: u64 = 64 << 10;
 const REFERRERS_PAGE_BYTES: u64 = MANIFEST_BYTES_MAX - 1_024;
 
 /// Repositories that a requested name resolves to, in order of precedence.
-struct Found<'a> {
+struct ResolvedRepositories<'a> {
     api: &'a Api,
-    content: &'a Content,
+    content: &'a ContentStore,
     namespace: String,
     repositories: Vec<Arc<dyn Repository>>,
 }
 
 /// Serves a `GET` or `HEAD` request of the registry.
-pub(super) async fn answer(
+pub(super) async fn serve(
     api: &Api,
     caller: &Caller,
-    route: &Route,
+    route: &RegistryRoute,
     method: &Method,
     headers: &HeaderMap,
 ) -> Result<Response, Error> {
     let found = find(api, caller, route).await?;
     match &route.target {
-        Target::Key(key @ Key::Blob(_)) => found.blob(route, key, method, headers).await,
-        Target::Key(key) => found.manifest(route, key).await,
-        Target::Tags => found.tags(route),
-        Target::Referrers(subject) => found.referrers(route, subject).await,
-        Target::Uploads | Target::Upload(_) => Err(Error::method()),
+        RegistryEndpoint::Key(key @ RepositoryKey::Blob(_)) => found.blob(route, key, method, headers).await,
+        RegistryEndpoint::Key(key) => found.manifest(route, key).await,
+        RegistryEndpoint::Tags => found.tags(route),
+        RegistryEndpoint::Referrers(subject) => found.referrers(route, subject).await,
+        RegistryEndpoint::Uploads | RegistryEndpoint::Upload(_) => Err(Error::method()),
     }
 }
 
-async fn find<'a>(api: &'a Api, caller: &Caller, route: &Route) -> Result<Found<'a>, Error> {
+async fn find<'a>(
+    api: &'a Api,
+    caller: &Caller,
+    route: &RegistryRoute,
+) -> Result<ResolvedRepositories<'a>, Error> {
     let own = api.local().site.as_ref().map(|(namespace, _)| &**namespace);
-    let (namespace, paths) = meanings(&route.name, route.parameter("ns"), own);
+    let (namespace, paths) = candidate_paths(&route.name, route.parameter("ns"), own);
     check_reading_in(caller, Some(namespace))?;
     let content = planned(api).await?;
     let mut repositories = vec![];
-    for name in paths.into_iter().map(|path| Name { namespace: namespace.to_owned(), path }) {
+    for name in paths.into_iter().map(|path| RepositoryName { namespace: namespace.to_owned(), path }) {
         repositories.extend(content.repositories.find(&name));
         // With `pushed`, a mirroring client asks only for what was pushed, since a release may lack platforms or be
         // deleted.
@@ -66,14 +73,18 @@ async fn find<'a>(api: &'a Api, caller: &Caller, route: &Route) -> Result<Found<
             repositories.extend(of_releases(api, content, name).await?);
         }
     }
-    Ok(Found { api, content, namespace: namespace.to_owned(), repositories })
+    Ok(ResolvedRepositories { api, content, namespace: namespace.to_owned(), repositories })
 }
 
 /// Returns the namespace of a repository name, and the candidate repository paths in it.
 ///
 /// `registry` is the upstream registry for which containerd is using this node as a mirror. On an edge, a name may omit
 /// the edge's namespace `own`.
-fn meanings<'a>(name: &'a str, registry: Option<&str>, own: Option<&'a str>) -> (&'a str, Vec<String>) {
+fn candidate_paths<'a>(
+    name: &'a str,
+    registry: Option<&str>,
+    own: Option<&'a str>,
+) -> (&'a str, Vec<String>) {
     let (first, rest) = name.split_once('/').unwrap_or((name, ""));
     let namespace = own.unwrap_or(first);
     let within = (first == namespace).then_some(rest).into_iter().chain(own.map(|_| name));
@@ -94,8 +105,8 @@ fn meanings<'a>(name: &'a str, registry: Option<&str>, own: Option<&'a str>) -> 
 /// Returns the virtual repository that releases provide under `name`, if any.
 pub(super) async fn of_releases(
     api: &Api,
-    content: &Content,
-    name: Name,
+    content: &ContentStore,
+    name: RepositoryName,
 ) -> Result<Option<Arc<dyn Repository>>, Error> {
     let (released, blobs, now_ms) = (released(api), Arc::clone(&content.blobs), api.now_ms());
     if !released.has(&name) {
@@ -105,16 +116,16 @@ pub(super) async fn of_releases(
 }
 
 /// Returns the repositories derived from the node's current content plan.
-fn released(api: &Api) -> Arc<Released> {
+fn released(api: &Api) -> Arc<ReleaseRepositories> {
     let holdings = holdings(api);
     let mut last = api.0.registry.released.lock().unwrap_or_else(PoisonError::into_inner);
     let current = last.take().filter(|last| last.is_of(&holdings));
-    Arc::clone(last.insert(current.unwrap_or_else(|| Arc::new(Released::of(holdings)))))
+    Arc::clone(last.insert(current.unwrap_or_else(|| Arc::new(ReleaseRepositories::of(holdings)))))
 }
 
-impl Found<'_> {
+impl ResolvedRepositories<'_> {
     /// Resolves a tag or digest to its repository link and stored blob.
-    fn link(&self, route: &Route, key: &Key) -> Result<(Link, BlobId), Error> {
+    fn link(&self, route: &RegistryRoute, key: &RepositoryKey) -> Result<(RepositoryLink, BlobId), Error> {
         let link = self.repositories.iter().find_map(|repository| repository.link(key));
         let found = link.and_then(|link| Some((BlobId::new(&self.namespace, link.stored)?, link)));
         let why = match self.api.local().site {
@@ -125,7 +136,7 @@ impl Found<'_> {
         found.map(|(id, link)| (link, id)).ok_or_else(unknown)
     }
 
-    async fn manifest(&self, route: &Route, key: &Key) -> Result<Response, Error> {
+    async fn manifest(&self, route: &RegistryRoute, key: &RepositoryKey) -> Result<Response, Error> {
         let (link, id) = self.link(route, key)?;
         let (api, blobs, now_ms) = (self.api.clone(), Arc::clone(&self.content.blobs), self.api.now_ms());
         let read = self.content.read(move || {
@@ -152,10 +163,10 @@ impl Found<'_> {
     /// Serves a blob or a byte range of it. Clients verify the digest, so the node hashes a blob only once per run.
     async fn blob(
         &self,
-        route: &Route,
-        key: &Key,
+        route: &RegistryRoute,
+        key: &RepositoryKey,
         method: &Method,
-        asked: &HeaderMap,
+        request_headers: &HeaderMap,
     ) -> Result<Response, Error> {
         let (link, id) = self.link(route, key)?;
         let (blobs, now_ms) = (Arc::clone(&self.content.blobs), self.api.now_ms());
@@ -167,8 +178,8 @@ impl Found<'_> {
             (header::ETAG, format!("\"{}\"", link.digest)),
             (CONTENT_DIGEST, link.digest.into()),
         ];
-        let range = asked.get(header::RANGE).filter(|_| method == Method::GET);
-        let (status, range) = match range.and_then(|range| part(range.to_str().ok()?, size)) {
+        let range = request_headers.get(header::RANGE).filter(|_| method == Method::GET);
+        let (status, range) = match range.and_then(|range| parse_range(range.to_str().ok()?, size)) {
             None => (StatusCode::OK, 0..size),
             Some(range) if range.is_empty() => {
                 let error = Error::new(
@@ -188,7 +199,7 @@ impl Found<'_> {
         Ok((status, AppendHeaders(headers), stream(self.api.clone(), file, range)).into_response())
     }
 
-    fn tags(&self, route: &Route) -> Result<Response, Error> {
+    fn tags(&self, route: &RegistryRoute) -> Result<Response, Error> {
         if self.repositories.is_empty() {
             return Err(Error::unknown(
                 "NAME_UNKNOWN",
@@ -200,10 +211,10 @@ impl Found<'_> {
         let mut tags: Vec<String> =
             self.repositories.iter().flat_map(|repository| repository.tags()).collect();
         // The specification orders tags without regard to case.
-        let place = |tag: &str| (tag.to_lowercase(), tag.to_owned());
-        tags.sort_by_cached_key(|tag| place(tag));
+        let sort_key = |tag: &str| (tag.to_lowercase(), tag.to_owned());
+        tags.sort_by_cached_key(|tag| sort_key(tag));
         tags.dedup();
-        tags.retain(|tag| route.parameter("last").is_none_or(|last| place(tag) > place(last)));
+        tags.retain(|tag| route.parameter("last").is_none_or(|last| sort_key(tag) > sort_key(last)));
         let has_more = tags.len() > count;
         tags.truncate(count);
         let next = tags.last().filter(|_| has_more).map(|last| {
@@ -216,9 +227,9 @@ impl Found<'_> {
     }
 
     /// Lists the manifests that refer to a subject, in pages of about the size of the largest manifest.
-    async fn referrers(&self, route: &Route, subject: &AnyDigest) -> Result<Response, Error> {
+    async fn referrers(&self, route: &RegistryRoute, subject: &AnyDigest) -> Result<Response, Error> {
         let artifact_type = route.parameter("artifactType");
-        let mut links: Vec<Link> =
+        let mut links: Vec<RepositoryLink> =
             self.repositories.iter().flat_map(|found| found.referrers(subject)).collect();
         links.retain(|link| route.parameter("last").is_none_or(|last| link.digest.as_str() > last));
         links.sort_by(|a, b| a.digest.cmp(&b.digest));
@@ -244,7 +255,11 @@ impl Found<'_> {
 
     /// Returns a manifest's entry for the referrers list as JSON, or `None` if its artifact type differs or it has not
     /// been fetched yet.
-    async fn referrer(&self, link: Link, artifact_type: Option<&str>) -> Result<Option<String>, BlobError> {
+    async fn referrer(
+        &self,
+        link: RepositoryLink,
+        artifact_type: Option<&str>,
+    ) -> Result<Option<String>, BlobError> {
         let Some(id) = BlobId::new(&self.namespace, link.stored) else { return Ok(None) };
         let (blobs, now_ms) = (Arc::clone(&self.content.blobs), self.api.now_ms());
         let wanted = artifact_type.map(str::to_owned);
@@ -254,8 +269,8 @@ impl Found<'_> {
                 bytes => bytes?,
             };
             let is_wanted =
-                |outline: &Outline| wanted.is_none() || outline.artifact_type() == wanted.as_deref();
-            let outline = Outline::parse(&bytes).ok().filter(is_wanted);
+                |outline: &RegistryManifest| wanted.is_none() || outline.artifact_type() == wanted.as_deref();
+            let outline = RegistryManifest::parse(&bytes).ok().filter(is_wanted);
             Ok(outline.map(|outline| outline.as_referrer(&link, bytes.len()).to_string()))
         });
         read.await
@@ -263,7 +278,7 @@ impl Found<'_> {
 }
 
 /// Returns the `Link` header for the page of referrers after the digest `last`.
-fn next_referrers(route: &Route, subject: &AnyDigest, last: &AnyDigest) -> String {
+fn next_referrers(route: &RegistryRoute, subject: &AnyDigest, last: &AnyDigest) -> String {
     let kept = ["artifactType", "ns", "pushed"].into_iter().filter_map(|name| {
         let encoded: String = route.parameter(name)?.bytes().map(|byte| format!("%{byte:02X}")).collect();
         Some(format!("&{name}={encoded}"))
@@ -283,7 +298,7 @@ fn stream(api: Api, file: File, range: Range<u64>) -> Body {
 }
 
 /// Parses a single-range `Range` header (RFC 9110, section 14.1.2). Returns `None` for a header that may be ignored.
-fn part(header: &str, size: u64) -> Option<Range<u64>> {
+fn parse_range(header: &str, size: u64) -> Option<Range<u64>> {
     match header.strip_prefix("bytes=")?.trim().split_once('-')? {
         ("", length) => Some(size.saturating_sub(length.parse().ok()?)..size),
         (first, "") => Some(first.parse().ok()?..size),
@@ -292,7 +307,7 @@ fn part(header: &str, size: u64) -> Option<Range<u64>> {
 }
 
 /// Builds the error for a linked manifest or blob that the node cannot read.
-fn not_read(route: &Route, key: &Key, error: BlobError) -> Error {
+fn not_read(route: &RegistryRoute, key: &RepositoryKey, error: BlobError) -> Error {
     match error {
         BlobError::Missing => Error::unknown(
             code_of(key),
@@ -305,13 +320,13 @@ fn not_read(route: &Route, key: &Key, error: BlobError) -> Error {
     }
 }
 
-pub(super) fn code_of(key: &Key) -> &'static str {
-    if matches!(key, Key::Blob(_)) { "BLOB_UNKNOWN" } else { "MANIFEST_UNKNOWN" }
+pub(super) fn code_of(key: &RepositoryKey) -> &'static str {
+    if matches!(key, RepositoryKey::Blob(_)) { "BLOB_UNKNOWN" } else { "MANIFEST_UNKNOWN" }
 }
 
-pub(super) fn described(route: &Route, key: &Key) -> String {
+pub(super) fn described(route: &RegistryRoute, key: &RepositoryKey) -> String {
     match key {
-        Key::Tag(tag) => format!("{}:{tag}", route.name),
-        Key::Manifest(digest) | Key::Blob(digest) => format!("{}@{digest}", route.name),
+        RepositoryKey::Tag(tag) => format!("{}:{tag}", route.name),
+        RepositoryKey::Manifest(digest) | RepositoryKey::Blob(digest) => format!("{}@{digest}", route.name),
     }
 }

@@ -9,8 +9,10 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use driftless_content::blobs::{BlobError, Upload};
 use driftless_content::oci::{MANIFEST_BYTES_MAX, MANIFESTS};
-use driftless_content::registry::{AnyDigest, Key, Link, Name, Outline};
-use driftless_content::{BlobId, Content, Digest, on_disk};
+use driftless_content::registry::{
+    AnyDigest, RegistryManifest, RepositoryKey, RepositoryLink, RepositoryName,
+};
+use driftless_content::{BlobId, ContentStore, Digest, on_disk};
 use driftless_core::name::is_label;
 use futures_util::StreamExt as _;
 use hyper::body::Body as _;
@@ -18,7 +20,7 @@ use tokio::time::timeout;
 
 use super::error::Error;
 use super::pull::{code_of, described, of_releases};
-use super::route::{self, CONTENT_DIGEST, Route, Target};
+use super::route::{self, CONTENT_DIGEST, RegistryEndpoint, RegistryRoute};
 use crate::v1::content::{IDLE_TIMEOUT, planned, pushing};
 use crate::{Api, Caller};
 
@@ -28,19 +30,19 @@ const WRITE_BYTES: usize = 256 << 10;
 const TAGS_MAX: usize = 100;
 
 /// Authorised write request to a repository.
-struct Push<'a> {
+struct RegistryPush<'a> {
     api: &'a Api,
-    content: &'a Content,
+    content: &'a ContentStore,
     caller: &'a Caller,
-    route: &'a Route,
-    name: Name,
+    route: &'a RegistryRoute,
+    name: RepositoryName,
 }
 
 /// Serves a registry request that writes, or that queries an upload's status.
-pub(super) async fn answer(
+pub(super) async fn serve(
     api: &Api,
     caller: &Caller,
-    route: &Route,
+    route: &RegistryRoute,
     request: Request,
 ) -> Result<Response, Error> {
     if api.local().site.is_some() {
@@ -56,22 +58,24 @@ pub(super) async fn answer(
     };
     pushing(api, caller, namespace)?;
     let _running = api.0.registry.uploads.run(namespace)?;
-    let name = Name { namespace: namespace.to_owned(), path: path.to_owned() };
-    let push = Push { api, content: planned(api).await?, caller, route, name };
+    let name = RepositoryName { namespace: namespace.to_owned(), path: path.to_owned() };
+    let push = RegistryPush { api, content: planned(api).await?, caller, route, name };
     let (head, body) = request.into_parts();
     match (head.method, &route.target) {
-        (Method::POST, Target::Uploads) => push.begin(body).await,
-        (method, Target::Upload(id)) => push.go_on(id, &method, &head.headers, body).await,
-        (Method::PUT, Target::Key(key @ (Key::Tag(_) | Key::Manifest(_)))) => {
+        (Method::POST, RegistryEndpoint::Uploads) => push.begin(body).await,
+        (method, RegistryEndpoint::Upload(id)) => {
+            push.continue_upload(id, &method, &head.headers, body).await
+        }
+        (Method::PUT, RegistryEndpoint::Key(key @ (RepositoryKey::Tag(_) | RepositoryKey::Manifest(_)))) => {
             push.manifest(key, &head.headers, body).await
         }
-        (Method::DELETE, Target::Key(key)) => push.delete(key).await,
+        (Method::DELETE, RegistryEndpoint::Key(key)) => push.delete(key).await,
         _ => Err(Error::method()),
     }
 }
 
 /// Blob uploads.
-impl Push<'_> {
+impl RegistryPush<'_> {
     /// Mounts a blob from another repository, accepts a monolithic upload, or starts a chunked one.
     async fn begin(&self, body: Body) -> Result<Response, Error> {
         if let Some(link) = self.mountable().await? {
@@ -82,22 +86,24 @@ impl Push<'_> {
         let upload = self.new_upload().await?;
         match whole {
             Some(digest) => self.finish(self.receive(upload, body, u64::MAX).await?, digest).await,
-            None => Ok(self.wait(&id, upload, StatusCode::ACCEPTED)),
+            None => Ok(self.park(&id, upload, StatusCode::ACCEPTED)),
         }
     }
 
     /// Returns the link of the blob to mount, if another repository of the namespace has it.
-    async fn mountable(&self) -> Result<Option<Link>, Error> {
+    async fn mountable(&self) -> Result<Option<RepositoryLink>, Error> {
         let Some(digest) = self.route.parameter("mount").and_then(|text| text.parse().ok()) else {
             return Ok(None);
         };
-        let Some(link) = self.content.repositories.link_in(&self.name.namespace, &Key::Blob(digest)) else {
+        let Some(link) =
+            self.content.repositories.link_in(&self.name.namespace, &RepositoryKey::Blob(digest))
+        else {
             return Ok(None);
         };
         Ok(self.renew(vec![link.stored]).await?.is_none().then_some(link))
     }
 
-    async fn go_on(
+    async fn continue_upload(
         &self,
         id: &str,
         method: &Method,
@@ -111,7 +117,7 @@ impl Push<'_> {
         };
         let upload = self.api.0.registry.uploads.take(&self.name, id)?;
         match *method {
-            Method::GET | Method::HEAD => return Ok(self.wait(id, upload, StatusCode::NO_CONTENT)),
+            Method::GET | Method::HEAD => return Ok(self.park(id, upload, StatusCode::NO_CONTENT)),
             Method::DELETE => return Ok(StatusCode::NO_CONTENT.into_response()),
             _ => {}
         }
@@ -121,13 +127,13 @@ impl Push<'_> {
                 .ok()
                 .and_then(|range| range.trim_start_matches("bytes ").split_once('-')?.0.parse().ok());
             if first != Some(upload.written()) {
-                return Ok(self.wait(id, upload, StatusCode::RANGE_NOT_SATISFIABLE));
+                return Ok(self.park(id, upload, StatusCode::RANGE_NOT_SATISFIABLE));
             }
         }
         let upload = self.receive(upload, body, u64::MAX).await?;
         match digest {
             Some(digest) => self.finish(upload, digest).await,
-            None => Ok(self.wait(id, upload, StatusCode::ACCEPTED)),
+            None => Ok(self.park(id, upload, StatusCode::ACCEPTED)),
         }
     }
 
@@ -173,7 +179,7 @@ impl Push<'_> {
     }
 
     /// Parks an upload until its next request, and responds with its location and progress.
-    fn wait(&self, id: &str, upload: Upload, status: StatusCode) -> Response {
+    fn park(&self, id: &str, upload: Upload, status: StatusCode) -> Response {
         let headers = [
             (header::LOCATION, format!("/v2/{}/blobs/uploads/{id}", self.route.name)),
             (header::RANGE, format!("0-{}", upload.written().saturating_sub(1))),
@@ -186,24 +192,31 @@ impl Push<'_> {
         self.link_blob(self.store(upload, digest).await?).await
     }
 
-    async fn store(&self, upload: Upload, digest: AnyDigest) -> Result<Link, Error> {
+    async fn store(&self, upload: Upload, digest: AnyDigest) -> Result<RepositoryLink, Error> {
         let now_ms = self.api.now_ms();
-        Ok(on_disk(move || upload.finish(&digest, now_ms).map(|stored| Link::to_blob(digest, stored)))
-            .await?)
+        Ok(on_disk(move || {
+            upload.finish(&digest, now_ms).map(|stored| RepositoryLink::to_blob(digest, stored))
+        })
+        .await?)
     }
 
-    async fn link_blob(&self, link: Link) -> Result<Response, Error> {
+    async fn link_blob(&self, link: RepositoryLink) -> Result<Response, Error> {
         let digest = link.digest.clone();
-        self.write(vec![(Key::Blob(digest.clone()), Some(link))]).await?;
+        self.write(vec![(RepositoryKey::Blob(digest.clone()), Some(link))]).await?;
         Ok(self.created("blobs", digest).into_response())
     }
 }
 
 /// Manifest pushes and deletions.
-impl Push<'_> {
-    async fn manifest(&self, key: &Key, headers: &HeaderMap, body: Body) -> Result<Response, Error> {
+impl RegistryPush<'_> {
+    async fn manifest(
+        &self,
+        key: &RepositoryKey,
+        headers: &HeaderMap,
+        body: Body,
+    ) -> Result<Response, Error> {
         let invalid = |why: String| Error::invalid("MANIFEST_INVALID", why);
-        let own_tag = if let Key::Tag(tag) = key { Some(&**tag) } else { None };
+        let own_tag = if let RepositoryKey::Tag(tag) = key { Some(&**tag) } else { None };
         let names: Vec<&str> = own_tag.into_iter().chain(self.route.all("tag")).collect();
         if names.len() > TAGS_MAX {
             return Err(Error::new(
@@ -212,13 +225,13 @@ impl Push<'_> {
                 format!("one push sets {TAGS_MAX} tags at most"),
             ));
         }
-        let tags = names.iter().map(|tag| route::tag(tag)).collect::<Result<Vec<Key>, _>>()?;
+        let tags = names.iter().map(|tag| route::tag(tag)).collect::<Result<Vec<RepositoryKey>, _>>()?;
         // Write the manifest to disk first, so that slow clients do not pin memory.
         let upload = self.receive(self.new_upload().await?, body, MANIFEST_BYTES_MAX).await?;
-        let _turn = self.api.0.registry.uploads.parse().await;
+        let _permit = self.api.0.registry.uploads.parse().await;
         let read = on_disk(move || upload.read().map(|bytes| (upload, bytes)));
         let (upload, bytes) = read.await.map_err(BlobError::from)?;
-        let outline = Outline::parse(&bytes).map_err(invalid)?;
+        let outline = RegistryManifest::parse(&bytes).map_err(invalid)?;
         let given =
             headers.get(header::CONTENT_TYPE).and_then(|given| given.to_str().ok()?.split(';').next());
         let media_type =
@@ -227,18 +240,24 @@ impl Push<'_> {
             .ok_or_else(|| invalid(format!("its media type is none of {}", MANIFESTS.join(", "))))?;
         self.adopt(&outline).await?;
         let children = self.children(&outline).await?;
-        let digest = if let Key::Manifest(digest) = key { digest.clone() } else { Digest::of(&bytes).into() };
+        let digest = if let RepositoryKey::Manifest(digest) = key {
+            digest.clone()
+        } else {
+            Digest::of(&bytes).into()
+        };
         let subject = outline.subject.as_ref().map(|subject| subject.digest.clone());
         let media_type = Some(media_type.to_owned());
-        let link = Link {
+        let link = RepositoryLink {
             media_type,
             subject: subject.clone(),
             children,
             ..self.store(upload, digest.clone()).await?
         };
         let tags = tags.into_iter().map(|tag| (tag, Some(link.of_tag())));
-        self.write([(Key::Manifest(digest.clone()), Some(link.clone()))].into_iter().chain(tags).collect())
-            .await?;
+        self.write(
+            [(RepositoryKey::Manifest(digest.clone()), Some(link.clone()))].into_iter().chain(tags).collect(),
+        )
+        .await?;
         tracing::info!(by = self.caller.name, repository = self.route.name, %digest, tags = ?names, "a manifest was pushed");
         let subject = subject.map(|subject| ("oci-subject", subject.to_string()));
         let tags = self.route.all("tag").map(|tag| ("oci-tag", tag.to_owned()));
@@ -251,21 +270,19 @@ impl Push<'_> {
 
     /// Links into the repository those of a manifest's children that only a release provides under this name. Clients
     /// see them as present, and so do not push them.
-    async fn adopt(&self, outline: &Outline) -> Result<(), Error> {
+    async fn adopt(&self, outline: &RegistryManifest) -> Result<(), Error> {
         let Some(released) = of_releases(self.api, self.content, self.name.clone()).await? else {
             return Ok(());
         };
-        let mut open: Vec<Key> = outline.children().map(|(key, _)| key).collect();
+        let mut open: Vec<RepositoryKey> = outline.children().map(|(key, _)| key).collect();
         let mut adopted = BTreeMap::new();
         while let Some(key) = open.pop() {
             let is_new =
                 !adopted.contains_key(&key) && self.content.repositories.link(&self.name, &key).is_none();
             let Some(link) = released.link(&key).filter(|_| is_new) else { continue };
-            open.extend(
-                link.children
-                    .iter()
-                    .flat_map(|&child| [Key::Manifest(child.into()), Key::Blob(child.into())]),
-            );
+            open.extend(link.children.iter().flat_map(|&child| {
+                [RepositoryKey::Manifest(child.into()), RepositoryKey::Blob(child.into())]
+            }));
             adopted.insert(key, link);
         }
         if adopted.is_empty()
@@ -277,7 +294,7 @@ impl Push<'_> {
     }
 
     /// Returns the stored digests of a manifest's children, and fails if the repository lacks any.
-    async fn children(&self, outline: &Outline) -> Result<Vec<Digest>, Error> {
+    async fn children(&self, outline: &RegistryManifest) -> Result<Vec<Digest>, Error> {
         let lacks = |digest: String| {
             Error::invalid("MANIFEST_BLOB_UNKNOWN", format!("{} lacks {digest}", self.route.name))
         };
@@ -312,7 +329,7 @@ impl Push<'_> {
 
     /// Deletes a tag, manifest or blob link from the repository. Content that a release references remains available
     /// under the release's names.
-    async fn delete(&self, key: &Key) -> Result<Response, Error> {
+    async fn delete(&self, key: &RepositoryKey) -> Result<Response, Error> {
         let what = described(self.route, key);
         if self.content.repositories.link(&self.name, key).is_none() {
             return Err(Error::unknown(code_of(key), format!("no client has pushed {what}")));
@@ -322,7 +339,7 @@ impl Push<'_> {
         Ok(StatusCode::ACCEPTED.into_response())
     }
 
-    async fn write(&self, links: Vec<(Key, Option<Link>)>) -> Result<(), Error> {
+    async fn write(&self, links: Vec<(RepositoryKey, Option<RepositoryLink>)>) -> Result<(), Error> {
         let (repositories, name) = (Arc::clone(&self.content.repositories), self.name.clone());
         let (hub, now_ms) = (self.api.local().node.clone(), self.api.now_ms());
         Ok(on_disk(move || repositories.write(&name, links, (&hub, now_ms))).await?)

@@ -2,7 +2,7 @@
 
 use axum::http::{HeaderName, Uri};
 use driftless_content::oci::{is_repository, is_tag};
-use driftless_content::registry::{AnyDigest, Key};
+use driftless_content::registry::{AnyDigest, RepositoryKey};
 
 use super::error::Error;
 use crate::http::request::query;
@@ -12,18 +12,18 @@ pub(super) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-co
 
 /// Parsed path and query of a registry request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Route {
+pub(super) struct RegistryRoute {
     /// Repository name as the client gave it.
     pub(super) name: String,
-    pub(super) target: Target,
+    pub(super) target: RegistryEndpoint,
     parameters: Vec<(String, String)>,
 }
 
 /// Endpoint that a registry request addresses within a repository.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum RegistryEndpoint {
     /// A tag, a manifest or a blob.
-    Key(Key),
+    Key(RepositoryKey),
     Tags,
     Referrers(AnyDigest),
     /// The `blobs/uploads` endpoint, which starts an upload.
@@ -31,7 +31,7 @@ pub(super) enum Target {
     Upload(String),
 }
 
-impl Route {
+impl RegistryRoute {
     /// Parses a path below `/v2`. Returns `None` for `/v2/` itself.
     ///
     /// A repository name may contain slashes and segments such as `blobs`, so the path is matched from its end.
@@ -46,15 +46,19 @@ impl Route {
         let parts: Vec<&str> = path.split('/').collect();
         let (name, target) = match parts[..] {
             [""] => return Ok(None),
-            [ref name @ .., "blobs", "uploads"] => (name, Target::Uploads),
-            [ref name @ .., "blobs", "uploads", id] => (name, Target::Upload(id.to_owned())),
-            [ref name @ .., "blobs", text] => (name, Target::Key(Key::Blob(digest(text)?))),
-            [ref name @ .., "manifests", text] if text.contains(':') => {
-                (name, Target::Key(Key::Manifest(digest(text)?)))
+            [ref name @ .., "blobs", "uploads"] => (name, RegistryEndpoint::Uploads),
+            [ref name @ .., "blobs", "uploads", id] => (name, RegistryEndpoint::Upload(id.to_owned())),
+            [ref name @ .., "blobs", text] => {
+                (name, RegistryEndpoint::Key(RepositoryKey::Blob(digest(text)?)))
             }
-            [ref name @ .., "manifests", text] => (name, Target::Key(Key::Tag(text.to_owned()))),
-            [ref name @ .., "referrers", text] => (name, Target::Referrers(digest(text)?)),
-            [ref name @ .., "tags", "list"] => (name, Target::Tags),
+            [ref name @ .., "manifests", text] if text.contains(':') => {
+                (name, RegistryEndpoint::Key(RepositoryKey::Manifest(digest(text)?)))
+            }
+            [ref name @ .., "manifests", text] => {
+                (name, RegistryEndpoint::Key(RepositoryKey::Tag(text.to_owned())))
+            }
+            [ref name @ .., "referrers", text] => (name, RegistryEndpoint::Referrers(digest(text)?)),
+            [ref name @ .., "tags", "list"] => (name, RegistryEndpoint::Tags),
             _ => return Err(Error::unknown("UNSUPPORTED", "the distribution protocol has no such path")),
         };
         let name = name.join("/");
@@ -83,9 +87,9 @@ pub(super) fn digest(text: &str) -> Result<AnyDigest, Error> {
 }
 
 /// Validates a tag that a client wants to write.
-pub(super) fn tag(text: &str) -> Result<Key, Error> {
+pub(super) fn tag(text: &str) -> Result<RepositoryKey, Error> {
     let wrong = || Error::invalid("MANIFEST_INVALID", "a tag has up to 128 letters, digits and . _ -");
-    is_tag(text).then(|| Key::Tag(text.to_owned())).ok_or_else(wrong)
+    is_tag(text).then(|| RepositoryKey::Tag(text.to_owned())).ok_or_else(wrong)
 }
 
 #[cfg(test)]
@@ -94,15 +98,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_may_have_the_words_of_the_protocol_in_it() {
+    fn repository_name_may_contain_protocol_keywords() {
         let read = |path: &str| {
-            Route::of(&path.parse().unwrap()).map(|route| route.map(|route| (route.name, route.target)))
+            RegistryRoute::of(&path.parse().unwrap())
+                .map(|route| route.map(|route| (route.name, route.target)))
         };
         for (path, name, target) in [
-            ("/v2/a/blobs/manifests/list", "a/blobs", Target::Key(Key::Tag("list".into()))),
-            ("/v2/a/manifests/tags/list?n=1", "a/manifests", Target::Tags),
-            ("/v2/v2/a/blobs/uploads/", "v2/a", Target::Uploads),
-            ("/v2/a/blobs/uploads/1", "a", Target::Upload("1".into())),
+            (
+                "/v2/a/blobs/manifests/list",
+                "a/blobs",
+                RegistryEndpoint::Key(RepositoryKey::Tag("list".into())),
+            ),
+            ("/v2/a/manifests/tags/list?n=1", "a/manifests", RegistryEndpoint::Tags),
+            ("/v2/v2/a/blobs/uploads/", "v2/a", RegistryEndpoint::Uploads),
+            ("/v2/a/blobs/uploads/1", "a", RegistryEndpoint::Upload("1".into())),
         ] {
             assert_eq!(read(path).unwrap(), Some((name.to_owned(), target)), "{path}");
         }

@@ -5,8 +5,8 @@ use std::sync::{Mutex, PoisonError};
 
 use axum::http::StatusCode;
 use driftless_content::blobs::Upload;
-use driftless_content::registry::Name;
-use driftless_identity::quota::{Share, Shares};
+use driftless_content::registry::RepositoryName;
+use driftless_identity::quota::{KeyedQuota, QuotaPermit};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::error::Error;
@@ -23,8 +23,8 @@ const IDLE_MS_MAX: u64 = 3_600_000;
 /// The unfinished pushes of a hub.
 pub(crate) struct Uploads {
     /// Uploads that are waiting for their next request, by repository and id, each with the time of its last request.
-    waiting: Mutex<BTreeMap<(Name, String), (Upload, u64)>>,
-    running: Shares<String>,
+    waiting: Mutex<BTreeMap<(RepositoryName, String), (Upload, u64)>>,
+    running: KeyedQuota<String>,
     parsing: Semaphore,
 }
 
@@ -32,7 +32,7 @@ impl Default for Uploads {
     fn default() -> Self {
         Self {
             waiting: Mutex::default(),
-            running: Shares::new(RUNNING_MAX),
+            running: KeyedQuota::new(RUNNING_MAX),
             parsing: Semaphore::new(MANIFESTS_PARSED_MAX),
         }
     }
@@ -46,7 +46,7 @@ impl Uploads {
     }
 
     /// Acquires one of a namespace's slots for concurrent push requests.
-    pub(super) fn run(&self, namespace: &str) -> Result<Share<String>, Error> {
+    pub(super) fn run(&self, namespace: &str) -> Result<QuotaPermit<String>, Error> {
         self.running.take(namespace.to_owned(), "pushes").ok_or_else(|| {
             let why = format!("the namespace has {RUNNING_MAX} running pushes");
             Error::new(StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS", why)
@@ -72,7 +72,7 @@ impl Uploads {
     }
 
     /// Stores an upload until its next request.
-    pub(super) fn put(&self, name: &Name, id: &str, upload: Upload, now_ms: u64) {
+    pub(super) fn put(&self, name: &RepositoryName, id: &str, upload: Upload, now_ms: u64) {
         self.waiting
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -80,7 +80,7 @@ impl Uploads {
     }
 
     /// Removes an upload for exclusive use by one request. Concurrent requests for it fail as unknown.
-    pub(super) fn take(&self, name: &Name, id: &str) -> Result<Upload, Error> {
+    pub(super) fn take(&self, name: &RepositoryName, id: &str) -> Result<Upload, Error> {
         let found = self
             .waiting
             .lock()

@@ -1,28 +1,28 @@
 //! Tests of `blame` and `audit`: author, sites, time and reason of changes.
 
-use driftless_core::ids::{Author, Boot};
+use driftless_core::ids::{Author, WriterEpoch};
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
 use ed25519_dalek::SigningKey;
 
-use super::{Answer, *};
+use super::{TestResponse, *};
 
 const HOUR_MS: u64 = 3_600_000;
 
 /// Patches a resource as user `who`, an hour after the previous change.
-async fn patch(rig: &mut Rig, who: &str, path: &str, reason: &str, patch: Value) -> Answer {
+async fn patch(rig: &mut ApiHarness, who: &str, path: &str, reason: &str, patch: Value) -> TestResponse {
     rig.bench.pass(HOUR_MS);
     rig.caller = Some(Caller { name: who.into(), roles: vec!["admin".into()], site: None });
     let path = format!("{path}?reason={reason}");
-    let answer = rig.say(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
+    let answer = rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
     assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
     answer
 }
 
 /// Mia writes a profile for stores at 14:00, and Ada changes it at 15:00. One of the two sites is a Dutch
 /// store.
-async fn changed() -> Rig {
-    let mut rig = Rig::hub();
+async fn changed() -> ApiHarness {
+    let mut rig = ApiHarness::hub();
     rig.create("sites", &site("store-17", "nl")).await;
     let mut depot = site("depot-3", "nl");
     depot["metadata"]["labels"]["class"] = json!("depot");
@@ -33,7 +33,7 @@ async fn changed() -> Rig {
     rig
 }
 
-async fn audit(rig: &Rig, query: &str) -> Vec<Value> {
+async fn audit(rig: &ApiHarness, query: &str) -> Vec<Value> {
     let answer = rig.get(&format!("/v1/audit?{query}")).await;
     assert_eq!(answer.status, StatusCode::OK, "{query}: {}", answer.text);
     answer.json()["items"].as_array().unwrap().clone()
@@ -44,7 +44,7 @@ fn names(items: &[Value]) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn blame_names_who_set_each_value() {
+async fn blame_names_author_of_each_value() {
     let rig = changed().await;
     let blame = rig.get("/v1/blame/profiles/acme/store-base").await.json();
     let of = |path: &str| {
@@ -66,7 +66,7 @@ async fn blame_names_who_set_each_value() {
 }
 
 #[tokio::test]
-async fn one_question_says_who_changed_what_on_which_sites_when_and_why() {
+async fn audit_reports_author_change_sites_time_and_reason() {
     let rig = changed().await;
     let items = audit(&rig, "namespace=acme&since=2026-11-22T14:30:00Z&until=2026-11-22T15:00:00Z").await;
     let [change] = items.as_slice() else { panic!("{items:?}") };
@@ -105,7 +105,7 @@ async fn one_question_says_who_changed_what_on_which_sites_when_and_why() {
 }
 
 #[tokio::test]
-async fn an_audit_goes_on_where_it_ended() {
+async fn audit_paginates_with_continue_token() {
     let mut rig = changed().await;
     for replicas in 4..10 {
         let change = json!({"spec": {"values": {"pos": {"replicas": replicas}}}});
@@ -128,7 +128,7 @@ async fn an_audit_goes_on_where_it_ended() {
 }
 
 #[tokio::test]
-async fn a_write_that_a_profile_denies_and_one_that_is_void_are_listed_as_such() {
+async fn audit_marks_denied_and_invalidated_writes() {
     let mut rig = changed().await;
     let exception = json!({
         "metadata": {"name": "store-17.tills"},
@@ -149,11 +149,12 @@ async fn a_write_that_a_profile_denies_and_one_that_is_void_are_listed_as_such()
     let author = Author(hub.verifying_key().to_bytes());
     rig.bench
         .write(Box::new(move |held| {
-            held.add_author(hub, Boot([2; 16]));
+            held.add_author(hub, WriterEpoch([2; 16]));
             let mut put = |kind: Kind, namespace: &str, name: &str, spec: Value, author: Option<Author>| {
                 let document = Document::new(kind, namespace, name).unwrap();
                 let change = ChangeRequest::Put(write::with_identity(&document, json!({"spec": spec})));
-                let write = Write { author, ..Write::new(document, change, "hub/eu-2", NOON_MS) };
+                let write =
+                    DocumentWrite { author, ..DocumentWrite::new(document, change, "hub/eu-2", NOON_MS) };
                 held.write(write).unwrap();
             };
             put(Kind::Hub, "", "eu-2", json!({"key": author.to_string(), "region": "eu"}), None);
@@ -171,7 +172,7 @@ async fn a_write_that_a_profile_denies_and_one_that_is_void_are_listed_as_such()
 }
 
 #[tokio::test]
-async fn a_reader_of_one_namespace_audits_that_one() {
+async fn namespaced_viewer_audits_only_own_namespace() {
     let mut rig = changed().await;
     rig.caller = Some(Caller { name: "user/guest".into(), roles: vec!["viewer@acme".into()], site: None });
     assert_eq!(audit(&rig, "namespace=acme").await.len(), 4);
@@ -185,7 +186,7 @@ async fn a_reader_of_one_namespace_audits_that_one() {
 }
 
 #[tokio::test]
-async fn reports_of_sites_are_listed_on_request() {
+async fn audit_lists_site_reports_only_on_request() {
     let rig = changed().await;
     report(&rig, "store-17", json!({"claims": {"gpu": "no"}})).await;
     let kinds = |items: &[Value]| items.iter().filter(|item| item["kind"] == "SiteStatus").count();

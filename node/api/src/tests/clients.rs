@@ -12,13 +12,13 @@ use super::*;
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
 
 /// Sends a GET with this `Accept` header.
-async fn get_as(rig: &Rig, path: &str, accept: &str) -> Answer {
-    rig.ask(Request::get(path).header(header::ACCEPT, accept).body(Body::empty()).unwrap()).await
+async fn get_as(rig: &ApiHarness, path: &str, accept: &str) -> TestResponse {
+    rig.fetch(Request::get(path).header(header::ACCEPT, accept).body(Body::empty()).unwrap()).await
 }
 
 #[tokio::test]
-async fn a_slash_at_the_end_of_a_path_changes_nothing() {
-    let rig = Rig::hub();
+async fn trailing_slash_is_ignored() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     let profile = format!("{PROFILES}/store-base");
     for path in
@@ -29,15 +29,15 @@ async fn a_slash_at_the_end_of_a_path_changes_nothing() {
         assert_eq!(rig.get(&format!("{path}/")).await.text, answer.text, "{path}/");
     }
     // The route's access rule applies to both paths.
-    let stranger = Rig { caller: None, ..Rig::hub() };
+    let stranger = ApiHarness { caller: None, ..ApiHarness::hub() };
     assert_eq!(stranger.get("/version/").await.status, StatusCode::OK);
     assert_eq!(stranger.get("/apis/").await.status, StatusCode::UNAUTHORIZED);
     assert_eq!(rig.get("/nothing/").await.status, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
-async fn probes_of_kubernetes_are_answered() {
-    let rig = Rig { caller: None, ..Rig::hub() };
+async fn kubernetes_probes_succeed_without_credential() {
+    let rig = ApiHarness { caller: None, ..ApiHarness::hub() };
     for path in ["healthz", "livez", "readyz"] {
         assert_eq!(rig.get(&format!("/{path}")).await.text, "ok");
         assert_eq!(rig.get(&format!("/{path}/ping")).await.text, "ok");
@@ -50,8 +50,8 @@ async fn probes_of_kubernetes_are_answered() {
 }
 
 #[tokio::test]
-async fn one_request_lists_all_resources_of_a_group() {
-    let rig = Rig::hub();
+async fn aggregated_discovery_lists_all_resources() {
+    let rig = ApiHarness::hub();
     for version in ["v2", "v2beta1"] {
         let accept = format!(
             "application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList,application/json"
@@ -77,8 +77,8 @@ async fn one_request_lists_all_resources_of_a_group() {
 }
 
 #[tokio::test]
-async fn an_answer_has_a_form_that_the_client_takes() {
-    let rig = Rig::hub();
+async fn response_format_follows_accept_header() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     let path = format!("{PROFILES}/store-base");
     let yaml = get_as(&rig, &path, "application/yaml").await;
@@ -95,16 +95,16 @@ async fn an_answer_has_a_form_that_the_client_takes() {
     let watch = get_as(&rig, &format!("{PROFILES}?watch=true"), "application/yaml").await;
     assert_eq!(watch.status, StatusCode::NOT_ACCEPTABLE);
     let head = Request::head(&path).header(header::ACCEPT, "application/yaml").body(Body::empty()).unwrap();
-    assert_eq!(rig.ask(head).await.status, StatusCode::OK);
+    assert_eq!(rig.fetch(head).await.status, StatusCode::OK);
     // A refused request changes nothing.
     let delete = Request::delete(&path).header(header::ACCEPT, protobuf).body(Body::empty()).unwrap();
-    assert_eq!(rig.ask(delete).await.status, StatusCode::NOT_ACCEPTABLE);
+    assert_eq!(rig.fetch(delete).await.status, StatusCode::NOT_ACCEPTABLE);
     assert_eq!(rig.get(&path).await.status, StatusCode::OK);
 }
 
 #[tokio::test]
-async fn a_client_that_follows_names_gets_metadata_alone() {
-    let rig = Rig::hub();
+async fn partial_object_metadata_omits_spec_and_status() {
+    let rig = ApiHarness::hub();
     let profile = rig.create("profiles", &store_base()).await;
     let accept = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
     let partial = json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": profile["metadata"]});
@@ -120,8 +120,8 @@ async fn a_client_that_follows_names_gets_metadata_alone() {
 }
 
 #[tokio::test]
-async fn a_proxy_keeps_no_answer_and_delays_no_watch() {
-    let rig = Rig::hub();
+async fn headers_disable_proxy_caching_and_buffering() {
+    let rig = ApiHarness::hub();
     let list = rig.get(PROFILES).await;
     assert_eq!(list.headers[header::CACHE_CONTROL], "no-cache, private");
     let watch = rig.send(Request::get(format!("{PROFILES}?watch=true")).body(Body::empty()).unwrap()).await;
@@ -129,8 +129,8 @@ async fn a_proxy_keeps_no_answer_and_delays_no_watch() {
 }
 
 #[tokio::test]
-async fn helm_learns_where_it_can_keep_releases() {
-    let rig = Rig::hub();
+async fn secrets_request_explains_helm_alternatives() {
+    let rig = ApiHarness::hub();
     let secrets = "/api/v1/namespaces/acme/secrets";
     for answer in [
         rig.get(&format!("{secrets}?labelSelector=owner%3Dhelm")).await,
@@ -143,17 +143,17 @@ async fn helm_learns_where_it_can_keep_releases() {
 }
 
 /// Returns a hub with a caller that has one role.
-fn person(role: &str) -> Rig {
+fn user_with_role(role: &str) -> ApiHarness {
     let caller = Caller { name: "user/mia".into(), roles: vec![role.into()], site: None };
-    Rig { caller: Some(caller), ..Rig::hub() }
+    ApiHarness { caller: Some(caller), ..ApiHarness::hub() }
 }
 
 #[tokio::test]
-async fn can_i_takes_a_star_for_everything() {
+async fn access_review_supports_wildcards() {
     let can = async |role: &str, verb: &str, resource: &str, namespace: &str| {
         let wish = json!({"verb": verb, "resource": resource, "group": if resource == "*" { "" } else { GROUP }, "namespace": namespace});
         let review = json!({"spec": {"resourceAttributes": wish}});
-        let answer = person(role).post(&format!("{REVIEWS}/selfsubjectaccessreviews"), &review).await;
+        let answer = user_with_role(role).post(&format!("{REVIEWS}/selfsubjectaccessreviews"), &review).await;
         answer.json()["status"]["allowed"] == true
     };
     assert!(can("admin", "*", "*", "acme").await && can("operator", "*", "*", "").await);
@@ -165,9 +165,9 @@ async fn can_i_takes_a_star_for_everything() {
 }
 
 #[tokio::test]
-async fn the_list_of_rights_agrees_with_each_question() {
+async fn rules_review_agrees_with_access_reviews() {
     for role in ["viewer", "operator@acme", "admin"] {
-        let rig = person(role);
+        let rig = user_with_role(role);
         let review = json!({"spec": {"namespace": "acme"}});
         let answer = rig.post(&format!("{REVIEWS}/selfsubjectrulesreviews"), &review).await;
         assert_eq!(answer.status, StatusCode::CREATED, "{}", answer.text);
@@ -191,10 +191,10 @@ async fn the_list_of_rights_agrees_with_each_question() {
 }
 
 #[tokio::test]
-async fn whoami_answers_in_the_version_that_is_asked() {
+async fn subject_review_responds_in_requested_version() {
     for version in ["v1", "v1beta1"] {
         let path = format!("/apis/authentication.k8s.io/{version}/selfsubjectreviews");
-        let answer = person("viewer").post(&path, &json!({})).await.json();
+        let answer = user_with_role("viewer").post(&path, &json!({})).await.json();
         assert_eq!(answer["apiVersion"], format!("authentication.k8s.io/{version}"));
         assert_eq!(answer["status"]["userInfo"], json!({"username": "user/mia", "groups": ["viewer"]}));
     }
@@ -206,8 +206,8 @@ fn braces(path: &str) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn client_generators_can_read_the_description() {
-    let rig = Rig::hub();
+async fn openapi_is_valid_for_client_generators() {
+    let rig = ApiHarness::hub();
     let three = rig.get("/openapi/v3/apis/driftless.dev/v1").await.json();
     let two = rig.get("/openapi/v2").await.json();
     for (document, schemas) in [(&three, "/components/schemas"), (&two, "/definitions")] {
@@ -221,8 +221,10 @@ async fn client_generators_can_read_the_description() {
             {
                 assert!(ids.insert(operation["operationId"].to_string()), "{}", operation["operationId"]);
                 // Every path in the OpenAPI document must have a route.
-                let rule =
-                    Rule::of_path(&method.to_uppercase().parse().unwrap(), &path.replace(['{', '}'], ""));
+                let rule = RouteRule::of_path(
+                    &method.to_uppercase().parse().unwrap(),
+                    &path.replace(['{', '}'], ""),
+                );
                 assert!(rule.is_some(), "{method} {path}");
             }
         }

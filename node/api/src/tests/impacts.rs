@@ -2,27 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use driftless_core::event::record::Record;
-use driftless_core::event::record::group::Group;
-use driftless_core::event::{ChainId, Event, Header, Operation, SCHEMA_VERSION};
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::record::group::EventGroup;
+use driftless_core::event::{ChainId, Event, Header, RegisterOperation, SCHEMA_VERSION};
 use driftless_core::testing::boot;
 
-use super::{Answer, *};
+use super::{TestResponse, *};
 
 const OVERRIDES: &str = "/apis/driftless.dev/v1/namespaces/acme/overrides";
 
 /// Creates stores 1 to 6 with a profile, and an override for store 6. Store 1 is in Belgium.
-async fn stores() -> Rig {
-    let rig = Rig::hub();
+async fn stores() -> ApiHarness {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     for number in 1..=6 {
         rig.create("sites", &site(&format!("store-{number}"), if number == 1 { "be" } else { "nl" })).await;
     }
-    rig.create("overrides", &exception("store-6.tills", None, 9)).await;
+    rig.create("overrides", &override_resource("store-6.tills", None, 9)).await;
     rig
 }
 
-fn exception(name: &str, selector: Option<Value>, replicas: u64) -> Value {
+fn override_resource(name: &str, selector: Option<Value>, replicas: u64) -> Value {
     let mut resource = json!({
         "kind": "Override", "metadata": {"name": name, "namespace": "acme"},
         "spec": {"values": {"pos": {"replicas": replicas}}, "reason": "INC-42", "permanent": true},
@@ -39,14 +39,14 @@ fn profile(replicas: Value) -> Value {
     profile
 }
 
-async fn impact(rig: &Rig, question: Value) -> Value {
+async fn impact(rig: &ApiHarness, question: Value) -> Value {
     let answer = rig.post("/v1/impact", &question).await;
     assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
     answer.json()
 }
 
 #[tokio::test]
-async fn a_change_is_known_by_its_sites_and_paths_before_it_is_made() {
+async fn impact_previews_affected_sites_and_paths() {
     let rig = stores().await;
     let position = rig.get("/apis").await.headers["x-driftless-position"].clone();
     let sum = impact(&rig, json!({"apply": [profile(json!(3))]})).await;
@@ -58,7 +58,7 @@ async fn a_change_is_known_by_its_sites_and_paths_before_it_is_made() {
     assert_eq!(sum["masked"]["listed"][0]["override"], "store-6.tills");
 
     // In the same request, an override may cancel out a profile's change.
-    let belgium = exception("belgium", Some(json!({"matchLabels": {"country": "be"}})), 2);
+    let belgium = override_resource("belgium", Some(json!({"matchLabels": {"country": "be"}})), 2);
     let sum = impact(&rig, json!({"apply": [profile(json!(3)), belgium]})).await;
     assert_eq!(sum["changed"], 4);
 
@@ -89,7 +89,7 @@ async fn a_change_is_known_by_its_sites_and_paths_before_it_is_made() {
 }
 
 #[tokio::test]
-async fn edits_of_a_pinned_profile_reach_no_site() {
+async fn editing_pinned_profile_affects_no_site() {
     let rig = stores().await;
     let revision = rig.get(&format!("{PROFILES}/store-base")).await.json()["status"]["revision"].clone();
     let mut pinned = profile(json!(7));
@@ -101,12 +101,12 @@ async fn edits_of_a_pinned_profile_reach_no_site() {
 }
 
 #[tokio::test]
-async fn a_write_that_reaches_too_far_is_refused_and_changes_nothing() {
+async fn write_exceeding_site_limit_is_rejected_without_effect() {
     let rig = stores().await;
     let path = format!("{PROFILES}/store-base");
     let patch = async |query: &str, replicas: u64| {
         let body = json!({"spec": {"values": {"pos": {"replicas": replicas}}}});
-        rig.say(Method::PATCH, &format!("{path}?{query}"), "application/merge-patch+json", &body).await
+        rig.send_json(Method::PATCH, &format!("{path}?{query}"), "application/merge-patch+json", &body).await
     };
     let refused = patch("maxSites=4", 3).await;
     assert_eq!((refused.status, refused.reason()), (StatusCode::FORBIDDEN, "Forbidden".into()));
@@ -120,14 +120,15 @@ async fn a_write_that_reaches_too_far_is_refused_and_changes_nothing() {
     // A percentage does not limit a small fleet, and annotations affect no site.
     assert_eq!(patch("maxSites=25%25", 4).await.status, StatusCode::OK);
     let note = json!({"metadata": {"annotations": {"a": "b"}}});
-    let noted =
-        rig.say(Method::PATCH, &format!("{path}?maxSites=0"), "application/merge-patch+json", &note).await;
+    let noted = rig
+        .send_json(Method::PATCH, &format!("{path}?maxSites=0"), "application/merge-patch+json", &note)
+        .await;
     assert_eq!(noted.status, StatusCode::OK, "{}", noted.text);
 
-    let everywhere = exception("everywhere", Some(json!({"matchAll": true})), 5);
+    let everywhere = override_resource("everywhere", Some(json!({"matchAll": true})), 5);
     assert_eq!(rig.post(&format!("{OVERRIDES}?maxSites=4"), &everywhere).await.reason(), "Forbidden");
     assert_eq!(rig.post(&format!("{OVERRIDES}?maxSites=5"), &everywhere).await.status, StatusCode::CREATED);
-    let delete = async |path: &str| rig.ask(Request::delete(path).body(Body::empty()).unwrap()).await;
+    let delete = async |path: &str| rig.fetch(Request::delete(path).body(Body::empty()).unwrap()).await;
     assert_eq!(delete(&format!("{path}?maxSites=5")).await.reason(), "Forbidden");
     assert_eq!(delete(&format!("{OVERRIDES}/store-6.tills?maxSites=0")).await.reason(), "Forbidden");
     assert_eq!(delete(&format!("{OVERRIDES}/store-6.tills?maxSites=1")).await.status, StatusCode::OK);
@@ -144,8 +145,8 @@ async fn a_write_that_reaches_too_far_is_refused_and_changes_nothing() {
 
 /// A change of ten thousand sites exceeds the size of other requests.
 #[tokio::test]
-async fn a_question_may_name_everything_that_a_hub_holds() {
-    let rig = Rig::hub();
+async fn impact_accepts_request_above_normal_body_limit() {
+    let rig = ApiHarness::hub();
     for number in 0..12 {
         rig.create("sites", &site(&format!("store-{number}"), "nl")).await;
     }
@@ -157,7 +158,7 @@ async fn a_question_may_name_everything_that_a_hub_holds() {
     let question = json!({"apply": (0..12).map(moved).collect::<Vec<_>>()}).to_string();
     let padded = async |path: &str, bytes: usize| {
         let body = Body::from(format!("{question}{}", " ".repeat(bytes)));
-        rig.ask(Request::post(path).header(header::CONTENT_TYPE, "application/json").body(body).unwrap())
+        rig.fetch(Request::post(path).header(header::CONTENT_TYPE, "application/json").body(body).unwrap())
             .await
     };
     let answer = padded("/v1/impact", 2 * BODY_BYTES_MAX).await;
@@ -169,8 +170,8 @@ async fn a_question_may_name_everything_that_a_hub_holds() {
 
 /// A hub of a newer version writes a field that this hub does not know.
 #[tokio::test]
-async fn resources_of_a_newer_version_do_not_block_a_preview() {
-    let rig = Rig::hub();
+async fn unknown_fields_from_newer_release_do_not_block_impact() {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-17", "nl")).await;
     rig.create("profiles", &store_base()).await;
     let record = rig.api.read(newer).await.unwrap();
@@ -190,7 +191,7 @@ async fn resources_of_a_newer_version_do_not_block_a_preview() {
 }
 
 /// Returns an event from another writer epoch of the authority, with a field of a later release.
-fn newer(held: &Held) -> Vec<u8> {
+fn newer(held: &NodeReplica) -> Vec<u8> {
     let profile = Document::new(Kind::Profile, "acme", "store-base").unwrap();
     let state = held.state(&profile).unwrap().unwrap();
     let key = ed25519_dalek::SigningKey::from_bytes(&[7; 32]);
@@ -210,12 +211,12 @@ fn newer(held: &Held) -> Vec<u8> {
         reason: String::new(),
         extensions: BTreeMap::new(),
     };
-    let put = Operation::Put { path: "/metadata/cohort".into(), value: "12".into() };
-    Record::Group(Group::sign(&key, vec![Arc::new(Event::new(header, vec![put]))])).encode()
+    let put = RegisterOperation::Put { path: "/metadata/cohort".into(), value: "12".into() };
+    LogRecord::Group(EventGroup::sign(&key, vec![Arc::new(Event::new(header, vec![put]))])).encode()
 }
 
 #[tokio::test]
-async fn a_change_that_leaves_sites_without_a_configuration_gets_a_warning() {
+async fn change_breaking_site_resolution_warns() {
     let rig = stores().await;
     let digest = format!("sha256:{}", "a".repeat(64));
     let release = json!({
@@ -227,7 +228,7 @@ async fn a_change_that_leaves_sites_without_a_configuration_gets_a_warning() {
     rig.create("apps", &app).await;
     let change = async |path: &str, patch: Value| {
         let path = format!("/apis/driftless.dev/v1/namespaces/acme/{path}?maxSites=10");
-        let answer = rig.say(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
+        let answer = rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
         assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
         warned(&answer)
     };
@@ -242,24 +243,24 @@ async fn a_change_that_leaves_sites_without_a_configuration_gets_a_warning() {
     assert_eq!(change("apps/pos", json!({"spec": {"channels": {"stable": "1.0.0"}}})).await, "");
 
     let gone = format!("{PROFILES}/store-base?maxSites=10");
-    let deleted = rig.say(Method::DELETE, &gone, "application/json", &json!({})).await;
+    let deleted = rig.send_json(Method::DELETE, &gone, "application/json", &json!({})).await;
     assert!(warned(&deleted).contains("no profile applies"), "{:?}", deleted.headers);
 }
 
 /// kubectl sets no limit on changed sites, but still shows warnings.
 #[tokio::test]
-async fn a_profile_that_fails_says_so_to_every_writer() {
+async fn failing_profile_warns_without_site_limit() {
     let rig = stores().await;
     let patch = json!({"spec": {"apps": [{"app": "pos", "channel": "stable"}]}});
     let path = format!("{PROFILES}/store-base");
-    let changed = rig.say(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
+    let changed = rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
     let said = warned(&changed);
     assert!(said.contains("profile/store-base: Failed: 6 sites") && said.contains("app/pos"), "{said}");
 }
 
 #[tokio::test]
-async fn a_rollout_that_cannot_begin_is_taken_with_the_reason() {
-    let rig = Rig::hub();
+async fn blocked_rollout_is_accepted_with_warning() {
+    let rig = ApiHarness::hub();
     let rollout = json!({
         "metadata": {"name": "pos-2"},
         "spec": {"coordinator": "hub-eu-1", "subject": {"kind": "App", "name": "pos", "channel": "stable", "to": "2.0.0"}},
@@ -269,7 +270,7 @@ async fn a_rollout_that_cannot_begin_is_taken_with_the_reason() {
     assert!(warned(&created).contains("it waits: its subject does not exist"), "{:?}", created.headers);
 }
 
-fn warned(answer: &Answer) -> String {
+fn warned(answer: &TestResponse) -> String {
     let warning = answer.headers.get(header::WARNING).map(|warning| warning.to_str().unwrap().to_owned());
     warning.unwrap_or_default()
 }

@@ -12,27 +12,27 @@ use super::*;
 const SITES: &str = "/apis/driftless.dev/v1/namespaces/acme/sites";
 
 /// Client-side cache of the selected sites, maintained as client-go's informers do.
-struct Informer {
+struct SiteInformer {
     query: &'static str,
     version: String,
     sites: BTreeMap<String, Value>,
 }
 
-impl Informer {
-    async fn list(rig: &Rig, query: &'static str) -> Self {
+impl SiteInformer {
+    async fn list(rig: &ApiHarness, query: &'static str) -> Self {
         let list = rig.get(&format!("{SITES}?{query}")).await.json();
         let sites =
             list["items"].as_array().unwrap().iter().map(|site| (name_of(site), site.clone())).collect();
         Self { query, version: text(&list["metadata"]["resourceVersion"]), sites }
     }
 
-    async fn open(&self, rig: &Rig) -> Body {
+    async fn open(&self, rig: &ApiHarness) -> Body {
         let path = format!("{SITES}?watch=1&resourceVersion={}&{}", self.version, self.query);
         rig.send(Request::get(path).body(Body::empty()).unwrap()).await.into_body()
     }
 
     /// Applies the events that a new watch sends immediately, and returns their number.
-    async fn watch(&mut self, rig: &Rig) -> usize {
+    async fn watch(&mut self, rig: &ApiHarness) -> usize {
         let mut body = self.open(rig).await;
         let mut events = 0;
         while let Some(more) = self.next(&mut body).now_or_never() {
@@ -70,30 +70,36 @@ fn name_of(site: &Value) -> String {
     text(&site["metadata"]["name"])
 }
 
-async fn patch(rig: &Rig, name: &str, patch: Value) -> Answer {
-    rig.say(Method::PATCH, &format!("{SITES}/{name}"), "application/merge-patch+json", &patch).await
+async fn patch(rig: &ApiHarness, name: &str, patch: Value) -> TestResponse {
+    rig.send_json(Method::PATCH, &format!("{SITES}/{name}"), "application/merge-patch+json", &patch).await
 }
 
-fn connected(at_ms: u64) -> Presence {
+fn connected(at_ms: u64) -> SitePresence {
     let heard = Some(at_ms);
     let synced = Some(true);
-    Presence { last_seen_ms: heard, as_of_ms: heard, is_connected: true, synced, ..Presence::default() }
+    SitePresence {
+        last_seen_ms: heard,
+        as_of_ms: heard,
+        is_connected: true,
+        synced,
+        ..SitePresence::default()
+    }
 }
 
-fn hears(rig: &Rig, site: &str, presence: Presence) {
+fn set_presence(rig: &ApiHarness, site: &str, presence: SitePresence) {
     rig.bench.presences.lock().unwrap().insert(site.to_owned(), presence);
 }
 
 #[tokio::test]
-async fn an_informer_holds_what_a_list_shows_whatever_happened() {
+async fn informer_cache_equals_list_after_random_changes() {
     for seed in seeds(12) {
         let mut random = Random::new(seed);
-        let rig = Rig::hub();
+        let rig = ApiHarness::hub();
         rig.create("profiles", &store_base()).await;
         let selections = ["", "labelSelector=tier%3D1", "fieldSelector=metadata.name%3Dstore-2"];
         let mut informers = Vec::new();
         for query in selections {
-            informers.push(Informer::list(&rig, query).await);
+            informers.push(SiteInformer::list(&rig, query).await);
         }
         for _ in 0..6 {
             for _ in 0..random.within(1..12) {
@@ -102,15 +108,15 @@ async fn an_informer_holds_what_a_list_shows_whatever_happened() {
                 match random.below(6) {
                     0 => {
                         let path = format!("{SITES}/{name}");
-                        rig.say(Method::DELETE, &path, "application/json", &json!({})).await;
+                        rig.send_json(Method::DELETE, &path, "application/json", &json!({})).await;
                     }
                     1 => report(&rig, &name, json!({"active": {"configHash": tier}})).await,
                     2 => {
                         let values = json!({"spec": {"values": {"tier": tier}}});
                         let path = format!("{PROFILES}/store-base");
-                        rig.say(Method::PATCH, &path, "application/merge-patch+json", &values).await;
+                        rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &values).await;
                     }
-                    3 => hears(&rig, &name, connected(NOON_MS)),
+                    3 => set_presence(&rig, &name, connected(NOON_MS)),
                     _ => {
                         let labels = json!({"metadata": {"labels": {"tier": tier}}});
                         if patch(&rig, &name, labels).await.status == StatusCode::NOT_FOUND {
@@ -120,7 +126,7 @@ async fn an_informer_holds_what_a_list_shows_whatever_happened() {
                 }
             }
             for informer in &mut informers {
-                let shown = Informer::list(&rig, informer.query).await;
+                let shown = SiteInformer::list(&rig, informer.query).await;
                 informer.watch(&rig).await;
                 assert_eq!(informer.sites, shown.sites, "seed {seed}, {:?}", informer.query);
             }
@@ -129,11 +135,11 @@ async fn an_informer_holds_what_a_list_shows_whatever_happened() {
 }
 
 #[tokio::test]
-async fn an_idle_fleet_sends_no_events_and_a_site_that_leaves_sends_some() {
-    let rig = Rig::hub();
+async fn idle_fleet_sends_no_events_but_disconnect_does() {
+    let rig = ApiHarness::hub();
     let names = ["store-1", "store-2"];
     for name in names {
-        hears(&rig, name, connected(NOON_MS));
+        set_presence(&rig, name, connected(NOON_MS));
         rig.create("sites", &site(name, "nl")).await;
     }
     // Reading one site always refreshes its presence.
@@ -142,18 +148,18 @@ async fn an_idle_fleet_sends_no_events_and_a_site_that_leaves_sends_some() {
             assert_eq!(rig.get(&format!("{SITES}/{name}")).await.status, StatusCode::OK);
         }
     };
-    let mut informer = Informer::list(&rig, "").await;
+    let mut informer = SiteInformer::list(&rig, "").await;
     assert_eq!(informer.sites["store-1"]["status"]["presence"], json!({"phase": "Fresh", "hub": "hub-eu-1"}));
     for minute in 1..10 {
         rig.bench.pass(60_000);
-        names.iter().for_each(|name| hears(&rig, name, connected(NOON_MS + minute * 60_000)));
+        names.iter().for_each(|name| set_presence(&rig, name, connected(NOON_MS + minute * 60_000)));
         look().await;
         assert_eq!(informer.watch(&rig).await, 0);
     }
     let heard_ms = NOON_MS + 9 * 60_000;
-    hears(&rig, "store-1", Presence { is_connected: false, ..connected(heard_ms) });
+    set_presence(&rig, "store-1", SitePresence { is_connected: false, ..connected(heard_ms) });
     rig.bench.pass(7_000);
-    hears(&rig, "store-2", connected(heard_ms + 7_000));
+    set_presence(&rig, "store-2", connected(heard_ms + 7_000));
     look().await;
     assert_eq!(informer.watch(&rig).await, 1);
     let presence = &informer.sites["store-1"]["status"]["presence"];
@@ -167,10 +173,10 @@ async fn an_idle_fleet_sends_no_events_and_a_site_that_leaves_sends_some() {
 }
 
 #[tokio::test]
-async fn a_watch_hears_of_a_status_once_a_second() {
-    let rig = Rig::hub();
+async fn watch_receives_status_changes_once_per_second() {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;
-    let mut informer = Informer::list(&rig, "").await;
+    let mut informer = SiteInformer::list(&rig, "").await;
     let mut body = informer.open(&rig).await;
     for number in 0..50 {
         report(&rig, "store-1", json!({"active": {"configHash": number.to_string()}})).await;
@@ -184,8 +190,8 @@ async fn a_watch_hears_of_a_status_once_a_second() {
 }
 
 #[tokio::test]
-async fn a_status_that_moves_causes_no_conflict() {
-    let rig = Rig::hub();
+async fn status_change_causes_no_write_conflict() {
+    let rig = ApiHarness::hub();
     let created = rig.create("sites", &site("store-1", "nl")).await;
     let version = created["metadata"]["resourceVersion"].clone();
     report(&rig, "store-1", json!({"active": {"configHash": "a"}})).await;
@@ -197,23 +203,23 @@ async fn a_status_that_moves_causes_no_conflict() {
 }
 
 #[tokio::test]
-async fn each_version_is_a_place_in_the_list_of_changes() {
-    let rig = Rig::hub();
+async fn resource_version_is_valid_changes_cursor() {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;
-    let informer = Informer::list(&rig, "").await;
+    let informer = SiteInformer::list(&rig, "").await;
     rig.create("sites", &site("store-2", "nl")).await;
     let changes = rig.get(&format!("/v1/changes?since={}&wait=0s", informer.version)).await.json();
     assert_eq!(changes["changes"][0]["name"], "store-2", "{changes}");
 }
 
 #[tokio::test]
-async fn another_hub_goes_on_with_a_list() {
-    let one = Rig::hub();
+async fn list_continues_on_another_hub() {
+    let one = ApiHarness::hub();
     for name in ["store-1", "store-2", "store-3"] {
         one.create("sites", &site(name, "nl")).await;
     }
-    let other = Rig::of(Bench::second_hub());
-    other.bench.hear(&one.bench);
+    let other = ApiHarness::of(TestBackend::second_hub());
+    other.bench.merge_from(&one.bench);
     let page = one.get(&format!("{SITES}?limit=2")).await.json();
     let token = text(&page["metadata"]["continue"]).replace('/', "%2F");
     let rest = other.get(&format!("{SITES}?limit=2&continue={token}")).await.json();
@@ -225,8 +231,8 @@ async fn another_hub_goes_on_with_a_list() {
 }
 
 #[tokio::test]
-async fn namespaces_are_selected_and_watched() {
-    let rig = Rig::hub();
+async fn namespaces_support_selectors_and_watch() {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;
     let names = async |query: &str| -> Vec<String> {
         let list = rig.get(&format!("/api/v1/namespaces?{query}")).await.json();
@@ -238,7 +244,7 @@ async fn namespaces_are_selected_and_watched() {
     assert_eq!(names("labelSelector=a%3Db").await, [""; 0]);
     let version = text(&rig.get("/api/v1/namespaces").await.json()["metadata"]["resourceVersion"]);
     rig.post("/apis/driftless.dev/v1/namespaces/other/sites", &site("store-4", "nl")).await;
-    rig.say(Method::DELETE, &format!("{SITES}/store-1"), "application/json", &json!({})).await;
+    rig.send_json(Method::DELETE, &format!("{SITES}/store-1"), "application/json", &json!({})).await;
     let path = format!("/api/v1/namespaces?watch=1&timeoutSeconds=1&resourceVersion={version}");
     let events = rig.get(&path).await.text;
     let events: Vec<Value> = events.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -252,12 +258,13 @@ async fn namespaces_are_selected_and_watched() {
 
 #[tokio::test]
 #[ignore = "second tier: large"]
-async fn very_many_sites_are_listed_without_a_feed_until_a_client_watches() {
-    let rig = Rig::hub();
+async fn large_kind_bypasses_feed_until_watched() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     for number in 0..20_001 {
         let country = if number % 1_000 == 7 { "nl" } else { "de" };
-        holds(&rig, Kind::Site, &format!("store-{number}"), site(&format!("store-{number}"), country)).await;
+        put_directly(&rig, Kind::Site, &format!("store-{number}"), site(&format!("store-{number}"), country))
+            .await;
     }
     let queries = [
         "limit=3&labelSelector=country%3Dnl",
@@ -284,23 +291,23 @@ async fn very_many_sites_are_listed_without_a_feed_until_a_client_watches() {
     assert_eq!(table["rows"].as_array().unwrap().len(), 500);
     let bare = async || rig.get_table(&format!("{SITES}?limit=3&includeObject=None")).await["rows"].take();
     let cells = bare().await;
-    let feed = rig.api.feed(driftless_control::feed::Subject::Documents(Kind::Site));
+    let feed = rig.api.feed(driftless_control::feed::ResourceType::Documents(Kind::Site));
     assert_eq!(feed.changes().objects(None).count(), 0);
     // A watch can resume from such a list, unless an object has been deleted since.
     let [mut following, stopped] =
-        [Informer::list(&rig, queries[1]).await, Informer::list(&rig, queries[1]).await];
-    let first = async |informer: &Informer| {
+        [SiteInformer::list(&rig, queries[1]).await, SiteInformer::list(&rig, queries[1]).await];
+    let first = async |informer: &SiteInformer| {
         informer.open(&rig).await.frame().await.unwrap().unwrap().into_data().unwrap()
     };
-    holds(&rig, Kind::Site, "store-new", site("store-new", "be")).await;
+    put_directly(&rig, Kind::Site, "store-new", site("store-new", "be")).await;
     let mut body = following.open(&rig).await;
     // The list has a version of the log, which does not compare with those of the feed.
     following.version = "0".to_owned();
     while following.sites.len() < 21 {
         following.next(&mut body).await;
     }
-    assert_eq!(following.sites, Informer::list(&rig, queries[1]).await.sites);
-    holds(&rig, Kind::Site, "store-new", site("store-new", "de")).await;
+    assert_eq!(following.sites, SiteInformer::list(&rig, queries[1]).await.sites);
+    put_directly(&rig, Kind::Site, "store-new", site("store-new", "de")).await;
     assert_eq!(serde_json::from_slice::<Value>(&first(&stopped).await).unwrap()["object"]["code"], 410);
     assert_eq!(bare().await, cells);
     for (query, direct) in queries.into_iter().zip(direct) {

@@ -1,13 +1,13 @@
 //! Tests of the API that kubectl uses.
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
 
 use super::*;
 
 #[tokio::test]
-async fn a_profile_is_created_read_changed_and_deleted() {
-    let rig = Rig::hub();
+async fn profile_supports_create_read_update_delete() {
+    let rig = ApiHarness::hub();
     let created = rig.create("profiles", &store_base()).await;
     let path = format!("{PROFILES}/store-base");
     assert_eq!(created["metadata"]["generation"], 1);
@@ -15,16 +15,16 @@ async fn a_profile_is_created_read_changed_and_deleted() {
     assert_eq!(rig.get(&path).await.json(), created);
 
     let patch = json!({"spec": {"values": {"pos": {"replicas": 4}}}, "metadata": {"labels": {"team": null}}});
-    let patched = rig.say(Method::PATCH, &path, "application/merge-patch+json", &patch).await.json();
+    let patched = rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await.json();
     assert_eq!(patched["spec"]["values"]["pos"], json!({"version": "2.3.1", "replicas": 4}));
     assert_eq!(patched["metadata"]["labels"], json!({}));
     assert_ne!(patched["metadata"]["resourceVersion"], created["metadata"]["resourceVersion"]);
 
     let patch = json!([{"op": "test", "path": "/spec/priority", "value": 200}, {"op": "replace", "path": "/spec/priority", "value": 300}]);
-    let patched = rig.say(Method::PATCH, &path, "application/json-patch+json", &patch).await.json();
+    let patched = rig.send_json(Method::PATCH, &path, "application/json-patch+json", &patch).await.json();
     assert_eq!(patched["spec"]["priority"], 300);
 
-    let deleted = rig.say(Method::DELETE, &path, "application/json", &json!({})).await.json();
+    let deleted = rig.send_json(Method::DELETE, &path, "application/json", &json!({})).await.json();
     assert_eq!(
         (&deleted["status"], &deleted["details"]["uid"]),
         (&json!("Success"), &created["metadata"]["uid"])
@@ -37,7 +37,7 @@ async fn a_profile_is_created_read_changed_and_deleted() {
 
 #[tokio::test]
 async fn writes_are_attributed_to_the_caller_with_a_reason() {
-    let rig = Rig::hub();
+    let rig = ApiHarness::hub();
     rig.post(&format!("{PROFILES}?reason=INC-42"), &store_base()).await;
     let history = rig.get("/v1/history/Profile/acme/store-base").await.json();
     let entry = &history["entries"][0];
@@ -50,33 +50,33 @@ async fn writes_are_attributed_to_the_caller_with_a_reason() {
 }
 
 #[tokio::test]
-async fn a_concurrent_change_is_a_conflict() {
-    let rig = Rig::hub();
+async fn stale_resource_version_conflicts() {
+    let rig = ApiHarness::hub();
     let mut mine = rig.create("profiles", &store_base()).await;
     let path = format!("{PROFILES}/store-base");
     let patch = json!({"spec": {"priority": 250}});
-    rig.say(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
+    rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
     mine["spec"]["priority"] = json!(300);
-    let refused = rig.say(Method::PUT, &path, "application/json", &mine).await;
+    let refused = rig.send_json(Method::PUT, &path, "application/json", &mine).await;
     assert_eq!((refused.status, refused.reason()), (StatusCode::CONFLICT, "Conflict".into()));
 
     let stale = json!({"metadata": {"resourceVersion": mine["metadata"]["resourceVersion"]}, "spec": {"priority": 1}});
-    let refused = rig.say(Method::PATCH, &path, "application/merge-patch+json", &stale).await;
+    let refused = rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &stale).await;
     assert_eq!(refused.reason(), "Conflict");
     let stale = json!({"preconditions": {"resourceVersion": mine["metadata"]["resourceVersion"]}});
-    assert_eq!(rig.say(Method::DELETE, &path, "application/json", &stale).await.reason(), "Conflict");
+    assert_eq!(rig.send_json(Method::DELETE, &path, "application/json", &stale).await.reason(), "Conflict");
 
     mine["metadata"]["resourceVersion"] = rig.get(&path).await.json()["metadata"]["resourceVersion"].clone();
-    let replaced = rig.say(Method::PUT, &path, "application/json", &mine).await;
+    let replaced = rig.send_json(Method::PUT, &path, "application/json", &mine).await;
     assert_eq!(replaced.json()["spec"]["priority"], 300);
     // Versions of another replica cannot be compared.
     mine["metadata"]["resourceVersion"] = json!("7");
-    assert_eq!(rig.say(Method::PUT, &path, "application/json", &mine).await.reason(), "Conflict");
+    assert_eq!(rig.send_json(Method::PUT, &path, "application/json", &mine).await.reason(), "Conflict");
 }
 
 #[tokio::test]
-async fn refusals_have_the_reason_that_clients_expect() {
-    let rig = Rig::hub();
+async fn errors_have_kubernetes_reasons() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     let path = format!("{PROFILES}/store-base");
     let body = store_base();
@@ -84,25 +84,28 @@ async fn refusals_have_the_reason_that_clients_expect() {
     let missing = format!("{PROFILES}/missing");
     let mut missing_body = store_base();
     missing_body["metadata"]["name"] = json!("missing");
-    assert_eq!(rig.say(Method::PUT, &missing, "application/json", &missing_body).await.reason(), "NotFound");
-    assert_eq!(rig.say(Method::PUT, &missing, "application/json", &body).await.reason(), "NotFound");
+    assert_eq!(
+        rig.send_json(Method::PUT, &missing, "application/json", &missing_body).await.reason(),
+        "NotFound"
+    );
+    assert_eq!(rig.send_json(Method::PUT, &missing, "application/json", &body).await.reason(), "NotFound");
     let mut renamed = store_base();
     renamed["metadata"]["name"] = json!("other");
-    assert_eq!(rig.say(Method::PUT, &path, "application/json", &renamed).await.reason(), "BadRequest");
+    assert_eq!(rig.send_json(Method::PUT, &path, "application/json", &renamed).await.reason(), "BadRequest");
     let strategic = "application/strategic-merge-patch+json";
-    let refused = rig.say(Method::PATCH, &path, strategic, &body).await;
+    let refused = rig.send_json(Method::PATCH, &path, strategic, &body).await;
     assert_eq!((refused.status.as_u16(), refused.reason()), (415, "UnsupportedMediaType".into()));
-    assert_eq!(rig.say(Method::POST, PROFILES, "text/csv", &body).await.status.as_u16(), 415);
+    assert_eq!(rig.send_json(Method::POST, PROFILES, "text/csv", &body).await.status.as_u16(), 415);
     let nonsense = Request::post(PROFILES).body(Body::from("{\"kind\":")).unwrap();
-    assert_eq!(rig.ask(nonsense).await.reason(), "BadRequest");
+    assert_eq!(rig.fetch(nonsense).await.reason(), "BadRequest");
     assert_eq!(rig.get("/apis/driftless.dev/v1/namespaces/acme/pods").await.status, StatusCode::NOT_FOUND);
     assert_eq!(rig.get("/nothing").await.reason(), "NotFound");
     assert_eq!(
-        rig.say(Method::POST, "/version", "application/json", &json!({})).await.reason(),
+        rig.send_json(Method::POST, "/version", "application/json", &json!({})).await.reason(),
         "MethodNotAllowed"
     );
     let huge = Request::post(PROFILES).body(Body::from(vec![b' '; BODY_BYTES_MAX + 1])).unwrap();
-    let huge = rig.ask(huge).await;
+    let huge = rig.fetch(huge).await;
     assert_eq!((huge.status.as_u16(), huge.reason()), (413, "RequestEntityTooLarge".into()));
     let nameless = rig.post(PROFILES, &json!({"spec": {}})).await;
     assert_eq!(
@@ -113,7 +116,7 @@ async fn refusals_have_the_reason_that_clients_expect() {
 
 #[tokio::test]
 async fn lists_are_selected_by_label_field_and_namespace() {
-    let rig = Rig::hub();
+    let rig = ApiHarness::hub();
     for (name, country) in [("store-1", "nl"), ("store-2", "be"), ("store-3", "de")] {
         rig.create("sites", &site(name, country)).await;
     }
@@ -144,8 +147,8 @@ async fn lists_are_selected_by_label_field_and_namespace() {
 }
 
 #[tokio::test]
-async fn a_list_goes_on_where_its_last_page_ended() {
-    let rig = Rig::hub();
+async fn list_paginates_with_continue_token() {
+    let rig = ApiHarness::hub();
     for number in 0..5 {
         let country = if number == 1 { "be" } else { "nl" };
         rig.create("sites", &site(&format!("store-{number}"), country)).await;
@@ -180,8 +183,8 @@ async fn a_list_goes_on_where_its_last_page_ended() {
 }
 
 #[tokio::test]
-async fn many_resources_are_read_together_as_they_were_written() {
-    let mut rig = Rig::hub();
+async fn batch_get_returns_resources_as_stored() {
+    let mut rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;
     let named = |kind: &str, name: &str| json!({"kind": kind, "namespace": "acme", "name": name});
     let question =
@@ -198,8 +201,8 @@ async fn many_resources_are_read_together_as_they_were_written() {
 }
 
 #[tokio::test]
-async fn a_table_shows_what_is_unknown_as_unknown() {
-    let rig = Rig::hub();
+async fn table_shows_missing_values_as_unknown() {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-17", "nl")).await;
     let table = rig.get_table("/apis/driftless.dev/v1/namespaces/acme/sites").await;
     assert_eq!(table["kind"], "Table");
@@ -212,56 +215,59 @@ async fn a_table_shows_what_is_unknown_as_unknown() {
 }
 
 #[tokio::test]
-async fn a_dry_run_checks_everything_and_writes_nothing() {
-    let rig = Rig::hub();
+async fn dry_run_validates_and_writes_nothing() {
+    let rig = ApiHarness::hub();
     let dry = rig.post(&format!("{PROFILES}?dryRun=All"), &store_base()).await;
     assert_eq!(dry.status, StatusCode::CREATED, "{}", dry.text);
     assert_eq!(rig.get(&format!("{PROFILES}/store-base")).await.status, StatusCode::NOT_FOUND);
     rig.create("profiles", &store_base()).await;
     let path = format!("{PROFILES}/store-base?dryRun=All");
     let dry = rig
-        .say(Method::PATCH, &path, "application/merge-patch+json", &json!({"spec": {"priority": 1}}))
+        .send_json(Method::PATCH, &path, "application/merge-patch+json", &json!({"spec": {"priority": 1}}))
         .await;
     assert_eq!(dry.json()["spec"]["priority"], 1);
     assert_eq!(rig.get(&format!("{PROFILES}/store-base")).await.json()["spec"]["priority"], 200);
-    assert_eq!(rig.say(Method::DELETE, &path, "application/json", &json!({})).await.status, StatusCode::OK);
+    assert_eq!(
+        rig.send_json(Method::DELETE, &path, "application/json", &json!({})).await.status,
+        StatusCode::OK
+    );
     assert_eq!(rig.get(&format!("{PROFILES}/store-base")).await.status, StatusCode::OK);
 }
 
 #[tokio::test]
-async fn an_edge_refuses_a_profile_and_names_a_hub() {
-    let rig = Rig::of(Bench::edge("acme", "store-17"));
+async fn edge_rejects_profile_write_and_names_hub() {
+    let rig = ApiHarness::of(TestBackend::edge("acme", "store-17"));
     let hub = Document::new(Kind::Hub, "", "hub-eu-1").unwrap();
     let resource = write::with_identity(&hub, json!({"spec": {"key": "00".repeat(32), "region": "eu"}}));
-    let write = Write::new(hub, ChangeRequest::Put(resource), "authority", NOON_MS);
+    let write = DocumentWrite::new(hub, ChangeRequest::Put(resource), "authority", NOON_MS);
     rig.bench.write(Box::new(move |held| drop(held.write(write).unwrap()))).await.unwrap();
     let refused = rig.post(PROFILES, &store_base()).await;
     assert_eq!((refused.status, refused.reason()), (StatusCode::FORBIDDEN, "Forbidden".into()));
     assert!(refused.text.contains("write it at the hub hub-eu-1"), "{}", refused.text);
     let members = "/apis/driftless.dev/v1/namespaces/acme/members";
     assert_eq!(
-        Rig::hub().post(members, &json!({"metadata": {"name": "store-17.a"}})).await.reason(),
+        ApiHarness::hub().post(members, &json!({"metadata": {"name": "store-17.a"}})).await.reason(),
         "Forbidden"
     );
 }
 
 #[tokio::test]
-async fn a_release_never_changes_but_for_warnings() {
-    let rig = Rig::hub();
+async fn release_is_immutable_except_yanked_and_deprecated() {
+    let rig = ApiHarness::hub();
     let spec = json!({"app": "pos", "version": "2.4.0", "digest": format!("sha256:{}", "ab".repeat(32))});
     rig.create("releases", &json!({"metadata": {"name": "pos.1"}, "spec": spec})).await;
     let path = "/apis/driftless.dev/v1/namespaces/acme/releases/pos.1";
     let change = json!({"spec": {"version": "2.4.1"}});
-    let refused = rig.say(Method::PATCH, path, "application/merge-patch+json", &change).await;
+    let refused = rig.send_json(Method::PATCH, path, "application/merge-patch+json", &change).await;
     assert_eq!(refused.json()["details"]["causes"][0]["field"], "spec.version");
     let yank = json!({"spec": {"yanked": true}});
-    let yanked = rig.say(Method::PATCH, path, "application/merge-patch+json", &yank).await;
+    let yanked = rig.send_json(Method::PATCH, path, "application/merge-patch+json", &yank).await;
     assert_eq!(yanked.json()["spec"]["yanked"], true);
 }
 
 #[tokio::test]
 async fn discovery_names_every_kind_that_is_routed() {
-    let rig = Rig::hub();
+    let rig = ApiHarness::hub();
     assert_eq!(rig.get("/apis").await.json()["groups"][0]["name"], "driftless.dev");
     let list = rig.get("/apis/driftless.dev/v1").await.json();
     for resource in list["resources"].as_array().unwrap() {

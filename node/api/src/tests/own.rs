@@ -3,8 +3,8 @@
 use super::*;
 
 #[tokio::test]
-async fn an_anonymous_caller_may_only_ask_for_health() {
-    let mut rig = Rig::hub();
+async fn anonymous_caller_reaches_only_health_endpoints() {
+    let mut rig = ApiHarness::hub();
     rig.caller = None;
     for path in ["/healthz", "/readyz", "/version"] {
         assert_eq!(rig.get(path).await.status, StatusCode::OK, "{path}");
@@ -20,8 +20,8 @@ async fn an_anonymous_caller_may_only_ask_for_health() {
 }
 
 #[tokio::test]
-async fn every_answer_says_how_fresh_it_is() {
-    let rig = Rig::hub();
+async fn every_response_has_freshness_headers() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     for path in ["/apis", "/nothing"] {
         let headers = rig.get(path).await.headers;
@@ -34,8 +34,8 @@ async fn every_answer_says_how_fresh_it_is() {
 }
 
 #[tokio::test]
-async fn a_replica_that_is_too_old_says_so() {
-    let rig = Rig::hub();
+async fn max_staleness_rejects_stale_replica() {
+    let rig = ApiHarness::hub();
     let path = format!("{PROFILES}?max-staleness=30s");
     assert_eq!(rig.get(&path).await.status, StatusCode::OK);
     rig.bench.pass(31_000);
@@ -54,8 +54,8 @@ async fn a_replica_that_is_too_old_says_so() {
 }
 
 #[tokio::test]
-async fn the_node_is_asked_in_the_name_of_the_caller() {
-    let mut rig = Rig::hub();
+async fn node_operations_carry_caller_name() {
+    let mut rig = ApiHarness::hub();
     rig.get("/v1/status").await;
     rig.post("/v1/peers/cut", &json!({"peer": "all", "for": "10m"})).await;
     rig.post("/v1/peers/heal", &json!({"peer": "hub-us-1"})).await;
@@ -63,9 +63,9 @@ async fn the_node_is_asked_in_the_name_of_the_caller() {
     assert_eq!(
         *rig.bench.operations.lock().unwrap(),
         [
-            Operation::Status,
-            Operation::Cut { peer: None, for_ms: Some(600_000), by: by.clone() },
-            Operation::Heal { peer: Some("hub-us-1".into()), by },
+            NodeOperation::Status,
+            NodeOperation::Cut { peer: None, for_ms: Some(600_000), by: by.clone() },
+            NodeOperation::Heal { peer: Some("hub-us-1".into()), by },
         ]
     );
     assert_eq!(rig.post("/v1/peers/cut", &json!({"for": "10m"})).await.reason(), "BadRequest");
@@ -79,8 +79,8 @@ async fn the_node_is_asked_in_the_name_of_the_caller() {
 }
 
 #[tokio::test]
-async fn a_write_before_the_enrolment_arrives_gets_a_later_try() {
-    let rig = Rig::of(Bench::newcomer("acme", "store-17"));
+async fn write_before_enrolment_is_retryable() {
+    let rig = ApiHarness::of(TestBackend::newcomer("acme", "store-17"));
     assert_eq!(rig.get("/readyz").await.status, StatusCode::OK);
     assert_eq!(rig.get(PROFILES).await.status, StatusCode::OK);
     let machine = json!({"metadata": {"name": "store-17.till-1"}, "spec": {}});
@@ -106,8 +106,8 @@ async fn a_write_before_the_enrolment_arrives_gets_a_later_try() {
 }
 
 #[tokio::test]
-async fn digests_change_with_what_is_held() {
-    let rig = Rig::hub();
+async fn digests_change_with_stored_events() {
+    let rig = ApiHarness::hub();
     let before = rig.get("/v1/digest").await.json();
     rig.create("profiles", &store_base()).await;
     let after = rig.get("/v1/digest").await.json();
@@ -117,8 +117,8 @@ async fn digests_change_with_what_is_held() {
 }
 
 #[tokio::test]
-async fn a_reader_of_one_namespace_compares_only_its_digests() {
-    let mut rig = Rig::hub();
+async fn namespaced_viewer_sees_only_own_digests() {
+    let mut rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     let mut elsewhere = store_base();
     elsewhere["metadata"]["namespace"] = json!("umbrella");
@@ -137,8 +137,8 @@ async fn a_reader_of_one_namespace_compares_only_its_digests() {
 }
 
 #[tokio::test]
-async fn changes_are_waited_for() {
-    let rig = Rig::hub();
+async fn changes_endpoint_long_polls() {
+    let rig = ApiHarness::hub();
     let start = rig.get("/v1/changes?wait=0s").await.json()["position"].as_str().unwrap().to_owned();
     let path = format!("/v1/changes?since={start}&wait=20s");
     let profile = store_base();
@@ -153,9 +153,9 @@ async fn changes_are_waited_for() {
 }
 
 #[tokio::test]
-async fn an_edge_hands_out_what_it_runs_and_news_of_it() {
-    let bench = Bench::edge("acme", "store-17");
-    let rig = Rig::of(bench);
+async fn edge_serves_active_config_with_long_poll() {
+    let bench = TestBackend::edge("acme", "store-17");
+    let rig = ApiHarness::of(bench);
     assert_eq!(rig.get("/v1/config").await.status, StatusCode::SERVICE_UNAVAILABLE);
     let run = |hash: &str| {
         let config = json!({"configHash": hash, "values": {"pos": {"replicas": 2}}});
@@ -167,19 +167,19 @@ async fn an_edge_hands_out_what_it_runs_and_news_of_it() {
     assert_eq!(answer.headers[header::ETAG], "\"aa\"");
     let ask = async |etag: &str, query: &str| {
         let request = Request::get(format!("/v1/config{query}")).header(header::IF_NONE_MATCH, etag);
-        rig.ask(request.body(Body::empty()).unwrap()).await
+        rig.fetch(request.body(Body::empty()).unwrap()).await
     };
     assert_eq!(ask("\"aa\"", "").await.status, StatusCode::NOT_MODIFIED);
     assert_eq!(ask("\"aa\"", "?wait=10ms").await.status, StatusCode::NOT_MODIFIED);
     assert_eq!(ask("\"bb\"", "?wait=20s").await.status, StatusCode::OK);
     let (news, ()) = tokio::join!(ask("\"aa\"", "?wait=20s"), async { run("bb") });
     assert_eq!(news.json()["configHash"], "bb");
-    assert_eq!(Rig::hub().get("/v1/config").await.reason(), "BadRequest");
+    assert_eq!(ApiHarness::hub().get("/v1/config").await.reason(), "BadRequest");
 }
 
 #[tokio::test]
-async fn metrics_are_numbers_of_this_node() {
-    let rig = Rig::hub();
+async fn metrics_reflect_node_state() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     rig.get("/nothing").await;
     let text = rig.get("/metrics").await.text;

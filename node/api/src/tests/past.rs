@@ -9,8 +9,8 @@ const SITES: &str = "/apis/driftless.dev/v1/namespaces/acme/sites";
 
 /// Creates a history in which store-17's configuration changes hourly from 14:00: 2 replicas, an override with 5, then
 /// no override.
-async fn three_hours() -> Rig {
-    let rig = Rig::hub();
+async fn three_hours() -> ApiHarness {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-17", "nl")).await;
     rig.create("profiles", &store_base()).await;
     rig.bench.pass(HOUR_MS);
@@ -21,11 +21,11 @@ async fn three_hours() -> Rig {
     rig.create("overrides", &exception).await;
     rig.bench.pass(HOUR_MS);
     let gone = "/apis/driftless.dev/v1/namespaces/acme/overrides/store-17.tills?reason=over";
-    assert_eq!(rig.ask(Request::delete(gone).body(Body::empty()).unwrap()).await.status, StatusCode::OK);
+    assert_eq!(rig.fetch(Request::delete(gone).body(Body::empty()).unwrap()).await.status, StatusCode::OK);
     rig
 }
 
-async fn resolved(rig: &Rig, at: &str) -> Value {
+async fn resolved(rig: &ApiHarness, at: &str) -> Value {
     let question = json!({"site": "store-17", "namespace": "acme", "at": at});
     let answer = rig.post("/v1/resolve", &question).await;
     assert_eq!(answer.status, StatusCode::OK, "{at}: {}", answer.text);
@@ -33,7 +33,7 @@ async fn resolved(rig: &Rig, at: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_resolution_is_what_it_was() {
+async fn resolve_at_returns_past_configuration() {
     let rig = three_hours().await;
     for (at, replicas) in [
         ("2026-11-22T14:00:00Z", 2),
@@ -52,7 +52,7 @@ async fn a_resolution_is_what_it_was() {
 }
 
 #[tokio::test]
-async fn a_reason_is_what_it_was() {
+async fn why_at_explains_past_value() {
     let rig = three_hours().await;
     let why = "/v1/why?site=store-17&namespace=acme&path=pos.replicas";
     let then = rig.get(&format!("{why}&at=2026-11-22T15:30:00Z")).await.json();
@@ -65,7 +65,7 @@ async fn a_reason_is_what_it_was() {
 }
 
 #[tokio::test]
-async fn resources_are_shown_as_they_were_also_deleted_ones() {
+async fn get_at_returns_past_and_deleted_resources() {
     let rig = three_hours().await;
     let overrides = "/apis/driftless.dev/v1/namespaces/acme/overrides";
     let count = async |at: &str| {
@@ -89,18 +89,18 @@ async fn resources_are_shown_as_they_were_also_deleted_ones() {
 }
 
 #[tokio::test]
-async fn a_pinned_profile_applies_in_the_past_as_it_did() {
+async fn past_resolution_honours_pinned_revision() {
     let rig = three_hours().await;
     let base = format!("{PROFILES}/store-base");
     let revision = rig.get(&base).await.json()["status"]["revision"].as_str().unwrap().to_owned();
     rig.bench.pass(HOUR_MS);
     let patch = json!({"spec": {"revision": revision, "values": {"pos": {"replicas": 7}}}});
-    rig.say(Method::PATCH, &base, "application/merge-patch+json", &patch).await;
+    rig.send_json(Method::PATCH, &base, "application/merge-patch+json", &patch).await;
     assert_eq!(resolved(&rig, "2026-11-22T17:00:00Z").await["values"]["pos"]["replicas"], 2);
 }
 
 #[tokio::test]
-async fn pruned_history_is_an_error_only_where_it_matters() {
+async fn pruned_history_fails_only_dependent_queries() {
     let rig = three_hours().await;
     report(&rig, "store-17", json!({"claims": {"gpu": "no"}})).await;
     let mut asks = store_base();
@@ -110,7 +110,7 @@ async fn pruned_history_is_an_error_only_where_it_matters() {
     rig.bench.pass(HOUR_MS);
     let at_ms = rig.bench.now_ms();
     let status = Document::new(Kind::SiteStatus, "acme", "store-17").unwrap();
-    let write = move |held: &mut Held| assert!(held.checkpoint(&status, at_ms).unwrap().is_some());
+    let write = move |held: &mut NodeReplica| assert!(held.checkpoint(&status, at_ms).unwrap().is_some());
     rig.bench.write(Box::new(write)).await.unwrap();
     // No object used claims then, so the site's report does not matter.
     assert_eq!(resolved(&rig, "2026-11-22T15:30:00Z").await["values"]["pos"]["replicas"], 5);

@@ -6,14 +6,14 @@ use super::*;
 
 const RENDER: &str = "/v1/render?namespace=acme&site=store-17";
 
-async fn fleet(rig: &Rig) {
+async fn fleet(rig: &ApiHarness) {
     rig.create("sites", &site("store-17", "nl")).await;
     rig.create("profiles", &store_base()).await;
 }
 
 #[tokio::test]
-async fn a_configuration_is_written_in_every_form_and_always_alike() {
-    let rig = Rig::hub();
+async fn render_is_deterministic_in_every_format() {
+    let rig = ApiHarness::hub();
     fleet(&rig).await;
     let resolved = rig.post("/v1/resolve", &json!({"site": "store-17", "namespace": "acme"})).await.json();
     for (format, media_type, holds) in [
@@ -32,7 +32,7 @@ async fn a_configuration_is_written_in_every_form_and_always_alike() {
         assert_eq!(rig.get(&path).await.text, answer.text);
         for (known, status) in [(etag.as_str(), 304), ("\"other\", W/\"x\"", 200), ("*", 304)] {
             let request = Request::get(&path).header(header::IF_NONE_MATCH, known);
-            let again = rig.ask(request.body(Body::empty()).unwrap()).await;
+            let again = rig.fetch(request.body(Body::empty()).unwrap()).await;
             assert_eq!((again.status.as_u16(), again.text.is_empty()), (status, status == 304), "{known}");
             assert_eq!(again.headers[header::ETAG], etag);
         }
@@ -44,8 +44,8 @@ async fn a_configuration_is_written_in_every_form_and_always_alike() {
 }
 
 #[tokio::test]
-async fn a_value_that_a_format_cannot_hold_is_refused() {
-    let rig = Rig::hub();
+async fn render_rejects_value_that_format_cannot_represent() {
+    let rig = ApiHarness::hub();
     fleet(&rig).await;
     let refused = async |query: &str| {
         let answer = rig.get(&format!("{RENDER}&{query}")).await;
@@ -61,7 +61,7 @@ async fn a_value_that_a_format_cannot_hold_is_refused() {
     let patch = async |spec: Value| {
         let path = format!("{PROFILES}/store-base");
         let answer =
-            rig.say(Method::PATCH, &path, "application/merge-patch+json", &json!({"spec": spec})).await;
+            rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &json!({"spec": spec})).await;
         assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
     };
     patch(json!({"values": {"pos": {"replicas": "${absent}"}}})).await;
@@ -71,8 +71,8 @@ async fn a_value_that_a_format_cannot_hold_is_refused() {
 }
 
 #[tokio::test]
-async fn each_node_that_knows_the_active_configuration_renders_it() {
-    let rig = Rig::hub();
+async fn active_configuration_renders_on_hub_and_edge() {
+    let rig = ApiHarness::hub();
     fleet(&rig).await;
     let active = format!("{RENDER}&format=env&active=true");
     assert_eq!(rig.get(&active).await.reason(), "NotFound");
@@ -85,8 +85,8 @@ async fn each_node_that_knows_the_active_configuration_renders_it() {
     assert_eq!(rig.get(&active).await.text, desired.text);
 
     // An edge has the active configuration of its own site, whatever is desired now.
-    let edge = Rig::of(Bench::edge("acme", "store-17"));
-    holds(&edge, Kind::Site, "store-17", site("store-17", "nl")).await;
+    let edge = ApiHarness::of(TestBackend::edge("acme", "store-17"));
+    put_directly(&edge, Kind::Site, "store-17", site("store-17", "nl")).await;
     assert_eq!(edge.get(&active).await.status, StatusCode::SERVICE_UNAVAILABLE);
     let config = json!({
         "site": "store-17", "namespace": "acme", "configHash": "77",

@@ -2,14 +2,14 @@
 
 mod counting;
 
-use driftless_control::read_model::resolved_sites::{EverySite, every_site};
+use driftless_control::read_model::resolved_sites::{ResolvedSiteMap, every_site};
 use driftless_format::time::rfc3339;
 
 use super::*;
 
 /// Store 17 has a profile, and an override of the site.
-async fn store_17() -> Rig {
-    let rig = Rig::hub();
+async fn store_17() -> ApiHarness {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-17", "nl")).await;
     rig.create("profiles", &store_base()).await;
     rig
@@ -24,7 +24,7 @@ fn replicas(count: u64) -> Value {
 }
 
 #[tokio::test]
-async fn a_what_if_changes_only_the_answer() {
+async fn what_if_resolution_writes_nothing() {
     let rig = store_17().await;
     let ask = async |with: Value| {
         let answer =
@@ -94,11 +94,11 @@ async fn why_not_names_the_term_that_failed() {
 }
 
 #[tokio::test]
-async fn an_override_of_what_is_enforced_is_refused() {
+async fn override_of_enforced_path_is_rejected() {
     let rig = store_17().await;
     let patch = json!({"spec": {"enforced": ["pos.replicas"]}});
     let path = format!("{PROFILES}/store-base");
-    rig.say(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
+    rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
     let refused = rig.post("/apis/driftless.dev/v1/namespaces/acme/overrides", &replicas(4)).await;
     assert_eq!((refused.status.as_u16(), refused.reason()), (422, "Invalid".into()));
     let cause = &refused.json()["details"]["causes"][0];
@@ -117,13 +117,13 @@ async fn an_override_of_what_is_enforced_is_refused() {
 }
 
 #[tokio::test]
-async fn a_pinned_value_names_who_wrote_it_and_not_who_writes_what_does_not_apply() {
+async fn why_attributes_pinned_value_to_pinned_revision_author() {
     let rig = store_17().await;
     let path = format!("{PROFILES}/store-base");
     let edit = async |reason: &str, spec: Value| {
         let patch = json!({"spec": spec});
         let path = format!("{path}?reason={reason}");
-        rig.say(Method::PATCH, &path, "application/merge-patch+json", &patch).await
+        rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await
     };
     edit("tills", json!({"values": {"pos": {"replicas": 3}}})).await;
     let revision = rig.get(&path).await.json()["status"]["revision"].clone();
@@ -138,10 +138,10 @@ async fn a_pinned_value_names_who_wrote_it_and_not_who_writes_what_does_not_appl
 }
 
 #[tokio::test]
-async fn a_local_override_out_of_its_bounds_is_refused_with_the_bound_and_who_set_it() {
-    let rig = Rig::of(Bench::edge("acme", "store-17"));
-    holds(&rig, Kind::Profile, "store-base", store_base()).await;
-    holds(&rig, Kind::Site, "store-17", site("store-17", "nl")).await;
+async fn out_of_bounds_local_override_error_names_bound_and_author() {
+    let rig = ApiHarness::of(TestBackend::edge("acme", "store-17"));
+    put_directly(&rig, Kind::Profile, "store-base", store_base()).await;
+    put_directly(&rig, Kind::Site, "store-17", site("store-17", "nl")).await;
     let overrides = "/apis/driftless.dev/v1/namespaces/acme/overrides";
     let local = |values: Value, end: Value| {
         let mut spec = json!({"values": values, "reason": "queue"});
@@ -161,7 +161,7 @@ async fn a_local_override_out_of_its_bounds_is_refused_with_the_bound_and_who_se
 
     let mut allowing = site("store-17", "nl");
     allowing["spec"]["localOverride"] = json!({"allow": true, "maxTTL": "72h", "paths": ["pos.replicas"]});
-    holds(&rig, Kind::Site, "store-17", allowing).await;
+    put_directly(&rig, Kind::Site, "store-17", allowing).await;
     let (field, why) = refusal(local(json!({"pos": {"replicas": 9}}), forever)).await;
     assert_eq!(field, "spec.permanent");
     assert!(why.contains("72h at most (spec.localOverride.maxTTL, set by "), "{why}");
@@ -177,7 +177,7 @@ async fn a_local_override_out_of_its_bounds_is_refused_with_the_bound_and_who_se
 }
 
 #[tokio::test]
-async fn a_site_shows_what_it_should_run_and_whether_it_does() {
+async fn site_status_shows_desired_configuration_and_applied() {
     let rig = store_17().await;
     let path = "/apis/driftless.dev/v1/namespaces/acme/sites/store-17";
     let condition = |site: &Value, kind: &str| {
@@ -207,7 +207,7 @@ async fn a_site_shows_what_it_should_run_and_whether_it_does() {
 }
 
 #[tokio::test]
-async fn a_site_says_itself_why_it_does_not_run_what_it_should() {
+async fn site_status_shows_reported_reason_for_not_applied() {
     let rig = store_17().await;
     let path = "/apis/driftless.dev/v1/namespaces/acme/sites/store-17";
     let shown = async |kind: &str| {
@@ -229,7 +229,7 @@ async fn a_site_says_itself_why_it_does_not_run_what_it_should() {
 }
 
 #[tokio::test]
-async fn a_site_runs_what_it_should_when_each_of_its_nodes_does() {
+async fn site_is_applied_only_when_all_nodes_are() {
     let rig = store_17().await;
     let path = "/apis/driftless.dev/v1/namespaces/acme/sites/store-17";
     let hash = rig.get(path).await.json()["status"]["desired"]["configHash"].clone();
@@ -260,14 +260,14 @@ async fn a_site_runs_what_it_should_when_each_of_its_nodes_does() {
 }
 
 #[tokio::test]
-async fn counting_sites_costs_what_changed() {
-    let rig = Rig::hub();
+async fn site_counting_is_incremental() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     for name in ["store-16", "store-17", "store-18"] {
         rig.create("sites", &site(name, "nl")).await;
     }
     let first = every_site(&rig.api, "acme").await.unwrap();
-    let same = |a: &EverySite, b: &EverySite| -> Vec<bool> {
+    let same = |a: &ResolvedSiteMap, b: &ResolvedSiteMap| -> Vec<bool> {
         b.iter().map(|(site, resolved)| Arc::ptr_eq(resolved, &a[site])).collect()
     };
     assert_eq!(same(&first, &every_site(&rig.api, "acme").await.unwrap()), [true; 3]);
@@ -290,10 +290,10 @@ async fn counting_sites_costs_what_changed() {
     assert_eq!(same(&third, &every_site(&rig.api, "acme").await.unwrap()), [true; 3]);
     let path = format!("{PROFILES}/towers");
     let moved = json!({"spec": {"selector": {"matchLabels": {"class": null, "country": "be"}}}});
-    rig.say(Method::PATCH, &path, "application/merge-patch+json", &moved).await;
+    rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &moved).await;
     assert_eq!(same(&third, &every_site(&rig.api, "acme").await.unwrap()), [true; 3]);
     let gone = Request::delete("/apis/driftless.dev/v1/namespaces/acme/sites/store-16");
-    assert_eq!(rig.ask(gone.body(Body::empty()).unwrap()).await.status, StatusCode::OK);
+    assert_eq!(rig.fetch(gone.body(Body::empty()).unwrap()).await.status, StatusCode::OK);
     let rest = every_site(&rig.api, "acme").await.unwrap();
     assert_eq!(same(&third, &rest), [true; 2]);
     let profile = rig.get(&format!("{PROFILES}/store-base")).await.json();
@@ -301,8 +301,8 @@ async fn counting_sites_costs_what_changed() {
 }
 
 #[tokio::test]
-async fn a_profile_says_what_became_of_the_sites_that_it_applies_to() {
-    let rig = Rig::hub();
+async fn profile_status_counts_sites_by_state() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     for name in ["store-1", "store-2", "store-3", "store-4"] {
         rig.create("sites", &site(name, "nl")).await;
@@ -353,7 +353,8 @@ async fn a_profile_says_what_became_of_the_sites_that_it_applies_to() {
     });
     rig.create("overrides", &exception).await;
     let enforce = json!({"spec": {"enforced": ["pos.version"]}});
-    rig.say(Method::PATCH, &format!("{PROFILES}/store-base"), "application/merge-patch+json", &enforce).await;
+    rig.send_json(Method::PATCH, &format!("{PROFILES}/store-base"), "application/merge-patch+json", &enforce)
+        .await;
     let base = status("store-base").await;
     assert_eq!(counts(&base)[2..4], [4, 1]);
     assert_eq!(
@@ -390,10 +391,10 @@ async fn a_profile_says_what_became_of_the_sites_that_it_applies_to() {
 }
 
 #[tokio::test]
-async fn a_resource_without_effect_is_taken_with_a_warning() {
+async fn ineffective_resource_is_accepted_with_warning() {
     let rig = store_17().await;
     let warnings = async |method: Method, path: &str, body: &Value| {
-        let answer = rig.say(method, path, "application/json", body).await;
+        let answer = rig.send_json(method, path, "application/json", body).await;
         assert!(answer.status.is_success(), "{}", answer.text);
         let all = answer.headers.get_all(header::WARNING).iter();
         all.map(|said| said.to_str().unwrap().to_owned()).collect::<Vec<_>>()

@@ -3,34 +3,34 @@
 mod batches;
 mod large_writes;
 
-use super::{Answer, *};
+use super::{TestResponse, *};
 
 const BASE: &str = "/apis/driftless.dev/v1/namespaces/acme/profiles/store-base";
 
-async fn patch(rig: &Rig, reason: &str, patch: Value) -> String {
+async fn patch(rig: &ApiHarness, reason: &str, patch: Value) -> String {
     rig.bench.pass(1_000);
     let path = format!("{BASE}?reason={reason}");
-    let answer = rig.say(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
+    let answer = rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
     assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
     last_event(rig).await
 }
 
-async fn last_event(rig: &Rig) -> String {
+async fn last_event(rig: &ApiHarness) -> String {
     let history = rig.get("/v1/history/profiles/acme/store-base").await.json();
     history["entries"].as_array().unwrap().last().unwrap()["event"].as_str().unwrap().to_owned()
 }
 
-async fn revert(rig: &Rig, event: &str, query: &str) -> Answer {
+async fn revert(rig: &ApiHarness, event: &str, query: &str) -> TestResponse {
     rig.post(&format!("/v1/revert/{event}?{query}"), &Value::Null).await
 }
 
-async fn values(rig: &Rig) -> Value {
+async fn values(rig: &ApiHarness) -> Value {
     rig.get(BASE).await.json()["spec"]["values"].clone()
 }
 
 #[tokio::test]
-async fn a_revert_is_an_event_that_takes_another_back() {
-    let rig = Rig::hub();
+async fn revert_writes_compensating_event() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     let before = values(&rig).await;
     let change = json!({"spec": {"values": {"pos": {"replicas": 3, "version": null}, "new": {"deep": [1]}}}});
@@ -55,8 +55,8 @@ async fn a_revert_is_an_event_that_takes_another_back() {
 }
 
 #[tokio::test]
-async fn a_revert_leaves_later_writes_unless_forced() {
-    let rig = Rig::hub();
+async fn revert_keeps_later_writes_unless_forced() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     let event = patch(&rig, "one", json!({"spec": {"values": {"pos": {"replicas": 3}, "x": 1}}})).await;
     let later = patch(&rig, "two", json!({"spec": {"values": {"pos": {"replicas": 4}}}})).await;
@@ -73,8 +73,8 @@ async fn a_revert_leaves_later_writes_unless_forced() {
 }
 
 #[tokio::test]
-async fn a_creation_is_taken_back_by_deletion_and_a_deletion_by_creation() {
-    let rig = Rig::hub();
+async fn revert_deletes_created_and_recreates_deleted_resource() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     let created = last_event(&rig).await;
     patch(&rig, "more", json!({"spec": {"values": {"x": 1}}})).await;
@@ -97,7 +97,7 @@ async fn a_creation_is_taken_back_by_deletion_and_a_deletion_by_creation() {
 
 #[tokio::test]
 async fn a_revert_is_checked_like_any_other_write() {
-    let mut rig = Rig::hub();
+    let mut rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     let event = patch(&rig, "one", json!({"spec": {"values": {"x": 1}}})).await;
     assert_eq!(revert(&rig, "ffffffffffff", "").await.reason(), "NotFound");

@@ -3,8 +3,8 @@
 use super::*;
 
 #[tokio::test]
-async fn an_unknown_event_is_absent_and_a_bad_id_is_refused() {
-    let rig = Rig::hub();
+async fn trace_rejects_unknown_event_and_malformed_id() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     for (path, status) in [
         ("/v1/trace/profiles/acme/store-base", StatusCode::OK),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use driftless_core::testing::random::{Random, seeds};
 
-use super::{Answer, *};
+use super::{TestResponse, *};
 use crate::testing::second_hub;
 
 const BASE: &str = "/apis/driftless.dev/v1/namespaces/acme/profiles/store-base";
@@ -18,12 +18,12 @@ type Leaves = BTreeMap<String, Value>;
 
 /// One user changes the profile, deletes it, and reverts arbitrary earlier changes.
 #[tokio::test]
-async fn a_revert_takes_back_what_still_stands_of_a_change_and_nothing_else() {
+async fn revert_undoes_only_values_still_in_effect() {
     for seed in seeds(60) {
         let mut random = Random::new(seed);
         let mut next = 0;
-        let rig = Rig::hub();
-        let mut steps: Vec<Step> = vec![];
+        let rig = ApiHarness::hub();
+        let mut steps: Vec<HistoryStep> = vec![];
         for step in 0..STEPS {
             let before = leaves_of(&rig).await;
             let expected = match (random.below(10), &before) {
@@ -67,7 +67,7 @@ async fn a_revert_takes_back_what_still_stands_of_a_change_and_nothing_else() {
             let event = last_event(&rig).await;
             if steps.last().is_none_or(|last| last.event != event) {
                 let is_bare = !rig.get(BASE).await.text.contains("{}");
-                steps.push(Step { event, before, after, is_bare });
+                steps.push(HistoryStep { event, before, after, is_bare });
             }
         }
     }
@@ -75,7 +75,7 @@ async fn a_revert_takes_back_what_still_stands_of_a_change_and_nothing_else() {
 
 /// Two hubs change the profile concurrently. Then one of the changes is reverted.
 #[tokio::test]
-async fn a_revert_loses_nothing_that_the_other_hub_wrote() {
+async fn revert_preserves_concurrent_writes_of_other_hub() {
     for seed in seeds(60) {
         let mut random = Random::new(seed);
         let mut next = 0;
@@ -84,7 +84,7 @@ async fn a_revert_loses_nothing_that_the_other_hub_wrote() {
         let mut profile = store_base();
         profile["spec"]["values"] = tree(&mut random, 2, false, &mut next);
         first.create("profiles", &profile).await;
-        second.bench.hear(&first.bench);
+        second.bench.merge_from(&first.bench);
         let mut events = vec![];
         for hub in &hubs {
             for _ in 0..=random.below(2) {
@@ -97,7 +97,7 @@ async fn a_revert_loses_nothing_that_the_other_hub_wrote() {
                 events.push(last_event(hub).await);
             }
         }
-        first.bench.hear(&second.bench);
+        first.bench.merge_from(&second.bench);
         let event = random.pick(&events).unwrap();
         let own = written_by(first, event).await;
         let listed = [shown_values(first).await, lost_values(first).await].concat();
@@ -111,7 +111,7 @@ async fn a_revert_loses_nothing_that_the_other_hub_wrote() {
 }
 
 #[tokio::test]
-async fn a_list_of_conflicts_goes_on_where_it_ended() {
+async fn conflicts_list_paginates_with_continue_token() {
     let [first, second] = two_hubs().await;
     let names = ["a", "b", "c"];
     for (hub, value) in [(&first, 1), (&second, 2)] {
@@ -122,7 +122,7 @@ async fn a_list_of_conflicts_goes_on_where_it_ended() {
             hub.create("profiles", &profile).await;
         }
     }
-    first.bench.hear(&second.bench);
+    first.bench.merge_from(&second.bench);
     let listed = async |query: &str| {
         let answer = first.get(&format!("/v1/conflicts{query}")).await;
         let items = answer.json()["items"].as_array().cloned().unwrap_or_default();
@@ -135,7 +135,7 @@ async fn a_list_of_conflicts_goes_on_where_it_ended() {
 }
 
 /// One change in a random history.
-struct Step {
+struct HistoryStep {
     event: String,
     before: Option<Leaves>,
     after: Option<Leaves>,
@@ -143,7 +143,7 @@ struct Step {
     is_bare: bool,
 }
 
-impl Step {
+impl HistoryStep {
     /// Returns the paths whose value the change set or removed.
     fn touched(&self) -> Vec<&String> {
         let at = |leaves: &Option<Leaves>, path: &String| {
@@ -155,7 +155,7 @@ impl Step {
 }
 
 /// Returns the expected values after a change is reverted; `None` if the revert is refused.
-fn without(steps: &[Step], undone: usize, shown: Option<&Leaves>) -> Option<Option<Leaves>> {
+fn without(steps: &[HistoryStep], undone: usize, shown: Option<&Leaves>) -> Option<Option<Leaves>> {
     let step = &steps[undone];
     let last_born = steps.iter().rposition(|step| step.before.is_none() && step.after.is_some()).unwrap_or(0);
     if step.after.is_none() {
@@ -189,42 +189,42 @@ fn without(steps: &[Step], undone: usize, shown: Option<&Leaves>) -> Option<Opti
 }
 
 /// Returns two hubs that know of each other.
-pub(super) async fn two_hubs() -> [Rig; 2] {
-    let hubs = [Rig::hub(), Rig::of(Bench::second_hub())];
+pub(super) async fn two_hubs() -> [ApiHarness; 2] {
+    let hubs = [ApiHarness::hub(), ApiHarness::of(TestBackend::second_hub())];
     let key = Author(second_hub().verifying_key().to_bytes());
     enrol(&hubs[0], json!({"spec": {"key": key.to_string(), "region": "eu"}})).await;
-    hubs[1].bench.hear(&hubs[0].bench);
+    hubs[1].bench.merge_from(&hubs[0].bench);
     hubs
 }
 
-async fn enrol(rig: &Rig, hub: Value) {
-    use driftless_core::replica::{ChangeRequest, Write};
+async fn enrol(rig: &ApiHarness, hub: Value) {
+    use driftless_core::replica::{ChangeRequest, DocumentWrite};
     let document = Document::new(Kind::Hub, "", "hub-us-1").unwrap();
     let change = ChangeRequest::Put(write::with_identity(&document, hub));
-    let write = Write::new(document, change, "hub-eu-1", NOON_MS);
+    let write = DocumentWrite::new(document, change, "hub-eu-1", NOON_MS);
     rig.bench.write(Box::new(move |held| drop(held.write(write).unwrap()))).await.unwrap();
 }
 
-async fn say(rig: &Rig, method: Method, path: &str, body: &Value) -> Answer {
+async fn say(rig: &ApiHarness, method: Method, path: &str, body: &Value) -> TestResponse {
     rig.bench.pass(1_000);
     let media_type =
         if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-    rig.say(method, path, media_type, body).await
+    rig.send_json(method, path, media_type, body).await
 }
 
-async fn last_event(rig: &Rig) -> String {
+async fn last_event(rig: &ApiHarness) -> String {
     let history = rig.get("/v1/history/profiles/acme/store-base").await.json();
     history["entries"].as_array().unwrap().last().unwrap()["event"].as_str().unwrap().to_owned()
 }
 
 /// Returns the numbers that an event wrote.
-async fn written_by(rig: &Rig, event: &str) -> Vec<u64> {
+async fn written_by(rig: &ApiHarness, event: &str) -> Vec<u64> {
     let history = rig.get("/v1/history/profiles/acme/store-base").await.json();
     let entries = history["entries"].as_array().unwrap();
     numbers(&entries.iter().find(|entry| entry["event"] == event).unwrap()["operations"])
 }
 
-async fn leaves_of(rig: &Rig) -> Option<Leaves> {
+async fn leaves_of(rig: &ApiHarness) -> Option<Leaves> {
     let answer = rig.get(BASE).await;
     answer.status.is_success().then(|| {
         let mut leaves = Leaves::new();
@@ -233,12 +233,12 @@ async fn leaves_of(rig: &Rig) -> Option<Leaves> {
     })
 }
 
-async fn shown_values(rig: &Rig) -> Vec<u64> {
+async fn shown_values(rig: &ApiHarness) -> Vec<u64> {
     leaves_of(rig).await.unwrap_or_default().values().flat_map(numbers).collect()
 }
 
 /// Returns the losing values that `conflicts` lists.
-async fn lost_values(rig: &Rig) -> Vec<u64> {
+async fn lost_values(rig: &ApiHarness) -> Vec<u64> {
     let conflicts = rig.get("/v1/conflicts?namespace=acme").await.json();
     let all = conflicts["items"]
         .as_array()

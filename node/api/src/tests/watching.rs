@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
 use driftless_core::testing::random::{Random, seeds};
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
@@ -19,11 +19,11 @@ struct Watching {
 }
 
 impl Watching {
-    async fn on(rig: &Rig, query: &str) -> Self {
+    async fn on(rig: &ApiHarness, query: &str) -> Self {
         Self::of(rig, SITES, query).await
     }
 
-    async fn of(rig: &Rig, path: &str, query: &str) -> Self {
+    async fn of(rig: &ApiHarness, path: &str, query: &str) -> Self {
         let response =
             rig.send(Request::get(format!("{path}?watch=true&{query}")).body(Body::empty()).unwrap()).await;
         assert_eq!(response.status(), StatusCode::OK);
@@ -55,16 +55,16 @@ fn event(kind: &str, name: &str) -> (String, String) {
     (kind.to_owned(), name.to_owned())
 }
 
-async fn relabel(rig: &Rig, name: &str, tier: &str) {
+async fn relabel(rig: &ApiHarness, name: &str, tier: &str) {
     let patch = json!({"metadata": {"labels": {"tier": tier}}});
     let path = format!("{SITES}/{name}");
-    let answer = rig.say(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
+    let answer = rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
     assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
 }
 
 #[tokio::test]
-async fn a_watch_from_the_start_shows_what_is_there_and_what_happens() {
-    let rig = Rig::hub();
+async fn watch_without_version_sends_initial_objects_then_changes() {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;
     let mut watching = Watching::on(&rig, "resourceVersion=0").await;
     assert_eq!(watching.kind_and_name().await, event("ADDED", "store-1"));
@@ -72,19 +72,19 @@ async fn a_watch_from_the_start_shows_what_is_there_and_what_happens() {
     assert_eq!(watching.kind_and_name().await, event("ADDED", "store-2"));
     relabel(&rig, "store-1", "gold").await;
     assert_eq!(watching.kind_and_name().await, event("MODIFIED", "store-1"));
-    rig.say(Method::DELETE, &format!("{SITES}/store-2"), "application/json", &json!({})).await;
+    rig.send_json(Method::DELETE, &format!("{SITES}/store-2"), "application/json", &json!({})).await;
     assert_eq!(watching.kind_and_name().await, event("DELETED", "store-2"));
 }
 
 #[tokio::test]
-async fn a_watch_from_a_list_misses_nothing_in_between() {
-    let rig = Rig::hub();
+async fn watch_from_list_version_misses_no_change() {
+    let rig = ApiHarness::hub();
     for name in ["store-1", "store-2", "store-3"] {
         rig.create("sites", &site(name, "nl")).await;
     }
     let version = rig.get(SITES).await.json()["metadata"]["resourceVersion"].as_str().unwrap().to_owned();
     relabel(&rig, "store-1", "gold").await;
-    rig.say(Method::DELETE, &format!("{SITES}/store-2"), "application/json", &json!({})).await;
+    rig.send_json(Method::DELETE, &format!("{SITES}/store-2"), "application/json", &json!({})).await;
     rig.create("sites", &site("store-4", "nl")).await;
     let mut watching = Watching::on(&rig, &format!("resourceVersion={version}")).await;
     let mut events = vec![];
@@ -99,8 +99,8 @@ async fn a_watch_from_a_list_misses_nothing_in_between() {
 }
 
 #[tokio::test]
-async fn leaving_a_selection_looks_like_deletion() {
-    let rig = Rig::hub();
+async fn object_leaving_selector_is_sent_as_deleted() {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;
     let mut watching = Watching::on(&rig, "resourceVersion=0&labelSelector=tier%3Dgold").await;
     relabel(&rig, "store-1", "gold").await;
@@ -116,7 +116,7 @@ async fn leaving_a_selection_looks_like_deletion() {
 
 #[tokio::test]
 async fn initial_events_end_with_a_bookmark() {
-    let rig = Rig::hub();
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;
     let query = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let mut watching = Watching::on(&rig, query).await;
@@ -132,8 +132,8 @@ async fn initial_events_end_with_a_bookmark() {
 }
 
 #[tokio::test]
-async fn parameters_that_do_not_go_together_are_refused_as_in_kubernetes() {
-    let rig = Rig::hub();
+async fn incompatible_list_options_are_rejected() {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;
     rig.create("sites", &site("store-2", "nl")).await;
     let page = rig.get(&format!("{SITES}?limit=1")).await.json()["metadata"].clone();
@@ -159,8 +159,8 @@ async fn parameters_that_do_not_go_together_are_refused_as_in_kubernetes() {
 }
 
 #[tokio::test]
-async fn a_watch_from_a_dropped_version_ends_with_an_error_event() {
-    let rig = Rig::hub();
+async fn watch_from_expired_version_sends_error_event() {
+    let rig = ApiHarness::hub();
     let mut watching = Watching::on(&rig, "resourceVersion=7").await;
     let error = watching.next().await.unwrap();
     assert_eq!((&error["type"], &error["object"]["kind"]), (&json!("ERROR"), &json!("Status")));
@@ -170,8 +170,8 @@ async fn a_watch_from_a_dropped_version_ends_with_an_error_event() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_when_its_time_is_over() {
-    let rig = Rig::hub();
+async fn watch_ends_at_timeout() {
+    let rig = ApiHarness::hub();
     let mut for_a_second = Watching::on(&rig, "timeoutSeconds=1").await;
     let mut without_limit = Watching::on(&rig, "timeoutSeconds=0").await;
     assert_eq!(for_a_second.next().await, None);
@@ -180,7 +180,7 @@ async fn a_watch_ends_when_its_time_is_over() {
 
 #[tokio::test]
 async fn tables_are_watched_row_by_row() {
-    let rig = Rig::hub();
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;
     let request = Request::get(format!("{SITES}?watch=true"))
         .header(header::ACCEPT, "application/json;as=Table;v=v1;g=meta.k8s.io");
@@ -192,8 +192,8 @@ async fn tables_are_watched_row_by_row() {
 }
 
 #[tokio::test]
-async fn a_sites_report_shows_in_the_site() {
-    let rig = Rig::hub();
+async fn site_report_triggers_site_watch_event() {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;
     let mut watching = Watching::on(&rig, "resourceVersion=0").await;
     assert_eq!(watching.kind_and_name().await, event("ADDED", "store-1"));
@@ -204,8 +204,8 @@ async fn a_sites_report_shows_in_the_site() {
 }
 
 #[tokio::test]
-async fn a_profile_that_changes_shows_in_the_sites_that_it_matches() {
-    let rig = Rig::hub();
+async fn profile_change_triggers_events_for_matching_sites() {
+    let rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;
     rig.create("sites", &json!({"metadata": {"name": "tower-1"}, "spec": {"region": "eu"}})).await;
     let mut watching = Watching::on(&rig, "resourceVersion=0").await;
@@ -221,15 +221,15 @@ async fn a_profile_that_changes_shows_in_the_sites_that_it_matches() {
 }
 
 /// Writes a profile directly to the replica, as replication would, without updating any feed.
-async fn arrives(rig: &Rig, name: &str, value: u64) {
+async fn arrives(rig: &ApiHarness, name: &str, value: u64) {
     let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"a": value}});
-    holds(rig, Kind::Profile, name, json!({"spec": spec})).await;
+    put_directly(rig, Kind::Profile, name, json!({"spec": spec})).await;
 }
 
 #[tokio::test]
-async fn reads_of_single_objects_show_the_present_and_a_watch_misses_nothing_beside_them() {
+async fn single_object_reads_are_current_and_watch_misses_nothing() {
     for seed in seeds(20) {
-        let (mut random, rig) = (Random::new(seed), Rig::hub());
+        let (mut random, rig) = (Random::new(seed), ApiHarness::hub());
         let mut written = BTreeMap::new();
         let (mut listed, mut version) = (BTreeMap::new(), None);
         let entry = |object: &Value| {
@@ -244,7 +244,7 @@ async fn reads_of_single_objects_show_the_present_and_a_watch_misses_nothing_bes
                 }
                 2 if written.remove(&name).is_some() => {
                     let document = Document::new(Kind::Profile, "acme", &name).unwrap();
-                    let deletion = Write::new(document, ChangeRequest::Delete, "mia", NOON_MS);
+                    let deletion = DocumentWrite::new(document, ChangeRequest::Delete, "mia", NOON_MS);
                     rig.api.write(move |held| held.write(deletion).unwrap()).await.unwrap();
                 }
                 _ => {
@@ -276,14 +276,14 @@ async fn reads_of_single_objects_show_the_present_and_a_watch_misses_nothing_bes
 }
 
 #[test]
-fn a_read_at_an_edge_renders_none_of_the_other_apps_that_changed() {
+fn edge_read_does_not_render_other_changed_apps() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let allocations = |changes: u64| {
-        let rig = Rig::of(Bench::edge("acme", "store-17"));
+        let rig = ApiHarness::of(TestBackend::edge("acme", "store-17"));
         let path = "/apis/driftless.dev/v1/namespaces/acme/apps/app-0";
         runtime.block_on(async {
             for number in 0..changes {
-                holds(&rig, Kind::App, &format!("app-{number}"), json!({"spec": {}})).await;
+                put_directly(&rig, Kind::App, &format!("app-{number}"), json!({"spec": {}})).await;
             }
         });
         let read = || assert_eq!(runtime.block_on(rig.get(path)).status, StatusCode::OK);

@@ -1,37 +1,37 @@
 //! Tests of writes as Kubernetes clients make them: finalizers, server-side apply and options.
 
-use super::{Answer, *};
+use super::{TestResponse, *};
 
 const BASE: &str = "/apis/driftless.dev/v1/namespaces/acme/profiles/store-base";
 const MERGE: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 
-async fn patch(rig: &Rig, patch: Value) -> Answer {
-    rig.say(Method::PATCH, BASE, MERGE, &patch).await
+async fn patch(rig: &ApiHarness, patch: Value) -> TestResponse {
+    rig.send_json(Method::PATCH, BASE, MERGE, &patch).await
 }
 
-async fn apply(rig: &Rig, query: &str, values: Value) -> Answer {
+async fn apply(rig: &ApiHarness, query: &str, values: Value) -> TestResponse {
     let mut profile = store_base();
     profile["spec"]["values"] = values;
-    rig.say(Method::PATCH, &format!("{BASE}?{query}"), APPLY, &profile).await
+    rig.send_json(Method::PATCH, &format!("{BASE}?{query}"), APPLY, &profile).await
 }
 
-async fn delete(rig: &Rig, path: &str) -> Answer {
-    rig.say(Method::DELETE, path, "application/json", &json!({})).await
+async fn delete(rig: &ApiHarness, path: &str) -> TestResponse {
+    rig.send_json(Method::DELETE, path, "application/json", &json!({})).await
 }
 
-fn held_profile() -> Value {
+fn profile_with_finalizers() -> Value {
     let mut profile = store_base();
     profile["metadata"]["finalizers"] = json!(["example.com/one", "example.com/two"]);
     profile
 }
 
 #[tokio::test]
-async fn finalizers_hold_a_deleted_resource_until_the_last_one_goes() {
-    let rig = Rig::hub();
-    let created = rig.create("profiles", &held_profile()).await;
-    assert_eq!(created["metadata"]["finalizers"], held_profile()["metadata"]["finalizers"]);
+async fn finalizers_block_deletion_until_all_are_removed() {
+    let rig = ApiHarness::hub();
+    let created = rig.create("profiles", &profile_with_finalizers()).await;
+    assert_eq!(created["metadata"]["finalizers"], profile_with_finalizers()["metadata"]["finalizers"]);
 
     let marked = delete(&rig, BASE).await.json();
     assert_eq!((&marked["kind"], &marked["metadata"]["generation"]), (&json!("Profile"), &json!(2)));
@@ -47,15 +47,15 @@ async fn finalizers_hold_a_deleted_resource_until_the_last_one_goes() {
     let one = patch(&rig, json!({"metadata": {"finalizers": ["example.com/two"]}})).await.json();
     assert!(one["metadata"]["deletionTimestamp"].is_string());
     let last = json!([{"op": "remove", "path": "/metadata/finalizers/0"}]);
-    let gone = rig.say(Method::PATCH, BASE, JSON_PATCH, &last).await.json();
+    let gone = rig.send_json(Method::PATCH, BASE, JSON_PATCH, &last).await.json();
     assert_eq!((&gone["kind"], &gone["metadata"]["finalizers"]), (&json!("Profile"), &Value::Null));
     assert_eq!(rig.get(BASE).await.status, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
-async fn clients_neither_see_nor_write_the_annotations_of_nodes() {
-    let rig = Rig::hub();
-    rig.create("profiles", &held_profile()).await;
+async fn reserved_annotations_are_hidden_and_rejected() {
+    let rig = ApiHarness::hub();
+    rig.create("profiles", &profile_with_finalizers()).await;
     let history = rig.get("/v1/history/Profile/acme/store-base").await.text;
     let blame = rig.get("/v1/blame/Profile/acme/store-base").await.text;
     for text in [rig.get(BASE).await.text, history, blame, rig.get(PROFILES).await.text] {
@@ -69,7 +69,7 @@ async fn clients_neither_see_nor_write_the_annotations_of_nodes() {
 
 #[tokio::test]
 async fn an_applied_field_belongs_to_its_manager() {
-    let rig = Rig::hub();
+    let rig = ApiHarness::hub();
     let created = apply(&rig, "fieldManager=one", json!({"port": 1, "list": [1]})).await;
     assert_eq!(created.status, StatusCode::CREATED, "{}", created.text);
     assert_eq!(apply(&rig, "", json!({})).await.json()["details"]["kind"], "PatchOptions");
@@ -109,8 +109,8 @@ async fn an_applied_field_belongs_to_its_manager() {
 }
 
 #[tokio::test]
-async fn managers_of_fields_cost_a_small_change_little() {
-    let rig = Rig::hub();
+async fn field_managers_add_little_to_small_change() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     let operations = async || {
         let document = Document::new(Kind::Profile, "acme", "store-base").unwrap();
@@ -119,7 +119,7 @@ async fn managers_of_fields_cost_a_small_change_little() {
     };
     let raise = async |priority: u8| {
         let patch = json!({"spec": {"priority": priority}});
-        let answer = rig.say(Method::PATCH, &format!("{BASE}?fieldManager=two"), MERGE, &patch).await;
+        let answer = rig.send_json(Method::PATCH, &format!("{BASE}?fieldManager=two"), MERGE, &patch).await;
         assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
     };
     raise(1).await;
@@ -130,12 +130,12 @@ async fn managers_of_fields_cost_a_small_change_little() {
 }
 
 #[tokio::test]
-async fn a_json_patch_means_the_version_that_it_names() {
-    let rig = Rig::hub();
+async fn json_patch_honours_resource_version() {
+    let rig = ApiHarness::hub();
     let old = rig.create("profiles", &store_base()).await["metadata"]["resourceVersion"].clone();
     let say = async |first: Value| {
         let raise = json!({"op": "replace", "path": "/spec/priority", "value": 7});
-        rig.say(Method::PATCH, BASE, JSON_PATCH, &json!([first, raise])).await
+        rig.send_json(Method::PATCH, BASE, JSON_PATCH, &json!([first, raise])).await
     };
     let test = |version: &Value| json!({"op": "test", "path": "/metadata/resourceVersion", "value": version});
     assert_eq!(say(test(&old)).await.status, StatusCode::OK);
@@ -147,8 +147,8 @@ async fn a_json_patch_means_the_version_that_it_names() {
 }
 
 #[tokio::test]
-async fn the_server_chooses_the_end_of_a_name() {
-    let rig = Rig::hub();
+async fn generate_name_appends_random_suffix() {
+    let rig = ApiHarness::hub();
     let mut profile = store_base();
     profile["metadata"] = json!({"generateName": "web-"});
     let one = rig.create("profiles", &profile).await;
@@ -161,7 +161,7 @@ async fn the_server_chooses_the_end_of_a_name() {
 
 #[tokio::test]
 async fn a_collection_is_deleted_by_selector() {
-    let rig = Rig::hub();
+    let rig = ApiHarness::hub();
     for (name, country) in [("store-1", "nl"), ("store-2", "be"), ("store-3", "nl")] {
         rig.create("sites", &site(name, country)).await;
     }
@@ -176,12 +176,12 @@ async fn a_collection_is_deleted_by_selector() {
 }
 
 #[tokio::test]
-async fn unknown_fields_and_repeated_keys_are_treated_as_the_client_asks() {
-    let rig = Rig::hub();
+async fn field_validation_controls_unknown_and_duplicate_fields() {
+    let rig = ApiHarness::hub();
     let text = r#"{"metadata": {"name": "x"}, "spec": {"priority": 1, "priority": 2, "prio": 3, "selector": {"matchAll": true}}}"#;
     let say = async |validation: &str| {
         let path = format!("{PROFILES}?dryRun=All&fieldValidation={validation}");
-        rig.ask(Request::post(path).body(Body::from(text)).unwrap()).await
+        rig.fetch(Request::post(path).body(Body::from(text)).unwrap()).await
     };
     let strict = say("Strict").await;
     assert_eq!(strict.status, StatusCode::BAD_REQUEST);
@@ -200,11 +200,11 @@ async fn unknown_fields_and_repeated_keys_are_treated_as_the_client_asks() {
 
 #[tokio::test]
 async fn all_writes_take_yaml() {
-    let rig = Rig::hub();
+    let rig = ApiHarness::hub();
     let text = "metadata: {name: store-base}\nspec:\n  priority: 1\n  selector: {matchAll: true}\n";
     let say = async |method: Method, path: &str, media_type: &str, text: &str| {
         let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, media_type);
-        rig.ask(request.body(Body::from(text.to_owned())).unwrap()).await
+        rig.fetch(request.body(Body::from(text.to_owned())).unwrap()).await
     };
     assert_eq!(say(Method::POST, PROFILES, "application/yaml", text).await.status, StatusCode::CREATED);
     let more = text.replace("priority: 1", "priority: 5");
@@ -218,8 +218,8 @@ async fn all_writes_take_yaml() {
 }
 
 #[tokio::test]
-async fn objects_reach_no_site_of_the_first_release() {
-    let rig = Rig::hub();
+async fn objects_are_rejected_for_sites_on_first_release() {
+    let rig = ApiHarness::hub();
     for (name, country, condition) in
         [("old-1", "nl", "Applied"), ("old-2", "nl", "Applied"), ("new", "de", "Healthy")]
     {
@@ -228,7 +228,7 @@ async fn objects_reach_no_site_of_the_first_release() {
     }
     rig.create("profiles", &store_base()).await;
     let objects = json!({"Namespace/pos": {"apiVersion": "v1"}});
-    let message = |answer: Answer| answer.json()["message"].as_str().unwrap_or_default().to_owned();
+    let message = |answer: TestResponse| answer.json()["message"].as_str().unwrap_or_default().to_owned();
     let refused = message(patch(&rig, json!({"spec": {"objects": objects}})).await);
     assert!(
         refused
@@ -238,8 +238,9 @@ async fn objects_reach_no_site_of_the_first_release() {
     let in_germany = json!({"objects": objects, "selector": {"matchLabels": {"country": "de"}}});
     assert_eq!(patch(&rig, json!({"spec": in_germany})).await.json()["spec"]["objects"], objects);
     let moved = json!({"metadata": {"labels": {"country": "de"}}});
-    let refused =
-        message(rig.say(Method::PATCH, &PROFILES.replace("profiles", "sites/old-1"), MERGE, &moved).await);
+    let refused = message(
+        rig.send_json(Method::PATCH, &PROFILES.replace("profiles", "sites/old-1"), MERGE, &moved).await,
+    );
     assert!(refused.contains("\"store-base\" would bring spec.objects"), "{refused}");
     let exception = json!({"metadata": {"name": "old-2.more"}, "spec": {"objects": objects, "reason": "r", "permanent": true}});
     assert!(
@@ -249,8 +250,8 @@ async fn objects_reach_no_site_of_the_first_release() {
 }
 
 #[tokio::test]
-async fn a_client_turns_a_warning_off_by_its_code() {
-    let rig = Rig::hub();
+async fn ignore_warning_suppresses_warning_by_code() {
+    let rig = ApiHarness::hub();
     rig.create("sites", &json!({"metadata": {"name": "depot"}})).await;
     for (query, warnings) in [("", 1), ("&ignoreWarning=NothingMatched", 0)] {
         let answer = rig.post(&format!("{PROFILES}?dryRun=All{query}"), &store_base()).await;

@@ -17,7 +17,7 @@ use driftless_identity::caller::Right;
 use serde_json::{Value, json};
 
 use crate::http::request::bearer;
-use crate::http::server::{Holder, Stop};
+use crate::http::server::{CredentialHolder, RequestStop};
 use crate::{Api, Caller};
 
 /// Prefix of every session token.
@@ -30,13 +30,13 @@ const SESSIONS_PER_CALLER_MAX: usize = 64;
 
 /// A node's web UI sessions, keyed by the hash of their token.
 #[derive(Default)]
-pub(crate) struct Sessions(Mutex<BTreeMap<[u8; 32], Arc<Session>>>);
+pub(crate) struct WebSessions(Mutex<BTreeMap<[u8; 32], Arc<WebSession>>>);
 
 #[derive(Clone)]
-struct Session {
+struct WebSession {
     /// The [`Caller::quota_key`] of the session's user.
     quota_key: String,
-    credential: Holder,
+    credential: CredentialHolder,
     expires_ms: u64,
 }
 
@@ -45,7 +45,7 @@ struct Session {
 pub(crate) async fn begin(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     headers: HeaderMap,
 ) -> Result<Json<Value>, StatusError> {
     let namespaces = namespaces(&api, &caller).await?;
@@ -54,13 +54,13 @@ pub(crate) async fn begin(
     let token = format!("{PREFIX}{}", blake3::Hash::from(secret).to_hex());
     let mut all = sessions(&api);
     let session = match bearer(&headers).filter(|shown| shown.starts_with(PREFIX)) {
-        Some(shown) => Session::clone(&*all.remove(&key(shown)).ok_or_else(StatusError::session_ended)?),
+        Some(shown) => WebSession::clone(&*all.remove(&key(shown)).ok_or_else(StatusError::session_ended)?),
         None => {
             let known = caller.clone();
             // A program that embeds the node calls without a server, and supplies the caller itself.
             let credential =
                 stop.and_then(|stop| stop.holder()).unwrap_or_else(|| Arc::new(move || Some(known.clone())));
-            Session { quota_key: caller.quota_key(), credential, expires_ms: api.now_ms() + LIFETIME_MS }
+            WebSession { quota_key: caller.quota_key(), credential, expires_ms: api.now_ms() + LIFETIME_MS }
         }
     };
     all.retain(|_, other| api.now_ms() < other.expires_ms);
@@ -92,12 +92,12 @@ pub(crate) async fn end(State(api): State<Api>, headers: HeaderMap) -> Json<Valu
 }
 
 /// Returns the credential holder of a session token, or `None` if the session is unknown or has ended.
-pub(crate) fn holder(api: &Api, token: &str) -> Option<Holder> {
-    let session: Weak<Session> = Arc::downgrade(sessions(api).get(&key(token))?);
+pub(crate) fn holder(api: &Api, token: &str) -> Option<CredentialHolder> {
+    let session: Weak<WebSession> = Arc::downgrade(sessions(api).get(&key(token))?);
     let api = api.clone();
     let holder =
         move || (session.upgrade().filter(|session| api.now_ms() < session.expires_ms)?.credential)();
-    holder().map(|_| Arc::new(holder) as Holder)
+    holder().map(|_| Arc::new(holder) as CredentialHolder)
 }
 
 /// Returns the namespaces with sites or profiles that a caller may read, and those that its roles name.
@@ -114,7 +114,7 @@ async fn namespaces(api: &Api, caller: &Caller) -> Result<BTreeSet<String>, Stat
         .collect())
 }
 
-fn sessions(api: &Api) -> MutexGuard<'_, BTreeMap<[u8; 32], Arc<Session>>> {
+fn sessions(api: &Api) -> MutexGuard<'_, BTreeMap<[u8; 32], Arc<WebSession>>> {
     api.0.sessions.0.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -128,11 +128,11 @@ mod tests {
     use axum::http::header::AUTHORIZATION;
 
     use super::*;
-    use crate::testing::Bench;
+    use crate::testing::TestBackend;
 
     #[tokio::test]
-    async fn a_new_token_ends_the_old_one_and_gains_no_time() {
-        let bench = Arc::new(Bench::hub());
+    async fn token_exchange_invalidates_old_token_and_keeps_expiry() {
+        let bench = Arc::new(TestBackend::hub());
         let api = Api::new(bench.clone());
         let mia = Caller { name: "mia".to_owned(), roles: vec!["viewer".to_owned()], site: None };
         let trade = async |shown: &str| {

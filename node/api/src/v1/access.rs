@@ -3,16 +3,16 @@
 use axum::Json;
 use axum::extract::{Extension, Path, State};
 use axum::http::Uri;
-use driftless_control::error::{Named, StatusError};
+use driftless_control::error::{ResourceName, StatusError};
 use driftless_identity::caller::Right;
 
-use super::operations::Answer;
+use super::operations::JsonResult;
 use crate::http::request;
 use crate::{Api, Caller};
 
 /// Operation on the credentials of users and service accounts. The API forwards its JSON result unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PeopleOperation {
+pub enum CredentialOperation {
     /// List every valid credential that this hub has issued or seen.
     List,
     /// Revoke every credential of a user or service account.
@@ -26,13 +26,17 @@ pub enum PeopleOperation {
 }
 
 /// `GET /v1/access[?namespace=NAMESPACE]`: with a namespace, only holders whose roles are all in it.
-pub(crate) async fn list(State(api): State<Api>, Extension(caller): Extension<Caller>, uri: Uri) -> Answer {
+pub(crate) async fn list(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+) -> JsonResult {
     let namespace = request::namespace(&uri)?;
-    let named = Named { plural: "credentials", kind: "Credential", name: "" };
+    let named = ResourceName { plural: "credentials", kind: "Credential", name: "" };
     caller
         .may_at_home(api.local(), Right::Administer, namespace.as_deref())
         .map_err(|why| StatusError::forbidden(named, &why))?;
-    let mut answer = api.backend().people(PeopleOperation::List).await?;
+    let mut answer = api.backend().people(CredentialOperation::List).await?;
     if let (Some(namespace), Some(credentials)) = (namespace, answer["credentials"].as_array_mut()) {
         let is_in = |role: &serde_json::Value| {
             role.as_str().and_then(|role| role.split_once('@')).is_some_and(|(_, at)| at == namespace)
@@ -49,11 +53,11 @@ pub(crate) async fn revoke(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     uri: Uri,
-) -> Answer {
+) -> JsonResult {
     let name = match request::namespace(&uri)? {
         Some(namespace) => format!("{name}@{namespace}"),
         None => name,
     };
-    let operation = PeopleOperation::Revoke { name, by: caller.name };
+    let operation = CredentialOperation::Revoke { name, by: caller.name };
     api.backend().people(operation).await.map(Json)
 }

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::http::request;
-use crate::http::server::Stop;
+use crate::http::server::RequestStop;
 use crate::v1::changes::{wait, wait_for, waiter};
 use crate::{Api, Caller};
 
@@ -26,7 +26,7 @@ struct ConfigQuery {
 pub(crate) async fn config(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, StatusError> {
@@ -41,14 +41,14 @@ pub(crate) async fn config(
     if let Some(site) = own.and_then(|(namespace, site)| Document::new(Kind::Site, namespace, site).ok()) {
         check_reading_site(&api, &caller, &site)?;
     }
-    let is_news = |active: &Option<std::sync::Arc<Value>>| match active {
-        Some(active) => !request::holds(&headers, hash_of(active)),
+    let is_modified = |active: &Option<std::sync::Arc<Value>>| match active {
+        Some(active) => !request::matches_if_none_match(&headers, hash_of(active)),
         None => false,
     };
-    if !wait.is_zero() && !is_news(&active.borrow()) {
+    if !wait.is_zero() && !is_modified(&active.borrow()) {
         let _permit = waiter(&api)?;
-        let news = async { drop(active.wait_for(|active| is_news(active)).await) };
-        wait_for(news, wait, stop).await?;
+        let modified = async { drop(active.wait_for(|active| is_modified(active)).await) };
+        wait_for(modified, wait, stop).await?;
     }
     let current = active.borrow().clone();
     let Some(current) = current else {
@@ -57,7 +57,7 @@ pub(crate) async fn config(
         ));
     };
     let etag = HeaderValue::from_str(&format!("\"{}\"", hash_of(&current))).map_err(StatusError::internal)?;
-    Ok(if is_news(&Some(std::sync::Arc::clone(&current))) {
+    Ok(if is_modified(&Some(std::sync::Arc::clone(&current))) {
         ([(header::ETAG, etag)], axum::Json(&*current)).into_response()
     } else {
         (StatusCode::NOT_MODIFIED, [(header::ETAG, etag)]).into_response()

@@ -22,20 +22,20 @@ use driftless_identity::caller::Right;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::history::Row;
+use super::history::HistoryRow;
 use crate::http::request;
 use crate::{Api, Caller};
-use concerned_sites::Concerns;
+use concerned_sites::AffectedSitesIndex;
 use driftless_control::as_of::{each_page, moment};
 use driftless_control::authorization::check_reading_in;
 use driftless_control::documents::kind_of;
 use driftless_control::error::StatusError;
-use driftless_control::selector::LabelSelector;
+use driftless_control::selector::ListLabelSelector;
 
 /// Default number of events per response.
-const SHOWN: usize = 100;
+const LIMIT_DEFAULT: usize = 100;
 /// Maximum number of events per response.
-const SHOWN_MAX: usize = 1_000;
+const LIMIT_MAX: usize = 1_000;
 /// Maximum number of site names listed per entry. The count covers all sites.
 const SITES_NAMED_MAX: usize = 5;
 
@@ -60,17 +60,17 @@ struct AuditQuery {
 }
 
 /// Parsed filter of an audit request.
-struct Filter {
+struct AuditFilter {
     namespace: Option<String>,
     kind: Option<Kind>,
     name: Option<String>,
     site: Option<String>,
-    labels: LabelSelector,
+    labels: ListLabelSelector,
     /// Lower-case substring to match in the author's name.
     user: Option<String>,
     /// Lower-case substring to match in the reason.
     reason: Option<String>,
-    effect: Option<Wanted>,
+    effect: Option<EffectFilter>,
     since_ms: u64,
     until_ms: u64,
     all: bool,
@@ -78,14 +78,14 @@ struct Filter {
     /// Whether to include events of the fleet-wide scope.
     fleet: bool,
     /// Pagination cursor: only events that sort before this key match.
-    before: Option<Place>,
+    before: Option<AuditCursor>,
 }
 
 /// Sort key of an event in an audit response: its timestamp, then its id.
-type Place = (u64, EventId);
+type AuditCursor = (u64, EventId);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wanted {
+enum EffectFilter {
     Effective,
     Void,
     Denied,
@@ -111,22 +111,22 @@ pub(crate) async fn audit(
     let scopes: Vec<Scope> = api.read(move |held| held.scopes().filter(may_see).cloned().collect()).await?;
     // Resolve the sites before the scan only if the filter needs them. Otherwise resolve only the namespaces of the
     // returned events.
-    let mut concerns = Concerns::default();
-    if filter.asks_for_sites() || filter.effect == Some(Wanted::Denied) {
+    let mut concerns = AffectedSitesIndex::default();
+    if filter.filters_by_site() || filter.effect == Some(EffectFilter::Denied) {
         for namespace in namespaces(&scopes, filter.namespace.as_deref()) {
-            concerns.learn(&api, &namespace).await?;
+            concerns.index_namespace(&api, &namespace).await?;
         }
     }
-    let (newest, goes_on) = newest(&api, &filter, &scopes, &concerns).await?;
+    let (newest, continue_token) = newest(&api, &filter, &scopes, &concerns).await?;
     let shown: BTreeSet<String> =
         newest.iter().map(|entry| entry.event.header().document.namespace().to_owned()).collect();
     for namespace in shown.iter().filter(|namespace| !namespace.is_empty()) {
-        concerns.learn(&api, namespace).await?;
+        concerns.index_namespace(&api, namespace).await?;
     }
     let items = items(&api, newest, &concerns).await?;
     Ok(Json(json!({
         "items": items,
-        "continue": goes_on,
+        "continue": continue_token,
         "node": api.local().node,
         "asOf": api.backend().freshness().as_of_ms.map(rfc3339),
     })))
@@ -135,11 +135,11 @@ pub(crate) async fn audit(
 /// Returns the newest matching events, newest first, and a token for the next page if there are more.
 async fn newest(
     api: &Api,
-    filter: &Filter,
+    filter: &AuditFilter,
     scopes: &[Scope],
-    concerns: &Concerns,
+    concerns: &AffectedSitesIndex,
 ) -> Result<(Vec<HistoryEntry>, Option<String>), StatusError> {
-    let mut newest: BTreeMap<Place, HistoryEntry> = BTreeMap::new();
+    let mut newest: BTreeMap<AuditCursor, HistoryEntry> = BTreeMap::new();
     for scope in scopes.iter().filter(|scope| filter.may_be_in(scope)) {
         each_page(api, scope, |entries| {
             for entry in whole_writes(entries).into_iter().filter(|entry| filter.matches(entry, concerns)) {
@@ -156,19 +156,19 @@ async fn newest(
     if more {
         newest.pop_first();
     }
-    let goes_on = newest.first_key_value().filter(|_| more);
-    let goes_on = goes_on.map(|((time_ms, id), _)| format!("{time_ms}-{id}"));
-    Ok((newest.into_values().rev().collect(), goes_on))
+    let continue_token = newest.first_key_value().filter(|_| more);
+    let continue_token = continue_token.map(|((time_ms, id), _)| format!("{time_ms}-{id}"));
+    Ok((newest.into_values().rev().collect(), continue_token))
 }
 
 async fn items(
     api: &Api,
     entries: Vec<HistoryEntry>,
-    concerns: &Concerns,
+    concerns: &AffectedSitesIndex,
 ) -> Result<Vec<Value>, StatusError> {
-    let rows = api.read(move |held| entries.into_iter().map(|entry| Row::of(held, entry)).collect());
-    let rows: Vec<Row> = rows.await?;
-    let item = |row: &Row| {
+    let rows = api.read(move |held| entries.into_iter().map(|entry| HistoryRow::of(held, entry)).collect());
+    let rows: Vec<HistoryRow> = rows.await?;
+    let item = |row: &HistoryRow| {
         let document = &row.entry.event.header().document;
         let mut item = row.to_json(api.versions());
         let denied = concerns.denied_json(&row.entry);
@@ -193,7 +193,7 @@ fn namespaces(scopes: &[Scope], only: Option<&str>) -> BTreeSet<String> {
     profiles.filter(|namespace| only.is_none_or(|only| only == *namespace)).map(str::to_owned).collect()
 }
 
-async fn filter(api: &Api, query: AuditQuery) -> Result<Filter, StatusError> {
+async fn filter(api: &Api, query: AuditQuery) -> Result<AuditFilter, StatusError> {
     let some = |text: Option<String>| text.filter(|text| !text.is_empty());
     let refused = |message: String| StatusError::bad_request(message);
     let kind = some(query.kind).map(|kind| kind_of(&kind)).transpose()?;
@@ -212,17 +212,18 @@ async fn filter(api: &Api, query: AuditQuery) -> Result<Filter, StatusError> {
     };
     let before = match some(query.continued) {
         Some(token) => Some(
-            place(&token)
+            parse_cursor(&token)
                 .ok_or_else(|| refused(format!("continue: {token:?} is not a token of this node")))?,
         ),
         None => None,
     };
-    Ok(Filter {
+    Ok(AuditFilter {
         namespace: some(query.namespace),
         kind,
         name: some(query.name),
         site: some(query.site),
-        labels: LabelSelector::parse(&query.label_selector).map_err(|error| refused(error.to_string()))?,
+        labels: ListLabelSelector::parse(&query.label_selector)
+            .map_err(|error| refused(error.to_string()))?,
         user: some(query.user).map(|user| user.to_lowercase()),
         reason: some(query.reason).map(|reason| reason.to_lowercase()),
         effect,
@@ -230,27 +231,27 @@ async fn filter(api: &Api, query: AuditQuery) -> Result<Filter, StatusError> {
         until_ms,
         all: request::is_true(query.all.as_deref()),
         fleet: true,
-        limit: query.limit.unwrap_or(SHOWN).clamp(1, SHOWN_MAX),
+        limit: query.limit.unwrap_or(LIMIT_DEFAULT).clamp(1, LIMIT_MAX),
         before,
     })
 }
 
-fn effect_of(text: &str) -> Result<Wanted, StatusError> {
+fn effect_of(text: &str) -> Result<EffectFilter, StatusError> {
     match text.to_ascii_lowercase().as_str() {
-        "effective" => Ok(Wanted::Effective),
-        "void" => Ok(Wanted::Void),
-        "denied" => Ok(Wanted::Denied),
+        "effective" => Ok(EffectFilter::Effective),
+        "void" => Ok(EffectFilter::Void),
+        "denied" => Ok(EffectFilter::Denied),
         _ => Err(StatusError::bad_request(format!("effect: {text:?} is none of effective, void, denied"))),
     }
 }
 
-fn place(token: &str) -> Option<Place> {
+fn parse_cursor(token: &str) -> Option<AuditCursor> {
     let (time_ms, id) = token.split_once('-')?;
     Some((time_ms.parse().ok()?, id.parse().ok()?))
 }
 
-impl Filter {
-    fn asks_for_sites(&self) -> bool {
+impl AuditFilter {
+    fn filters_by_site(&self) -> bool {
         self.site.is_some() || !self.labels.is_empty()
     }
 
@@ -260,7 +261,7 @@ impl Filter {
         match scope.kind() {
             // Fleet-wide events belong to no particular site.
             ScopeKind::Fleet => {
-                self.fleet && !self.asks_for_sites() && self.kind.is_none_or(Kind::is_fleet_wide)
+                self.fleet && !self.filters_by_site() && self.kind.is_none_or(Kind::is_fleet_wide)
             }
             _ if self.kind.is_some_and(Kind::is_fleet_wide) => false,
             ScopeKind::Entries { namespace, collection } => {
@@ -289,16 +290,16 @@ impl Filter {
             }
             ScopeKind::Quotas { namespace } => {
                 is_ours(namespace)
-                    && !self.asks_for_sites()
+                    && !self.filters_by_site()
                     && self.kind.is_none_or(|kind| kind == Kind::ContentQuota)
             }
         }
     }
 
-    fn matches(&self, entry: &HistoryEntry, concerns: &Concerns) -> bool {
+    fn matches(&self, entry: &HistoryEntry, concerns: &AffectedSitesIndex) -> bool {
         let header = entry.event.header();
         let document = &header.document;
-        let holds = |wanted: &Option<String>, text: &str| {
+        let contains = |wanted: &Option<String>, text: &str| {
             wanted.as_ref().is_none_or(|wanted| text.to_lowercase().contains(wanted))
         };
         (self.since_ms..=self.until_ms).contains(&header.time_ms)
@@ -308,25 +309,25 @@ impl Filter {
             && (self.all
                 || self.kind.is_some()
                 || !entry.effect.is_effective()
-                || !is_said_by_sites(document))
-            && holds(&self.user, &header.by)
-            && holds(&self.reason, &header.reason)
+                || !is_status_report(document))
+            && contains(&self.user, &header.by)
+            && contains(&self.reason, &header.reason)
             && self.is_of_effect(entry, concerns)
-            && (!self.asks_for_sites() || concerns.include(document, self.site.as_deref(), &self.labels))
+            && (!self.filters_by_site() || concerns.include(document, self.site.as_deref(), &self.labels))
     }
 
-    fn is_of_effect(&self, entry: &HistoryEntry, concerns: &Concerns) -> bool {
+    fn is_of_effect(&self, entry: &HistoryEntry, concerns: &AffectedSitesIndex) -> bool {
         match self.effect {
             None => true,
-            Some(Wanted::Effective) => entry.effect.is_effective(),
-            Some(Wanted::Void) => !entry.effect.is_effective(),
-            Some(Wanted::Denied) => !concerns.denied(entry).is_empty(),
+            Some(EffectFilter::Effective) => entry.effect.is_effective(),
+            Some(EffectFilter::Void) => !entry.effect.is_effective(),
+            Some(EffectFilter::Denied) => !concerns.denied(entry).is_empty(),
         }
     }
 }
 
 /// Returns whether the document is a status report that nodes write continuously, as opposed to a change by an
 /// operator.
-fn is_said_by_sites(document: &Document) -> bool {
+fn is_status_report(document: &Document) -> bool {
     matches!(document.kind(), Kind::SiteStatus | Kind::Machine | Kind::DriftReport | Kind::HubStatus)
 }

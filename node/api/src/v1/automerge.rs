@@ -49,7 +49,8 @@ pub(super) async fn export(api: &Api, document: Document) -> Result<Response, St
 fn file(document: &Document, history: &[HistoryEntry]) -> Result<Vec<u8>, ExportError> {
     let mut export = AutomergeExport::new();
     replay(history, &mut |header, state| {
-        let resource = state.is_live().then(|| metadata::shown_apart(&view::resource(document, state)).0);
+        let resource =
+            state.is_live().then(|| metadata::to_served_with_ownership(&view::resource(document, state)).0);
         export.add(header, resource.as_ref())
     })?;
     Ok(export.finish())

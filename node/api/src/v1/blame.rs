@@ -14,11 +14,11 @@ use driftless_control::error::{StatusError, named};
 use driftless_control::metadata;
 use driftless_control::provenance::value_json;
 use driftless_control::trace::node_of;
-use driftless_core::document::{DocumentState, is_of_nodes, view};
+use driftless_core::document::{DocumentState, is_node_annotation, view};
 use driftless_core::event::ChainId;
 use driftless_core::ids::EventId;
 use driftless_core::name::Document;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use crate::http::request;
 use crate::{Api, Caller};
 
-type Answer = Result<Json<Value>, StatusError>;
+type TraceResult = Result<Json<Value>, StatusError>;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -40,7 +40,7 @@ pub(crate) async fn fleet_wide(
     Extension(caller): Extension<Caller>,
     Path((kind, name)): Path<(String, String)>,
     uri: Uri,
-) -> Answer {
+) -> TraceResult {
     blame(&api, readable(&api, &caller, &kind, None, &name)?, &uri).await
 }
 
@@ -50,17 +50,17 @@ pub(crate) async fn namespaced(
     Extension(caller): Extension<Caller>,
     Path((kind, namespace, name)): Path<(String, String, String)>,
     uri: Uri,
-) -> Answer {
+) -> TraceResult {
     blame(&api, readable(&api, &caller, &kind, Some(&namespace), &name)?, &uri).await
 }
 
-async fn blame(api: &Api, document: Document, uri: &Uri) -> Answer {
+async fn blame(api: &Api, document: Document, uri: &Uri) -> TraceResult {
     let query: BlameQuery = request::query(uri)?;
     let at_ms = as_of::moment_of(api, query.at.as_deref()).await?;
     let state = state(api, &document, at_ms).await?;
     let state =
         state.filter(|state| state.is_live()).ok_or_else(|| StatusError::not_found(named(&document)))?;
-    let resource = metadata::shown(&view::resource(&document, &state));
+    let resource = metadata::to_served(&view::resource(&document, &state));
     let answer = json!({
         "kind": document.kind().name(),
         "namespace": document.namespace(),
@@ -84,18 +84,18 @@ async fn state(
     document: &Document,
     at_ms: Option<u64>,
 ) -> Result<Option<Arc<DocumentState>>, StatusError> {
-    let asked = document.clone();
+    let requested = document.clone();
     match at_ms {
-        None => api.read(move |held| held.attributed_state(&asked)).await?.map_err(StatusError::internal),
+        None => api.read(move |held| held.attributed_state(&requested)).await?.map_err(StatusError::internal),
         Some(at_ms) => {
-            let past = as_of::documents(api, [asked].into(), at_ms).await?;
+            let past = as_of::documents(api, [requested].into(), at_ms).await?;
             past.state(document).map_err(|forgotten| as_of::gone(&forgotten))
         }
     }
 }
 
 /// Returns the winning value of each register with its provenance, in ascending path order.
-fn values(held: &Held, state: &DocumentState) -> Vec<Value> {
+fn values(held: &NodeReplica, state: &DocumentState) -> Vec<Value> {
     let entry = |(path, values): (&str, &[driftless_core::document::Stamped])| {
         let winner = values.first()?;
         let mut entry = value_json(state, winner);
@@ -106,11 +106,11 @@ fn values(held: &Held, state: &DocumentState) -> Vec<Value> {
         }
         Some(entry)
     };
-    state.registers().filter(|(path, _)| !is_of_nodes(path)).filter_map(entry).collect()
+    state.registers().filter(|(path, _)| !is_node_annotation(path)).filter_map(entry).collect()
 }
 
 /// Returns the provenance of an event that a state refers to.
-fn origin_json(held: &Held, state: &DocumentState, id: &EventId) -> Value {
+fn origin_json(held: &NodeReplica, state: &DocumentState, id: &EventId) -> Value {
     match state.origin(id) {
         Some(origin) => json!({
             "event": id.to_string(),
@@ -124,6 +124,6 @@ fn origin_json(held: &Held, state: &DocumentState, id: &EventId) -> Value {
     }
 }
 
-fn node(held: &Held, chain: &ChainId) -> String {
+fn node(held: &NodeReplica, chain: &ChainId) -> String {
     node_of(held, &chain.author)
 }

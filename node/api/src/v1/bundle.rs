@@ -14,7 +14,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
-use driftless_control::error::{Named, StatusError};
+use driftless_control::error::{ResourceName, StatusError};
 use driftless_core::event::watermark::Watermark;
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
@@ -22,13 +22,13 @@ use driftless_core::replica::MergeError;
 use driftless_core::store::StoreError;
 use driftless_fleet::catch_up;
 use driftless_fleet::desired::survey_in;
-use driftless_fleet::held::Held;
-use driftless_fleet::inputs::Relevant;
+use driftless_fleet::inputs::RelevantObjects;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
-use driftless_identity::{NodeIdentity, PeerIdentity, Principal, Role};
+use driftless_identity::{NodeIdentity, NodeRole, PeerIdentity, Principal};
 use driftless_sync::bundle::{
-    BundleError, Exporter, Head, Holdings, ImportError, Imported, Importer, Outline, Part, Parts, Purpose,
-    Record, held_by_all, held_by_any,
+    AuxiliaryRecord, BundleError, BundleHeader, BundleImportOutcome, BundlePart, BundleReader, Exporter,
+    ImportError, Importer, Purpose, ScopeOutline, ScopeVectors, held_by_all, held_by_any,
 };
 use driftless_sync::proto::{Interest, PeerKind};
 use futures_util::StreamExt as _;
@@ -36,10 +36,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::http::gate::Vouched;
+use crate::http::gate::PresentedCredential;
 use crate::http::request::{is_true, query};
-use crate::http::server::Stop;
-use crate::{Api, Caller, Voucher};
+use crate::http::server::RequestStop;
+use crate::{Api, Caller, CredentialOrigin};
 
 /// Maximum wait for the next bytes of a bundle.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,7 +67,7 @@ struct ExportQuery {
 pub(crate) async fn export(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     uri: Uri,
 ) -> Result<Response, StatusError> {
     let by = caller.name;
@@ -79,20 +79,21 @@ pub(crate) async fn export(
         Purpose::Site { namespace, site } => Some(Scope::site(namespace, site)),
         Purpose::Hubs | Purpose::Snapshot => None,
     };
-    let told = if is_true(query.full.as_deref()) {
+    let acknowledged = if is_true(query.full.as_deref()) {
         None
     } else {
-        let told = api.backend().acknowledged(peer_site.clone()).await;
-        Some(told.map_err(|error| StatusError::unavailable(error.to_string()))?)
+        let acknowledged = api.backend().acknowledged(peer_site.clone()).await;
+        Some(acknowledged.map_err(|error| StatusError::unavailable(error.to_string()))?)
     };
-    let maker = Maker::of(&api)?;
+    let maker = BundleCreator::of(&api)?;
     let exporter = api.read(move |held| {
-        let known = match told {
-            Some(told) => known(held, peer_site.as_ref(), told)?,
-            None => Holdings::new(),
+        let known = match acknowledged {
+            Some(acknowledged) => known_to_recipient(held, peer_site.as_ref(), acknowledged)?,
+            None => ScopeVectors::new(),
         };
         let scopes = scopes(held, &purpose, &maker.kind)?;
-        let of = |scope: &Scope| Outline::of(held, scope, known.get(scope).unwrap_or(&Default::default()));
+        let of =
+            |scope: &Scope| ScopeOutline::of(held, scope, known.get(scope).unwrap_or(&Default::default()));
         Ok(Exporter::new(maker.head(held, purpose), scopes.iter().map(of).collect(), vec![])
             .noting_provisional(held))
     });
@@ -104,8 +105,8 @@ pub(crate) async fn export(
 pub(crate) async fn snapshot(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    Extension(vouched): Extension<Vouched>,
-    stop: Option<Extension<Stop>>,
+    Extension(vouched): Extension<PresentedCredential>,
+    stop: Option<Extension<RequestStop>>,
     uri: Uri,
 ) -> Result<Response, StatusError> {
     let by = caller.name;
@@ -116,22 +117,23 @@ pub(crate) async fn snapshot(
         check_keys(&api, &vouched)?;
     }
     tracing::warn!(by, with_keys, "taking a snapshot of this node");
-    let maker = Maker::of(&api)?;
+    let maker = BundleCreator::of(&api)?;
     let mut records = api.backend().snapshot_records(with_keys).await?;
     if with_keys {
         let identity = api.backend().identity();
         let files = identity.map(|identity| identity.files()).transpose().map_err(StatusError::internal)?;
         for (name, value) in files.into_iter().flatten() {
-            records.push(Record { name: format!("{IDENTITY_PREFIX}{name}"), value });
+            records.push(AuxiliaryRecord { name: format!("{IDENTITY_PREFIX}{name}"), value });
         }
     }
     let exporter = api.read(move |held| -> Result<Exporter, StatusError> {
         for name in KEPT_RECORDS {
             if let Some(value) = held.local(name).map_err(StatusError::internal)? {
-                records.push(Record { name: format!("{RECORD_PREFIX}{name}"), value });
+                records.push(AuxiliaryRecord { name: format!("{RECORD_PREFIX}{name}"), value });
             }
         }
-        let outlines = held.scopes().map(|scope| Outline::of(held, scope, &Default::default())).collect();
+        let outlines =
+            held.scopes().map(|scope| ScopeOutline::of(held, scope, &Default::default())).collect();
         Ok(Exporter::new(maker.head(held, Purpose::Snapshot), outlines, records).noting_provisional(held))
     });
     let exporter = exporter.await??;
@@ -140,11 +142,11 @@ pub(crate) async fn snapshot(
 
 /// Allows exporting the node's keys only to callers that already have access to them. An administrator's credentials
 /// can be revoked, but exported keys cannot be recalled.
-pub(crate) fn check_keys(api: &Api, vouched: &Vouched) -> Result<(), StatusError> {
-    if vouched.by(api) == Voucher::Own {
+pub(crate) fn check_keys(api: &Api, vouched: &PresentedCredential) -> Result<(), StatusError> {
+    if vouched.issuer(api) == CredentialOrigin::Own {
         return Ok(());
     }
-    let named = Named { plural: "snapshots", kind: "Snapshot", name: "" };
+    let named = ResourceName { plural: "snapshots", kind: "Snapshot", name: "" };
     let why = "a node gives its keys only to a command on its own machine: use the admin.kubeconfig of its data directory";
     Err(StatusError::forbidden(named, why))
 }
@@ -168,11 +170,11 @@ fn purpose(api: &Api, query: &ExportQuery) -> Result<Purpose, StatusError> {
 }
 
 /// Returns the scopes that a bundle covers.
-fn scopes(held: &Held, purpose: &Purpose, maker: &PeerKind) -> Result<BTreeSet<Scope>, StatusError> {
+fn scopes(held: &NodeReplica, purpose: &Purpose, maker: &PeerKind) -> Result<BTreeSet<Scope>, StatusError> {
     let Purpose::Site { namespace, site } = purpose else {
         return Ok(held.scopes().filter(|scope| maker.may_hold(scope)).cloned().collect());
     };
-    let missing = || StatusError::not_found(Named { plural: "sites", kind: "Site", name: site });
+    let missing = || StatusError::not_found(ResourceName { plural: "sites", kind: "Site", name: site });
     let document = Document::new(Kind::Site, namespace, site).map_err(|_| missing())?;
     held.get(&document).map_err(StatusError::internal)?.ok_or_else(missing)?;
     site_scopes(held, &Watermark::default(), namespace, site).map_err(StatusError::internal)
@@ -180,13 +182,14 @@ fn scopes(held: &Held, purpose: &Purpose, maker: &PeerKind) -> Result<BTreeSet<S
 
 /// Returns the scopes that a site needs, both in the latest state and in the complete state at `watermark`.
 fn site_scopes(
-    held: &Held,
+    held: &NodeReplica,
     watermark: &Watermark,
     namespace: &str,
     site: &str,
 ) -> Result<BTreeSet<Scope>, StoreError> {
-    let needs =
-        |view| survey_in(&view, namespace, site, &mut Relevant::default()).map(|(survey, _)| survey.interest);
+    let needs = |view| {
+        survey_in(&view, namespace, site, &mut RelevantObjects::default()).map(|(survey, _)| survey.interest)
+    };
     let (mut scopes, complete) = (needs(held.latest())?, held.complete_with(watermark));
     if !complete.is_latest() {
         scopes.append(&mut needs(complete)?);
@@ -196,11 +199,15 @@ fn site_scopes(
 
 /// Returns the events that the recipient is known to have, from receipts and session acknowledgements. For a site,
 /// these are the events that all its nodes have; for the hubs, those that any hub has.
-fn known(held: &Held, site: Option<&Scope>, told: Vec<(Author, Holdings)>) -> Result<Holdings, StatusError> {
-    let mut nodes: BTreeMap<Author, Vec<Holdings>> = BTreeMap::new();
+fn known_to_recipient(
+    held: &NodeReplica,
+    site: Option<&Scope>,
+    acknowledged: Vec<(Author, ScopeVectors)>,
+) -> Result<ScopeVectors, StatusError> {
+    let mut nodes: BTreeMap<Author, Vec<ScopeVectors>> = BTreeMap::new();
     let receipts = receipts::of(held, site).map_err(StatusError::internal)?;
     let receipts = receipts.into_iter().map(|(author, receipt)| (author, receipt.scopes));
-    for (author, holdings) in receipts.chain(told) {
+    for (author, holdings) in receipts.chain(acknowledged) {
         if !held.authority().is_revoked(&author) {
             nodes.entry(author).or_default().push(holdings);
         }
@@ -210,27 +217,27 @@ fn known(held: &Held, site: Option<&Scope>, told: Vec<(Author, Holdings)>) -> Re
 }
 
 /// This node's identity and certificates, for the header of a bundle that it creates.
-struct Maker {
+struct BundleCreator {
     kind: PeerKind,
     certificates: Vec<Vec<u8>>,
     made_ms: u64,
 }
 
-impl Maker {
+impl BundleCreator {
     fn of(api: &Api) -> Result<Self, StatusError> {
         let identity = api.backend().identity();
         let identity = identity.ok_or_else(|| StatusError::unavailable("this node has no certificates"))?;
         let NodeIdentity { role, chain, .. } = &*identity;
         let kind = match role.clone() {
-            Role::Hub { name, region } => PeerKind::Hub { name, region },
-            Role::Edge { namespace, site, node, .. } => PeerKind::Site { namespace, site, node },
+            NodeRole::Hub { name, region } => PeerKind::Hub { name, region },
+            NodeRole::Edge { namespace, site, node, .. } => PeerKind::Site { namespace, site, node },
         };
         let certificates = chain.iter().map(|certificate| certificate.to_vec()).collect();
         Ok(Self { kind, certificates, made_ms: api.now_ms() })
     }
 
-    fn head(self, held: &Held, purpose: Purpose) -> Head {
-        Head {
+    fn head(self, held: &NodeReplica, purpose: Purpose) -> BundleHeader {
+        BundleHeader {
             fleet: held.fleet(),
             purpose,
             key: held.author(),
@@ -249,10 +256,10 @@ fn stream(
     api: Api,
     exporter: Exporter,
     permit: OwnedSemaphorePermit,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
 ) -> Response {
-    type Under = (Api, Exporter, OwnedSemaphorePermit);
-    let steps = futures_util::stream::try_unfold((api, exporter, permit), async |under: Under| {
+    type ExportState = (Api, Exporter, OwnedSemaphorePermit);
+    let steps = futures_util::stream::try_unfold((api, exporter, permit), async |under: ExportState| {
         let (api, mut exporter, permit) = under;
         loop {
             let step = api.read(move |held| {
@@ -270,7 +277,8 @@ fn stream(
             }
         }
     });
-    let steps = steps.map(move |step| Stop::check(stop.as_deref()).map_err(std::io::Error::other).and(step));
+    let steps =
+        steps.map(move |step| RequestStop::check(stop.as_deref()).map_err(std::io::Error::other).and(step));
     ([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(steps)).into_response()
 }
 
@@ -286,7 +294,7 @@ fn permit(api: &Api) -> Result<OwnedSemaphorePermit, StatusError> {
 pub(crate) async fn import(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     body: Body,
 ) -> Result<Json<Value>, StatusError> {
     let by = caller.name;
@@ -295,8 +303,12 @@ pub(crate) async fn import(
         None => Interest::All,
         Some(_) => Interest::Scopes(BTreeSet::new()),
     };
-    let mut import =
-        Import { api, parts: Parts::default(), importer: Some(Importer::new(interest)), surveyed: false };
+    let mut import = BundleImport {
+        api,
+        parts: BundleReader::default(),
+        importer: Some(Importer::new(interest)),
+        surveyed: false,
+    };
     let mut frames = body.into_data_stream();
     let read = import.read(&mut frames, stop.as_deref()).await;
     let concluded = import.conclude().await;
@@ -323,93 +335,99 @@ pub(crate) async fn import(
 }
 
 /// Reason why a bundle import was aborted.
-enum Stopped {
+enum ImportFailure {
     Bundle(BundleError),
     Import(ImportError),
     Status(StatusError),
 }
 
-impl Stopped {
+impl ImportFailure {
     fn after(self, accepted: u64) -> StatusError {
-        let stands = match accepted {
+        let progress_note = match accepted {
             0 => "; the node took none of its events".to_owned(),
             _ => format!(
                 "; the node took {accepted} of its events before, and they stand, but a site applies none of them until it has the rest"
             ),
         };
         let why = match self {
-            Self::Status(error) => return error.with_more(&stands),
+            Self::Status(error) => return error.with_more(&progress_note),
             Self::Import(ImportError::Store(error) | ImportError::Merge(MergeError::Store(error))) => {
                 return match error {
-                    StoreError::NoRoom(no_room) => StatusError::no_room(format!("{no_room}{stands}")),
+                    StoreError::NoRoom(no_room) => {
+                        StatusError::insufficient_storage(format!("{no_room}{progress_note}"))
+                    }
                     error => StatusError::internal(error),
                 };
             }
             Self::Import(error) => error.to_string(),
             Self::Bundle(error) => error.to_string(),
         };
-        StatusError::unprocessable(format!("{why}{stands}"))
+        StatusError::unprocessable(format!("{why}{progress_note}"))
     }
 }
 
 /// An import in progress.
-struct Import {
+struct BundleImport {
     api: Api,
-    parts: Parts,
+    parts: BundleReader,
     /// The importer; `None` while the writer thread is using it.
     importer: Option<Importer>,
     /// Whether the node's interest has been recomputed for the bundle's catalog events.
     surveyed: bool,
 }
 
-impl Import {
+impl BundleImport {
     async fn read(
         &mut self,
         frames: &mut axum::body::BodyDataStream,
-        stop: Option<&Stop>,
-    ) -> Result<(), Stopped> {
+        stop: Option<&RequestStop>,
+    ) -> Result<(), ImportFailure> {
         loop {
             let frame = tokio::time::timeout(IDLE_TIMEOUT, frames.next()).await.map_err(|_| {
-                Stopped::Status(StatusError::bad_request("nothing of the bundle arrived for 60 s"))
+                ImportFailure::Status(StatusError::bad_request("nothing of the bundle arrived for 60 s"))
             })?;
-            Stop::check(stop).map_err(Stopped::Status)?;
+            RequestStop::check(stop).map_err(ImportFailure::Status)?;
             match frame {
-                None => return self.parts.finish().map_err(Stopped::Bundle),
+                None => return self.parts.finish().map_err(ImportFailure::Bundle),
                 Some(Err(error)) => {
                     let why = format!("the bundle could not be read: {error}");
-                    return Err(Stopped::Status(StatusError::bad_request(why)));
+                    return Err(ImportFailure::Status(StatusError::bad_request(why)));
                 }
                 Some(Ok(bytes)) => self.parts.push(&bytes),
             }
-            while let Some(part) = self.parts.take().map_err(Stopped::Bundle)? {
+            while let Some(part) = self.parts.take().map_err(ImportFailure::Bundle)? {
                 self.take(part).await?;
             }
         }
     }
 
-    async fn take(&mut self, part: Part) -> Result<(), Stopped> {
-        if let Part::Head(head) = &part
+    async fn take(&mut self, part: BundlePart) -> Result<(), ImportFailure> {
+        if let BundlePart::Head(head) = &part
             && head.fleet == self.api.local().fleet
         {
-            let maker = maker_of(head).map_err(|why| Stopped::Status(StatusError::unprocessable(why)))?;
+            let maker =
+                maker_of(head).map_err(|why| ImportFailure::Status(StatusError::unprocessable(why)))?;
             let is_revoked = self.api.backend().refuses_bundle_of(maker).await;
-            if is_revoked.map_err(|error| Stopped::Status(StatusError::unavailable(error.to_string())))? {
-                return Err(Stopped::Import(ImportError::Revoked { maker: head.maker.to_string() }));
+            if is_revoked
+                .map_err(|error| ImportFailure::Status(StatusError::unavailable(error.to_string())))?
+            {
+                return Err(ImportFailure::Import(ImportError::Revoked { maker: head.maker.to_string() }));
             }
             if head.purpose == Purpose::Snapshot {
                 let why = "this is a snapshot and no bundle: use `driftless snapshot restore`";
-                return Err(Stopped::Status(StatusError::unprocessable(why)));
+                return Err(ImportFailure::Status(StatusError::unprocessable(why)));
             }
         }
         let Some(mut importer) = self.importer.take() else { return Ok(()) };
         let site = self.api.local().site.clone();
         // A site's configuration determines which apps it is interested in, and precedes them in the bundle.
-        let is_catalog = matches!(&part, Part::Events(records)
+        let is_catalog = matches!(&part, BundlePart::Events(records)
             if records.iter().any(|one| matches!(one.record.scope().kind(), ScopeKind::Catalog { .. })));
-        let look = matches!(part, Part::Head(_) | Part::End { .. }) || (is_catalog && !self.surveyed);
-        self.surveyed |= is_catalog && look;
+        let update_interest =
+            matches!(part, BundlePart::Head(_) | BundlePart::End { .. }) || (is_catalog && !self.surveyed);
+        self.surveyed |= is_catalog && update_interest;
         let taken = self.api.write(move |held| {
-            let outcome = match (site, look) {
+            let outcome = match (site, update_interest) {
                 (Some((namespace, site)), true) => {
                     site_scopes(held, &importer.watermark().unwrap_or_default(), &namespace, &site)
                         .map(|scopes| importer.set_interest(Interest::Scopes(scopes)))
@@ -420,13 +438,13 @@ impl Import {
             let outcome = outcome.and_then(|()| importer.take(part, held));
             (importer, outcome)
         });
-        let (importer, outcome) = taken.await.map_err(Stopped::Status)?;
+        let (importer, outcome) = taken.await.map_err(ImportFailure::Status)?;
         self.importer = Some(importer);
-        outcome.map_err(Stopped::Import)
+        outcome.map_err(ImportFailure::Import)
     }
 
     /// Stores the bundle's receipt, and returns the result of the import.
-    async fn conclude(&mut self) -> Result<Imported, StatusError> {
+    async fn conclude(&mut self) -> Result<BundleImportOutcome, StatusError> {
         let Some(importer) = self.importer.take() else {
             return Err(StatusError::unavailable("the node stopped while the bundle was imported"));
         };
@@ -437,7 +455,7 @@ impl Import {
             let kept = receipt.map_or(Ok(()), |(receipt, head)| {
                 receipts::keep(held, head, receipt)?;
                 if is_for(&head.purpose, site.as_ref()) && outcome.missing_count == 0 {
-                    catch_up::carried(held, &head.maker)
+                    catch_up::record_bundle(held, &head.maker)
                 } else {
                     Ok(())
                 }
@@ -460,15 +478,15 @@ fn is_for(purpose: &Purpose, own: Option<&(String, String)>) -> bool {
 }
 
 /// Verifies that a bundle's certificates belong to the creator named in its header.
-pub fn check_maker(head: &Head) -> Result<(), String> {
+pub fn check_maker(head: &BundleHeader) -> Result<(), String> {
     maker_of(head).map(drop)
 }
 
-fn maker_of(head: &Head) -> Result<PeerIdentity, String> {
+fn maker_of(head: &BundleHeader) -> Result<PeerIdentity, String> {
     let chain: Vec<_> = head.certificates.iter().map(|bytes| bytes.clone().into()).collect();
-    let said = PeerIdentity::from_connection_certs(&head.fleet, &chain)
+    let certified = PeerIdentity::from_connection_certs(&head.fleet, &chain)
         .map_err(|error| format!("the certificates in this bundle are invalid: {error}"))?;
-    let is_same = match (&said.principal, &head.maker) {
+    let is_same = match (&certified.principal, &head.maker) {
         (Principal::Hub { name }, PeerKind::Hub { name: maker, .. }) => name == maker,
         (
             Principal::Node { namespace, site, node },
@@ -476,17 +494,17 @@ fn maker_of(head: &Head) -> Result<PeerIdentity, String> {
         ) => (namespace, site, node) == (in_namespace, at, maker),
         _ => false,
     };
-    if is_same && said.key == head.key {
-        Ok(said)
+    if is_same && certified.key == head.key {
+        Ok(certified)
     } else {
         Err(format!(
             "this bundle names {} as its maker, but its certificate names {}",
-            head.maker, said.principal
+            head.maker, certified.principal
         ))
     }
 }
 
-fn report(outcome: &Imported, head: Option<&Head>, is_provisional: bool) -> Value {
+fn report(outcome: &BundleImportOutcome, head: Option<&BundleHeader>, is_provisional: bool) -> Value {
     let missing = outcome.missing.iter().map(|missing| {
         json!({
             "scope": missing.scope.to_string(),

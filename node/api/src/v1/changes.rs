@@ -9,16 +9,16 @@ use axum::Json;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
 use driftless_control::error::StatusError;
-use driftless_control::feed::changes::Expired;
+use driftless_control::feed::changes::VersionExpired;
 use driftless_control::feed::expired;
-use driftless_fleet::follower::Follower;
+use driftless_fleet::follower::ChangeCursor;
 use driftless_format::time::parse_duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::Api;
 use crate::http::request;
-use crate::http::server::Stop;
+use crate::http::server::RequestStop;
 
 /// Maximum duration of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -38,14 +38,14 @@ struct ChangesQuery {
 /// Responds as soon as there are changes, or with an empty list when the long poll times out.
 pub(crate) async fn changes(
     State(api): State<Api>,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     uri: Uri,
 ) -> Result<Json<Value>, StatusError> {
     let query: ChangesQuery = request::query(&uri)?;
     let wait = wait(query.wait.as_deref(), WAIT_DEFAULT_MS)?;
     let limit = query.limit.unwrap_or(CHANGES_MAX).clamp(1, CHANGES_MAX);
     let since = match api.feeds().versions().parse(&query.since) {
-        Ok(Some(number)) => Some(api.feeds().position_of(number).ok_or_else(|| expired(Expired))?),
+        Ok(Some(number)) => Some(api.feeds().position_of(number).ok_or_else(|| expired(VersionExpired))?),
         _ => api.versions().parse(&query.since)?,
     };
     let mut positions = api.backend().positions();
@@ -55,7 +55,7 @@ pub(crate) async fn changes(
         let grown = async { drop(positions.wait_for(|position| *position > since).await) };
         wait_for(grown, wait, stop).await?;
     }
-    let mut follower = Follower::after(since);
+    let mut follower = ChangeCursor::after(since);
     let read = api.read_briefly(move |held| (follower.changes(held, limit), follower.position()));
     let (changes, last) = read.await?;
     let changes = changes.map_err(|error| StatusError::expired(error.to_string()))?;
@@ -78,17 +78,17 @@ pub(crate) async fn changes(
 /// Waits until `change` completes, the client's timeout expires or the node stops. In each case the caller then
 /// responds with the current state.
 pub(crate) async fn wait_for(
-    news: impl Future<Output = ()>,
+    change: impl Future<Output = ()>,
     wait: Duration,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
 ) -> Result<(), StatusError> {
     let mut stop = stop.map(|Extension(stop)| stop);
     tokio::select! {
-        () = news => {}
+        () = change => {}
         () = tokio::time::sleep(wait) => {}
-        () = Stop::stopped(&mut stop) => {}
+        () = RequestStop::stopped(&mut stop) => {}
     }
-    Stop::check(stop.as_ref())
+    RequestStop::check(stop.as_ref())
 }
 
 /// Parses the client's timeout.

@@ -15,14 +15,14 @@ use driftless_control::authorization::check_reading_site;
 use driftless_control::error::StatusError;
 use driftless_control::error::named;
 use driftless_core::name::{Document, Kind};
-use driftless_fleet::site_reports::cluster::{Drifted, Report};
+use driftless_fleet::site_reports::cluster::{ClusterReport, Drifted};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::http::request;
-use crate::http::server::Stop;
+use crate::http::server::RequestStop;
 use crate::v1::changes::{wait, wait_for, waiter};
 use crate::{Api, Caller};
 
@@ -31,20 +31,20 @@ const RESTORED_MAX: usize = 1_024;
 
 /// State that an edge's API and applier share about the site's cluster.
 #[derive(Debug, Default)]
-pub struct ClusterLine {
+pub struct ClusterChannel {
     /// Desired cluster state, as JSON.
     pub goal: watch::Sender<Option<Arc<Value>>>,
     /// Latest reports from the `driftless cluster` process. An unchanged report notifies no receiver.
-    pub heard: watch::Sender<Heard>,
+    pub heard: watch::Sender<ClusterReports>,
 }
 
 /// What the `driftless cluster` process has reported since the edge started.
 #[derive(Debug, Default)]
-pub struct Heard {
+pub struct ClusterReports {
     /// Whether this node manages a cluster.
     pub is_used: bool,
     /// The last report, without its `restored` list.
-    pub report: Option<Arc<Report>>,
+    pub report: Option<Arc<ClusterReport>>,
     /// Time at which the last report arrived.
     pub at: Option<Instant>,
     /// Drift restorations that the applier has not consumed yet.
@@ -52,7 +52,7 @@ pub struct Heard {
 }
 
 #[derive(Deserialize)]
-struct Question {
+struct DesiredClusterQuery {
     wait: Option<String>,
     /// `etag` of the desired cluster state that the client already has, or `none`.
     have: Option<String>,
@@ -63,24 +63,24 @@ struct Question {
 pub(crate) async fn goal(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     uri: Uri,
 ) -> Result<Json<Value>, StatusError> {
-    let question: Question = request::query(&uri)?;
-    let wait = wait(question.wait.as_deref(), 0)?;
+    let query: DesiredClusterQuery = request::query(&uri)?;
+    let wait = wait(query.wait.as_deref(), 0)?;
     let (line, site) = line(&api, Kind::Site)?;
     check_reading_site(&api, &caller, &site)?;
     let mut goals = line.goal.subscribe();
-    let is_news = |goal: &Option<Arc<Value>>| question.have != Some(etag(goal));
-    if !wait.is_zero() && !is_news(&goals.borrow()) {
+    let is_modified = |goal: &Option<Arc<Value>>| query.have != Some(etag(goal));
+    if !wait.is_zero() && !is_modified(&goals.borrow()) {
         let _permit = waiter(&api)?;
-        wait_for(async { drop(goals.wait_for(is_news).await) }, wait, stop).await?;
+        wait_for(async { drop(goals.wait_for(is_modified).await) }, wait, stop).await?;
     }
     let goal = goals.borrow().clone();
-    Ok(Json(if is_news(&goal) {
+    Ok(Json(if is_modified(&goal) {
         json!({"etag": etag(&goal), "goal": goal})
     } else {
-        json!({"etag": question.have})
+        json!({"etag": query.have})
     }))
 }
 
@@ -92,19 +92,19 @@ pub(crate) async fn report(
     body: Body,
 ) -> Result<Json<Value>, StatusError> {
     let line = writable_line(&api, &caller)?;
-    let mut report: Report =
+    let mut report: ClusterReport =
         serde_json::from_value(request::json(&headers, body).await?).map_err(|error| {
             StatusError::bad_request(format!("expected a report of driftless cluster: {error}"))
         })?;
     let mut restored = std::mem::take(&mut report.restored);
     line.heard.send_if_modified(|heard| {
         let was_silent = heard.at.replace(Instant::now()).is_none();
-        let is_news = was_silent || !restored.is_empty() || heard.report.as_deref() != Some(&report);
+        let is_modified = was_silent || !restored.is_empty() || heard.report.as_deref() != Some(&report);
         heard.is_used = true;
         heard.report = Some(Arc::new(report));
         heard.restored.append(&mut restored);
         heard.restored.drain(..heard.restored.len().saturating_sub(RESTORED_MAX));
-        is_news
+        is_modified
     });
     Ok(Json(json!({})))
 }
@@ -114,11 +114,11 @@ pub(crate) async fn leave(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<Value>, StatusError> {
-    writable_line(&api, &caller)?.heard.send_replace(Heard::default());
+    writable_line(&api, &caller)?.heard.send_replace(ClusterReports::default());
     Ok(Json(json!({})))
 }
 
-fn writable_line<'a>(api: &'a Api, caller: &Caller) -> Result<&'a ClusterLine, StatusError> {
+fn writable_line<'a>(api: &'a Api, caller: &Caller) -> Result<&'a ClusterChannel, StatusError> {
     let (line, status) = line(api, Kind::SiteStatus)?;
     caller
         .may_write_document(api.local(), &status)
@@ -127,7 +127,7 @@ fn writable_line<'a>(api: &'a Api, caller: &Caller) -> Result<&'a ClusterLine, S
 }
 
 /// Returns the cluster channel, and the document of `kind` named after the edge's site. Fails on a hub.
-fn line(api: &Api, kind: Kind) -> Result<(&ClusterLine, Document), StatusError> {
+fn line(api: &Api, kind: Kind) -> Result<(&ClusterChannel, Document), StatusError> {
     let own =
         api.local().site.as_ref().and_then(|(namespace, site)| Document::new(kind, namespace, site).ok());
     api.backend().cluster().zip(own).ok_or_else(|| {

@@ -14,13 +14,13 @@ use driftless_control::authorization::{check_reading_in, check_reading_site};
 use driftless_control::documents::document;
 use driftless_control::error::{StatusError, named};
 use driftless_control::provenance::conflict_json;
-use driftless_control::read_model::masks::Mask;
+use driftless_control::read_model::masks::MaskedValue;
 use driftless_control::read_model::sites::some_sites;
 use driftless_control::resource_version::LAST_APPLIED;
 use driftless_control::write::{check_may_write, refusal};
 use driftless_core::document::DocumentState;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Precondition, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, Precondition};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -50,7 +50,7 @@ pub(crate) async fn list(
 ) -> Result<Response, StatusError> {
     let query: ConflictsQuery = request::query(&uri)?;
     check_reading_in(&caller, query.namespace.as_deref())?;
-    let after = query.continued.as_deref().map(place).transpose()?;
+    let after = query.continued.as_deref().map(parse_token).transpose()?;
     let may_have_masks =
         after.is_none() && query.kind.as_deref().is_none_or(|kind| kind == Kind::Override.name());
     let (local, reader) = (api.local().clone(), caller.clone());
@@ -107,7 +107,7 @@ async fn masks(api: &Api, is_wanted: impl Fn(&Document) -> bool) -> Result<Vec<V
     for (namespace, sites) in sites {
         for site in some_sites(api, namespace, api.undamaged_views(sites).await?).await? {
             let name = site.facts.document.name();
-            rows.extend(site.outcome.masks.iter().map(|Mask { path, local, hidden, object }| {
+            rows.extend(site.outcome.masks.iter().map(|MaskedValue { path, local, hidden, object }| {
                 json!({"namespace": namespace, "site": name, "path": path, "local": local, "hidden": hidden, "object": object})
             }));
         }
@@ -120,7 +120,7 @@ fn token(document: &Document) -> String {
     format!("{}/{}/{}", document.kind().name(), document.namespace(), document.name())
 }
 
-fn place(token: &str) -> Result<Document, StatusError> {
+fn parse_token(token: &str) -> Result<Document, StatusError> {
     let document = || {
         let (kind, rest) = token.split_once('/')?;
         let (namespace, name) = rest.split_once('/')?;
@@ -153,18 +153,19 @@ pub(crate) async fn acknowledge(
     body: Body,
 ) -> Result<Json<Value>, StatusError> {
     let body = request::json(&headers, body).await?;
-    let wish: Acknowledgement = serde_json::from_value(body).map_err(|error| {
+    let acknowledgement: Acknowledgement = serde_json::from_value(body).map_err(|error| {
         StatusError::bad_request(format!("expected {{kind, namespace, name, paths, reason}}: {error}"))
     })?;
-    let document = document(&api, &wish.kind, wish.namespace.as_deref(), &wish.name)?;
+    let document =
+        document(&api, &acknowledgement.kind, acknowledgement.namespace.as_deref(), &acknowledgement.name)?;
     caller
         .may_write_document(api.local(), &document)
         .map_err(|why| StatusError::forbidden(named(&document), &why))?;
-    let write = Write {
+    let write = DocumentWrite {
         document: document.clone(),
-        change: ChangeRequest::Acknowledge(wish.paths),
+        change: ChangeRequest::Acknowledge(acknowledgement.paths),
         by: caller.name,
-        reason: wish.reason,
+        reason: acknowledgement.reason,
         time_ms: api.now_ms(),
         precondition: Precondition::None,
         author: None,

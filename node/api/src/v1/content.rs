@@ -12,12 +12,12 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
-use driftless_content::blobs::{BlobError, Blobs};
-use driftless_content::plan::Holding;
-use driftless_content::release::Release;
-use driftless_content::{BlobId, Content, Digest, DigestError, Hasher, on_disk};
+use driftless_content::blobs::{BlobError, BlobStore};
+use driftless_content::plan::ReleaseContentStatus;
+use driftless_content::release::ReleaseContent;
+use driftless_content::{BlobId, ContentStore, Digest, DigestError, Hasher, on_disk};
 use driftless_control::authorization::check_reading_in;
-use driftless_control::error::{Named, StatusError};
+use driftless_control::error::{ResourceName, StatusError};
 use driftless_core::name::{Document, Kind};
 use driftless_fleet::hubs::content::{self as holders, LOST, UNDER_REPLICATED};
 use driftless_identity::caller::Right;
@@ -26,7 +26,7 @@ use hyper::body::Body as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::operations::Answer;
+use super::operations::JsonResult;
 use crate::http::metric::{Metric, MetricKind};
 use crate::http::request::{self, query};
 use crate::{Api, Caller};
@@ -40,7 +40,7 @@ const FIRST_PLAN: Duration = Duration::from_secs(10);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Parameters {
+struct ContentQuery {
     release: Option<String>,
     size: Option<String>,
 }
@@ -54,17 +54,17 @@ pub(crate) async fn list(
     Extension(caller): Extension<Caller>,
     Path(namespace): Path<String>,
     uri: Uri,
-) -> Answer {
+) -> JsonResult {
     check_reading_in(&caller, Some(&namespace))?;
     let blobs = Arc::clone(&planned(&api).await?.blobs);
-    let Parameters { release: chosen, .. } = query(&uri)?;
+    let ContentQuery { release: chosen, .. } = query(&uri)?;
     let hubs = api.read(|held| holders::names(held)).await?.map_err(StatusError::internal)?;
     // The node may still store a deleted release of the same name, which must not be mistaken for the current one.
     let present = match chosen.as_ref().and_then(|name| Document::new(Kind::Release, &namespace, name).ok()) {
         Some(document) => api.read(move |held| held.get(&document)).await?.map_err(StatusError::internal)?,
         None => None,
     };
-    let present = present.and_then(|view| Release::read(&view.resource));
+    let present = present.and_then(|view| ReleaseContent::read(&view.resource));
     let holdings = holdings(&api);
     let shown = holdings.iter().filter(|holding| {
         let release = &holding.release;
@@ -113,7 +113,7 @@ pub(crate) async fn read(
     let now_ms = api.now_ms();
     let reading = on_disk(move || {
         let (file, left) = blobs.read(&id, now_ms).map_err(|error| refusal(&id, &error))?;
-        Ok::<_, StatusError>(Reading { blobs, id, file, left, hasher: Hasher::default(), now_ms })
+        Ok::<_, StatusError>(BlobDownload { blobs, id, file, left, hasher: Hasher::default(), now_ms })
     });
     let reading = reading.await?;
     let headers = [
@@ -134,7 +134,7 @@ pub(crate) async fn offer(
     Path(namespace): Path<String>,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> JsonResult {
     let blobs = pushing(&api, &caller, &namespace)?;
     let digests = Vec::<String>::deserialize(&request::json(&headers, body).await?["digests"])
         .map_err(|error| StatusError::bad_request(format!("expected {{\"digests\": […]}}: {error}")))?;
@@ -162,7 +162,7 @@ pub(crate) async fn push(
 ) -> Result<Response, StatusError> {
     let blobs = pushing(&api, &caller, &namespace)?;
     let id = blob(&namespace, &digest)?;
-    let size = query::<Parameters>(&uri)?.size.map_or(body.size_hint().exact(), |size| size.parse().ok());
+    let size = query::<ContentQuery>(&uri)?.size.map_or(body.size_hint().exact(), |size| size.parse().ok());
     let size = size.ok_or_else(|| StatusError::bad_request("a push needs Content-Length, or size=BYTES"))?;
     // A hub loads its quotas before making its first plan, so waiting for the plan ensures that they apply.
     planned(&api).await?;
@@ -244,8 +244,8 @@ pub(crate) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
 }
 
 /// State of a blob download, which verifies the digest as it reads.
-struct Reading {
-    blobs: Arc<Blobs>,
+struct BlobDownload {
+    blobs: Arc<BlobStore>,
     id: BlobId,
     file: File,
     left: u64,
@@ -253,7 +253,7 @@ struct Reading {
     now_ms: u64,
 }
 
-impl Reading {
+impl BlobDownload {
     fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         if self.left == 0 {
             return Ok(None);
@@ -263,19 +263,19 @@ impl Reading {
         self.hasher.update(&bytes);
         self.left -= bytes.len() as u64;
         if read.is_err() || (self.left == 0 && self.hasher.digest() != self.id.digest) {
-            self.blobs.doubt(&self.id, u64::MAX, self.now_ms).map_err(io::Error::other)?;
+            self.blobs.reverify(&self.id, u64::MAX, self.now_ms).map_err(io::Error::other)?;
             return Err(io::Error::other("the disk gave other bytes than those of the blob"));
         }
         Ok(Some((bytes.into(), self)))
     }
 }
 
-fn content(api: &Api) -> Result<&Content, StatusError> {
+fn content(api: &Api) -> Result<&ContentStore, StatusError> {
     api.backend().content().ok_or_else(|| StatusError::absent("this node keeps no content"))
 }
 
 /// Returns the content store, first waiting until a freshly started node has planned which blobs its releases need.
-pub(crate) async fn planned(api: &Api) -> Result<&Content, StatusError> {
+pub(crate) async fn planned(api: &Api) -> Result<&ContentStore, StatusError> {
     let content = content(api)?;
     let mut holdings = content.holdings.subscribe();
     match tokio::time::timeout(FIRST_PLAN, holdings.wait_for(Option::is_some)).await {
@@ -284,13 +284,13 @@ pub(crate) async fn planned(api: &Api) -> Result<&Content, StatusError> {
     }
 }
 
-pub(crate) fn holdings(api: &Api) -> Arc<Vec<Holding>> {
+pub(crate) fn holdings(api: &Api) -> Arc<Vec<ReleaseContentStatus>> {
     api.backend().content().and_then(|content| content.holdings.borrow().clone()).unwrap_or_default()
 }
 
 /// Returns the blob store, after checking that the caller may push to `namespace` and that this node is a hub.
-pub(crate) fn pushing(api: &Api, caller: &Caller, namespace: &str) -> Result<Arc<Blobs>, StatusError> {
-    let named = Named { plural: "namespaces", kind: "Namespace", name: namespace };
+pub(crate) fn pushing(api: &Api, caller: &Caller, namespace: &str) -> Result<Arc<BlobStore>, StatusError> {
+    let named = ResourceName { plural: "namespaces", kind: "Namespace", name: namespace };
     caller
         .may_at_home(api.local(), Right::Write, Some(namespace))
         .map_err(|why| StatusError::forbidden(named, &why))?;
@@ -311,7 +311,7 @@ fn refusal(id: &BlobId, error: &BlobError) -> StatusError {
     let message = format!("blob {}: {error}", id.digest);
     match error {
         BlobError::Missing => StatusError::absent(message),
-        BlobError::NoRoom(_) => StatusError::no_room(message),
+        BlobError::NoRoom(_) => StatusError::insufficient_storage(message),
         BlobError::Wrong(_) => StatusError::unprocessable(message),
         BlobError::Disk(_) => StatusError::internal(message),
     }

@@ -8,7 +8,7 @@ use axum::extract::{Extension, State};
 use axum::http::Uri;
 use driftless_control::error::StatusError;
 use driftless_core::name::Scope;
-use driftless_core::replica::{SCRUB_STEP_BYTES, Scrubbed};
+use driftless_core::replica::{SCRUB_STEP_BYTES, ScopeScrubReport};
 use driftless_fleet::hubs::capabilities::Announcement;
 use driftless_identity::caller::Right;
 use serde::Deserialize;
@@ -24,12 +24,12 @@ struct DigestQuery {
     prefix: String,
     /// Whether to read back the log to compute each scope's set hash.
     #[serde(default)]
-    held: HeldQuery,
+    held: ReadBackMode,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum HeldQuery {
+enum ReadBackMode {
     /// Do not compute set hashes.
     #[default]
     No,
@@ -70,9 +70,9 @@ pub(crate) async fn digest(
         "scopes": scopes,
         "capabilities": Announcement::current().capabilities,
     });
-    if held != HeldQuery::No {
+    if held != ReadBackMode::No {
         let (hashes, missing) =
-            read_back(&api, digests.into_keys().collect(), held == HeldQuery::Read).await?;
+            read_back(&api, digests.into_keys().collect(), held == ReadBackMode::Read).await?;
         answer["held"] = hashes.into();
         answer["missing"] = missing.into();
     }
@@ -109,7 +109,7 @@ async fn read_back(
 }
 
 /// Scrubs one scope by reading its log in steps. Returns `None` if the scope is not stored.
-async fn scrub(api: &Api, scope: Scope) -> Result<Option<Scrubbed>, StatusError> {
+async fn scrub(api: &Api, scope: Scope) -> Result<Option<ScopeScrubReport>, StatusError> {
     let Some(mut scrub) = api.read(move |held| held.begin_scrub(&scope)).await? else { return Ok(None) };
     loop {
         let step = api.write(move |held| {

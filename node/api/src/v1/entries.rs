@@ -10,7 +10,7 @@ pub(crate) mod writes;
 
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
-use driftless_control::error::{Named, StatusError, named};
+use driftless_control::error::{ResourceName, StatusError, named};
 use driftless_control::threads::blocking;
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::replica::WriteError;
@@ -66,7 +66,7 @@ impl FromRequestParts<Api> for SiteRequest {
         let caller = parts.extensions.get::<Caller>().ok_or_else(StatusError::unauthorized)?;
         let right = if parts.method.is_safe() { Right::Read } else { Right::Write };
         authorize(api, caller, right, &path).map_err(|why| {
-            StatusError::forbidden(Named { plural: "entries", kind: "Entry", name: &path.site }, &why)
+            StatusError::forbidden(ResourceName { plural: "entries", kind: "Entry", name: &path.site }, &why)
         })?;
         if api.local().site.is_none() {
             check_exists(api, site, right).await?;
@@ -155,7 +155,7 @@ fn status_of(error: Error) -> StatusError {
     match error {
         Error::Name(_) | Error::Parse { .. } | Error::Aborted(_) => StatusError::bad_request(message),
         Error::Write(WriteError::Forbidden(_) | WriteError::UnknownAuthor(_)) => {
-            StatusError::outcast(message)
+            StatusError::node_revoked(message)
         }
         Error::NotFound(_) => StatusError::absent(message),
         Error::AlreadyExists(_) => StatusError::conflicting("AlreadyExists", message),
@@ -172,7 +172,7 @@ fn status_of(error: Error) -> StatusError {
         Error::Encode { .. } | Error::Decode { .. } | Error::Refused { .. } | Error::Write(_) => {
             StatusError::unprocessable(message)
         }
-        Error::Disk(StoreError::NoRoom(_)) => StatusError::no_room(message),
+        Error::Disk(StoreError::NoRoom(_)) => StatusError::insufficient_storage(message),
         _ => StatusError::internal(message),
     }
 }

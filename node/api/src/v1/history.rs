@@ -14,16 +14,16 @@ use axum::response::{IntoResponse as _, Response};
 use driftless_control::documents::readable;
 use driftless_control::error::{StatusError, named};
 use driftless_control::provenance::value_of;
-use driftless_control::resource_version::{LAST_APPLIED, Versions};
+use driftless_control::resource_version::{LAST_APPLIED, ResourceVersionCodec};
 use driftless_control::threads::blocking;
 use driftless_control::trace::{node_of, void};
-use driftless_core::document::{DocumentState, Effect, is_of_nodes};
-use driftless_core::event::{Event, Operation};
+use driftless_core::document::{DocumentState, Effect, is_node_annotation};
+use driftless_core::event::{Event, RegisterOperation};
 use driftless_core::ids::EventId;
 use driftless_core::name::Document;
 use driftless_core::replica::{HistoryEntry, before, whole_writes};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ use crate::{Api, Caller};
 /// history.
 const MERGES_MAX: usize = 32;
 
-type Answer = Result<Response, StatusError>;
+type HistoryResult = Result<Response, StatusError>;
 
 /// Serves the history of a fleet-wide (non-namespaced) document.
 pub(crate) async fn fleet_wide(
@@ -42,7 +42,7 @@ pub(crate) async fn fleet_wide(
     Extension(caller): Extension<Caller>,
     Path((kind, name)): Path<(String, String)>,
     uri: Uri,
-) -> Answer {
+) -> HistoryResult {
     history(&api, readable(&api, &caller, &kind, None, &name)?, &uri).await
 }
 
@@ -52,19 +52,19 @@ pub(crate) async fn namespaced(
     Extension(caller): Extension<Caller>,
     Path((kind, namespace, name)): Path<(String, String, String)>,
     uri: Uri,
-) -> Answer {
+) -> HistoryResult {
     history(&api, readable(&api, &caller, &kind, Some(&namespace), &name)?, &uri).await
 }
 
-async fn history(api: &Api, document: Document, uri: &Uri) -> Answer {
+async fn history(api: &Api, document: Document, uri: &Uri) -> HistoryResult {
     if automerge::is_requested(uri)? {
         return automerge::export(api, document).await;
     }
-    let asked = document.clone();
+    let requested = document.clone();
     let entries = api.read(move |held| {
-        let (history, state) = (held.history(&asked)?, held.attributed_state(&asked)?);
-        let rows: Vec<Row> =
-            whole_writes(history.clone()).into_iter().map(|entry| Row::of(held, entry)).collect();
+        let (history, state) = (held.history(&requested)?, held.attributed_state(&requested)?);
+        let rows: Vec<HistoryRow> =
+            whole_writes(history.clone()).into_iter().map(|entry| HistoryRow::of(held, entry)).collect();
         Ok((rows, history, state))
     });
     let (entries, history, state) =
@@ -73,7 +73,7 @@ async fn history(api: &Api, document: Document, uri: &Uri) -> Answer {
         return Err(StatusError::not_found(named(&document)));
     }
     let mut lost = blocking(move || losses(&history, state.map(Arc::unwrap_or_clone))).await?;
-    let entry = |row: &Row| {
+    let entry = |row: &HistoryRow| {
         let mut shown = row.to_json(api.versions());
         if let Some(lost) = lost.remove(&row.entry.event.id()) {
             shown["lost"] =
@@ -113,7 +113,7 @@ fn losses(
 }
 
 /// History entry, annotated with information that requires access to the replica.
-pub(crate) struct Row {
+pub(crate) struct HistoryRow {
     pub(crate) entry: HistoryEntry,
     /// Node that wrote the event.
     node: String,
@@ -121,15 +121,15 @@ pub(crate) struct Row {
     void: Option<String>,
 }
 
-impl Row {
-    pub(crate) fn of(held: &Held, entry: HistoryEntry) -> Self {
+impl HistoryRow {
+    pub(crate) fn of(held: &NodeReplica, entry: HistoryEntry) -> Self {
         let header = entry.event.header();
         let node = node_of(held, &header.chain.author);
         let void = (!entry.effect.is_effective()).then(|| void(held.authority(), &entry.event).message);
         Self { entry, node, void }
     }
 
-    pub(crate) fn to_json(&self, versions: Versions) -> Value {
+    pub(crate) fn to_json(&self, versions: ResourceVersionCodec) -> Value {
         let Self { entry, node, void } = self;
         let header = entry.event.header();
         let mut shown = json!({
@@ -161,10 +161,17 @@ impl Row {
 }
 
 fn operations(event: &Event) -> Vec<Value> {
-    let operation = |operation: &Operation| match operation {
-        Operation::Put { path, value } => json!({"op": "put", "path": path, "value": value_of(value)}),
-        Operation::Delete { path } => json!({"op": "delete", "path": path}),
-        Operation::Unknown { code, path, .. } => json!({"op": "unknown", "code": code, "path": path}),
+    let operation = |operation: &RegisterOperation| match operation {
+        RegisterOperation::Put { path, value } => {
+            json!({"op": "put", "path": path, "value": value_of(value)})
+        }
+        RegisterOperation::Delete { path } => json!({"op": "delete", "path": path}),
+        RegisterOperation::Unknown { code, path, .. } => json!({"op": "unknown", "code": code, "path": path}),
     };
-    event.operations().iter().filter(|operation| !is_of_nodes(operation.path())).map(operation).collect()
+    event
+        .operations()
+        .iter()
+        .filter(|operation| !is_node_annotation(operation.path()))
+        .map(operation)
+        .collect()
 }

@@ -8,7 +8,7 @@ use axum::extract::{Extension, State};
 use axum::http::HeaderMap;
 use driftless_control::authorization::{check_reading, check_reading_site};
 use driftless_control::error::StatusError;
-use driftless_control::impact::{Comparison, Planned, Tally, check_together, limits_in};
+use driftless_control::impact::{ImpactComparison, PlannedChange, Tally, check_together, limits_in};
 use driftless_control::threads::blocking;
 use driftless_control::write::planned_resources;
 use driftless_control::write::site_limits::MaxSites;
@@ -42,27 +42,28 @@ struct Question {
 }
 
 /// Answers with the blast radius.
-pub(crate) async fn of_question(
+pub(crate) async fn serve(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<Value>, StatusError> {
-    let (body, _turn) = request::large_json(&api, &headers, body).await?;
-    let question: Question = serde_json::from_value(body).map_err(|error| {
+    let (body, _permit) = request::large_json(&api, &headers, body).await?;
+    let planned_changes: Question = serde_json::from_value(body).map_err(|error| {
         StatusError::bad_request(format!("expected {{apply, delete, namespace}}: {error}"))
     })?;
-    if question.apply.len() + question.delete.len() > RESOURCES_MAX {
+    if planned_changes.apply.len() + planned_changes.delete.len() > RESOURCES_MAX {
         return Err(StatusError::bad_request(format!("one request takes at most {RESOURCES_MAX} resources")));
     }
-    let max_sites = MaxSites::parse(question.max_sites.as_deref(), question.permit_sites.as_deref())?;
-    let namespace = question.namespace.filter(|namespace| !namespace.is_empty());
+    let max_sites =
+        MaxSites::parse(planned_changes.max_sites.as_deref(), planned_changes.permit_sites.as_deref())?;
+    let namespace = planned_changes.namespace.filter(|namespace| !namespace.is_empty());
     let namespace = namespace.unwrap_or_else(|| api.local().namespace.clone());
-    let mut planned: BTreeMap<String, Vec<Planned>> = BTreeMap::new();
-    let apply = question.apply.into_iter();
+    let mut planned: BTreeMap<String, Vec<PlannedChange>> = BTreeMap::new();
+    let apply = planned_changes.apply.into_iter();
     let apply = apply.map(|resource| Ok((document_of(&namespace, &resource)?, resource)));
     let apply: Vec<(Document, Value)> = apply.collect::<Result<_, StatusError>>()?;
-    let delete = question.delete.iter().map(|name| document_of(&namespace, name));
+    let delete = planned_changes.delete.iter().map(|name| document_of(&namespace, name));
     let delete = delete.collect::<Result<Vec<_>, _>>()?;
     // The response reveals current values, so the caller must be allowed to read them.
     for document in apply.iter().map(|(document, _)| document).chain(&delete) {
@@ -77,7 +78,7 @@ pub(crate) async fn of_question(
     for document in delete {
         planned.entry(document.namespace().to_owned()).or_default().push((document, None));
     }
-    if question.check && caller.site.is_none() {
+    if planned_changes.check && caller.site.is_none() {
         let mut limited = false;
         for (namespace, planned) in &planned {
             let limits = limits_in(&api, namespace, max_sites).await?;
@@ -93,7 +94,7 @@ pub(crate) async fn of_question(
     let mut tally = Tally::default();
     let mut sites = 0;
     for (namespace, planned) in planned {
-        let mut change = Comparison::collect(&api, &namespace, planned).await?;
+        let mut change = ImpactComparison::collect(&api, &namespace, planned).await?;
         // A caller that belongs to another site sees only the changes there.
         if caller.site.is_some() {
             let may_see = |(site, _): &(&Document, _)| caller.may_see(api.local(), &site.scope()).is_ok();

@@ -9,11 +9,11 @@ use driftless_format::time::parse_duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::http::gate::Vouched;
+use crate::http::gate::PresentedCredential;
 use crate::http::request;
-use crate::{Api, Caller, Operation, Voucher};
+use crate::{Api, Caller, CredentialOrigin, NodeOperation};
 
-pub(crate) type Answer = Result<Json<Value>, StatusError>;
+pub(crate) type JsonResult = Result<Json<Value>, StatusError>;
 
 /// `GET /v1/whoami`.
 pub(crate) async fn whoami(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Json<Value> {
@@ -29,13 +29,13 @@ pub(crate) async fn whoami(State(api): State<Api>, Extension(caller): Extension<
 }
 
 /// `GET /v1/peers`.
-pub(crate) async fn peers(State(api): State<Api>) -> Answer {
-    operate(&api, Operation::Peers).await
+pub(crate) async fn peers(State(api): State<Api>) -> JsonResult {
+    operate(&api, NodeOperation::Peers).await
 }
 
 /// `GET /v1/audit/refused`.
-pub(crate) async fn refused(State(api): State<Api>) -> Answer {
-    operate(&api, Operation::Refused).await
+pub(crate) async fn refused(State(api): State<Api>) -> JsonResult {
+    operate(&api, NodeOperation::Refused).await
 }
 
 /// `POST /v1/peers/cut`: `{"peer": NAME | "all", "for": "10m"}`.
@@ -44,13 +44,14 @@ pub(crate) async fn cut(
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
-    let link: Link = link(&headers, body).await?;
+) -> JsonResult {
+    let link: PeerRequest = link(&headers, body).await?;
     let for_ms = link.duration.as_deref().map(|text| {
         parse_duration(text)
             .ok_or_else(|| StatusError::bad_request(format!("for: {text:?} is not a duration such as 10m")))
     });
-    operate(&api, Operation::Cut { peer: link.peer(), for_ms: for_ms.transpose()?, by: caller.name }).await
+    operate(&api, NodeOperation::Cut { peer: link.peer(), for_ms: for_ms.transpose()?, by: caller.name })
+        .await
 }
 
 /// `POST /v1/peers/heal`: `{"peer": NAME | "all"}`.
@@ -59,48 +60,48 @@ pub(crate) async fn heal(
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> JsonResult {
     let link = link(&headers, body).await?;
-    operate(&api, Operation::Heal { peer: link.peer(), by: caller.name }).await
+    operate(&api, NodeOperation::Heal { peer: link.peer(), by: caller.name }).await
 }
 
 /// `POST /v1/compact`: responds with the contents and size of the store before and after compaction.
-pub(crate) async fn compact(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Answer {
-    operate(&api, Operation::Compact { by: caller.name }).await
+pub(crate) async fn compact(State(api): State<Api>, Extension(caller): Extension<Caller>) -> JsonResult {
+    operate(&api, NodeOperation::Compact { by: caller.name }).await
 }
 
 /// `POST /v1/revoke`.
 pub(crate) async fn revoke(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    Extension(vouched): Extension<Vouched>,
+    Extension(vouched): Extension<PresentedCredential>,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> JsonResult {
     let request = request::json(&headers, body).await?;
     // A prepared revocation has no effect until the holder of the authority's key signs it.
     if request["prepare"] != true {
         check_authority(&api, &vouched, &caller)?;
     }
-    operate(&api, Operation::Revoke { request, by: caller.name }).await
+    operate(&api, NodeOperation::Revoke { request, by: caller.name }).await
 }
 
 /// `POST /v1/decommission`.
 pub(crate) async fn decommission(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    Extension(vouched): Extension<Vouched>,
+    Extension(vouched): Extension<PresentedCredential>,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> JsonResult {
     let request = request::json(&headers, body).await?;
     check_authority(&api, &vouched, &caller)?;
-    operate(&api, Operation::Decommission { request, by: caller.name }).await
+    operate(&api, NodeOperation::Decommission { request, by: caller.name }).await
 }
 
 /// `GET /v1/authority`: returns the events on this node that await a signature by the fleet's authority.
-pub(crate) async fn unsigned(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Answer {
-    operate(&api, Operation::Unsigned { by: caller.name }).await
+pub(crate) async fn unsigned(State(api): State<Api>, Extension(caller): Extension<Caller>) -> JsonResult {
+    operate(&api, NodeOperation::Unsigned { by: caller.name }).await
 }
 
 /// `POST /v1/authority`: imports events that the authority signed elsewhere.
@@ -109,18 +110,22 @@ pub(crate) async fn signed(
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> JsonResult {
     let answer = request::json(&headers, body).await?;
-    operate(&api, Operation::Signed { answer, by: caller.name }).await
+    operate(&api, NodeOperation::Signed { answer, by: caller.name }).await
 }
 
 /// Rejects a caller whose credential another hub issued, if this hub holds the authority's key and would sign with it.
 ///
 /// Any hub can issue credentials with any name and role, so accepting them here would give every hub the power of the
 /// authority's key.
-pub(crate) fn check_authority(api: &Api, vouched: &Vouched, caller: &Caller) -> Result<(), StatusError> {
+pub(crate) fn check_authority(
+    api: &Api,
+    vouched: &PresentedCredential,
+    caller: &Caller,
+) -> Result<(), StatusError> {
     let signs = api.backend().identity().is_some_and(|identity| identity.authority.is_some());
-    if !signs || vouched.by(api) >= Voucher::Here {
+    if !signs || vouched.issuer(api) >= CredentialOrigin::Here {
         return Ok(());
     }
     let node = &api.local().node;
@@ -135,24 +140,24 @@ pub(crate) fn check_authority(api: &Api, vouched: &Vouched, caller: &Caller) -> 
     ))
 }
 
-pub(crate) async fn operate(api: &Api, operation: Operation) -> Answer {
+pub(crate) async fn operate(api: &Api, operation: NodeOperation) -> JsonResult {
     api.backend().operate(operation).await.map(Json)
 }
 
 #[derive(Deserialize)]
-struct Link {
+struct PeerRequest {
     peer: String,
     #[serde(rename = "for")]
     duration: Option<String>,
 }
 
-impl Link {
+impl PeerRequest {
     fn peer(&self) -> Option<String> {
         (self.peer != "all").then(|| self.peer.clone())
     }
 }
 
-async fn link(headers: &HeaderMap, body: Body) -> Result<Link, StatusError> {
+async fn link(headers: &HeaderMap, body: Body) -> Result<PeerRequest, StatusError> {
     let value = request::json(headers, body).await?;
     serde_json::from_value(value)
         .map_err(|error| StatusError::bad_request(format!("expected {{\"peer\": NAME or \"all\"}}: {error}")))

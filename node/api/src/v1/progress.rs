@@ -19,15 +19,15 @@ use driftless_control::documents::readable;
 use driftless_control::error::StatusError;
 use driftless_control::read_model::resolved_sites::every_site;
 use driftless_control::recent_changes::RECENT_MAX;
-use driftless_control::selection::Selection;
-use driftless_control::selector::LabelSelector;
+use driftless_control::selection::ChangeSelection;
+use driftless_control::selector::ListLabelSelector;
 use driftless_control::trace::{ChangeName, find_readable};
 use driftless_core::event::Event;
 use driftless_core::name::{Kind, Scope, ScopeKind};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
-use driftless_sync::proto::{Bits, EventPlace};
+use driftless_sync::proto::{EventBits, EventLocator};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -36,25 +36,25 @@ use crate::http::request;
 use crate::{Api, Caller};
 
 /// Default number of changes per response.
-const SHOWN: usize = 10;
+const LIMIT_DEFAULT: usize = 10;
 /// Time for which the progress of recent changes is cached, in milliseconds.
-const KEPT_MS: u64 = 1_000;
+const CACHE_TTL_MS: u64 = 1_000;
 /// The last count of the newest changes, with the time at which it was made.
-pub(crate) type CachedProgress = Option<(u64, Arc<Vec<Progress>>)>;
+pub(crate) type CachedProgress = Option<(u64, Arc<Vec<ChangeProgress>>)>;
 
 /// Propagation progress of one change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct ChangeProgress {
     event: Arc<Event>,
     /// Site counts by region. The empty name is the total over all regions.
-    regions: BTreeMap<String, Count>,
+    regions: BTreeMap<String, PropagationCounts>,
     /// Hubs that did not respond.
     silent: Vec<String>,
 }
 
 /// Numbers of sites at each stage of a change's propagation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct Count {
+struct PropagationCounts {
     interested: usize,
     durable: usize,
     applied: usize,
@@ -69,14 +69,14 @@ struct RecentQuery {
 /// `GET /v1/progress`: `{changes: […]}`, newest first.
 pub(crate) async fn recent(State(api): State<Api>, uri: Uri) -> Result<Json<Value>, StatusError> {
     let query: RecentQuery = request::query(&uri)?;
-    let changes = api.progress(query.limit.unwrap_or(SHOWN)).await?;
+    let changes = api.progress(query.limit.unwrap_or(LIMIT_DEFAULT)).await?;
     Ok(Json(json!({"node": api.local().node, "asOf": rfc3339(api.now_ms()), "changes": changes})))
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[derive(Default)]
-struct OneQuery {
+struct ProgressQuery {
     label_selector: String,
 }
 
@@ -113,8 +113,8 @@ pub(crate) async fn of_namespaced(
 }
 
 async fn one(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> Result<Json<Value>, StatusError> {
-    let query: OneQuery = request::query(uri)?;
-    let selector = LabelSelector::parse(&query.label_selector);
+    let query: ProgressQuery = request::query(uri)?;
+    let selector = ListLabelSelector::parse(&query.label_selector);
     let selector = selector.map_err(|error| StatusError::bad_request(error.to_string()))?;
     let event = find_readable(api, caller, change).await?.event;
     let progress = count(api, vec![event], &selector).await?;
@@ -147,22 +147,22 @@ impl Api {
         activity::shared_count(self, readable.take(limit).collect()).await
     }
 
-    async fn recent_progress(&self, limit: usize) -> Result<Arc<Vec<Progress>>, StatusError> {
+    async fn recent_progress(&self, limit: usize) -> Result<Arc<Vec<ChangeProgress>>, StatusError> {
         let now_ms = self.now_ms();
         let entries = self.recent_changes().await?;
         let wanted = entries.len().min(limit);
         let newest = entries.first().map(|entry| entry.event.id());
-        if let Some((at_ms, told)) = self.cached_progress().clone()
-            && now_ms.saturating_sub(at_ms) < KEPT_MS
-            && told.len() >= wanted
-            && told.first().map(|progress| progress.event.id()) == newest
+        if let Some((at_ms, report)) = self.cached_progress().clone()
+            && now_ms.saturating_sub(at_ms) < CACHE_TTL_MS
+            && report.len() >= wanted
+            && report.first().map(|progress| progress.event.id()) == newest
         {
-            return Ok(told);
+            return Ok(report);
         }
         let events = entries.into_iter().take(limit).map(|entry| entry.event).collect();
-        let told = Arc::new(count(self, events, &LabelSelector::default()).await?);
-        *self.cached_progress() = Some((now_ms, Arc::clone(&told)));
-        Ok(told)
+        let report = Arc::new(count(self, events, &ListLabelSelector::default()).await?);
+        *self.cached_progress() = Some((now_ms, Arc::clone(&report)));
+        Ok(report)
     }
 
     fn cached_progress(&self) -> MutexGuard<'_, CachedProgress> {
@@ -173,8 +173,8 @@ impl Api {
     pub(crate) async fn progress_metrics(&self) -> Result<Vec<Metric>, StatusError> {
         let now_ms = self.now_ms();
         let progress = self.recent_progress(RECENT_MAX).await?;
-        let durable: fn(&Count) -> usize = |count| count.durable;
-        let applied: fn(&Count) -> usize = |count| count.applied;
+        let durable: fn(&PropagationCounts) -> usize = |count| count.durable;
+        let applied: fn(&PropagationCounts) -> usize = |count| count.applied;
         let mut pending = vec![];
         let mut oldest = vec![];
         let mut ages = vec![];
@@ -229,9 +229,9 @@ impl Api {
 
 /// What all hubs report about one site, with one bit per queried event.
 #[derive(Default)]
-struct Heard {
-    wants: Bits,
-    holds: Bits,
+struct SiteDeliveryBits {
+    wants: EventBits,
+    stored: EventBits,
     connected: bool,
 }
 
@@ -239,58 +239,60 @@ struct Heard {
 async fn count(
     api: &Api,
     events: Vec<Arc<Event>>,
-    selector: &LabelSelector,
-) -> Result<Vec<Progress>, StatusError> {
+    selector: &ListLabelSelector,
+) -> Result<Vec<ChangeProgress>, StatusError> {
     let place = |event: &Arc<Event>| {
         let header = event.header();
-        EventPlace { scope: header.document.scope(), chain: header.chain, seq: header.author_seq }
+        EventLocator { scope: header.document.scope(), chain: header.chain, seq: header.author_seq }
     };
-    let places: Vec<EventPlace> = events.iter().take(RECENT_MAX).map(place).collect();
-    let told = api.backend().reach(places.clone()).await?;
+    let positions: Vec<EventLocator> = events.iter().take(RECENT_MAX).map(place).collect();
+    let report = api.backend().reach(positions.clone()).await?;
     let silent: Vec<String> =
-        told.iter().filter(|told| told.said.is_err()).map(|told| told.hub.name.clone()).collect();
-    let mut heard: BTreeMap<(String, String), Heard> = BTreeMap::new();
-    for reach in told.into_iter().filter_map(|told| told.said.ok()).flatten() {
-        let site = heard.entry(reach.site).or_default();
+        report.iter().filter(|report| report.said.is_err()).map(|report| report.hub.name.clone()).collect();
+    let mut by_site: BTreeMap<(String, String), SiteDeliveryBits> = BTreeMap::new();
+    for reach in report.into_iter().filter_map(|report| report.said.ok()).flatten() {
+        let site = by_site.entry(reach.site).or_default();
         site.connected |= reach.connected;
         site.wants = site.wants.union(&reach.wants);
-        site.holds = site.holds.union(&reach.holds);
+        site.stored = site.stored.union(&reach.holds);
     }
     let own = events.clone();
-    let selections = api.read(move |held| own.iter().map(|event| Selection::of(held, event)).collect());
-    let selections: Result<Vec<Option<Selection>>, StoreError> = selections.await?;
+    let selections = api.read(move |held| own.iter().map(|event| ChangeSelection::of(held, event)).collect());
+    let selections: Result<Vec<Option<ChangeSelection>>, StoreError> = selections.await?;
     let selections = selections.map_err(StatusError::internal)?;
-    let tests: Vec<_> = selections.iter().map(|selection| selection.as_ref().map(Selection::test)).collect();
-    let mut counts: Vec<BTreeMap<String, Count>> =
-        vec![BTreeMap::from([(String::new(), Count::default())]); places.len()];
-    for namespace in namespaces(api, &places).await? {
+    let tests: Vec<_> =
+        selections.iter().map(|selection| selection.as_ref().map(ChangeSelection::predicate)).collect();
+    let mut counts: Vec<BTreeMap<String, PropagationCounts>> =
+        vec![BTreeMap::from([(String::new(), PropagationCounts::default())]); positions.len()];
+    for namespace in namespaces(api, &positions).await? {
         for site in every_site(api, &namespace).await?.values() {
             if !selector.matches(&site.facts.resource) && !site.outcome.has_unknown_labels() {
                 continue;
             }
             let name = (site.facts.document.namespace().to_owned(), site.facts.document.name().to_owned());
-            let told = heard.get(&name);
+            let report = by_site.get(&name);
             let runs = site.is_applied() == Some(true);
-            for (at, place) in places.iter().enumerate() {
-                if !concerns(&place.scope, &name, told.is_some_and(|told| told.wants.get(at)))
+            for (at, place) in positions.iter().enumerate() {
+                if !concerns(&place.scope, &name, report.is_some_and(|report| report.wants.get(at)))
                     || tests[at].as_ref().is_some_and(|is_selected| !is_selected(site))
                 {
                     continue;
                 }
-                let holds = told.is_some_and(|told| told.holds.get(at));
-                let is_known =
-                    holds || told.is_some_and(|told| told.connected) || (told.is_some() && silent.is_empty());
+                let is_stored = report.is_some_and(|report| report.stored.get(at));
+                let is_known = is_stored
+                    || report.is_some_and(|report| report.connected)
+                    || (report.is_some() && silent.is_empty());
                 for region in [String::new(), site.region()] {
                     let count = counts[at].entry(region).or_default();
                     count.interested += 1;
-                    count.durable += usize::from(holds);
-                    count.applied += usize::from(holds && runs);
+                    count.durable += usize::from(is_stored);
+                    count.applied += usize::from(is_stored && runs);
                     count.unknown += usize::from(!is_known);
                 }
             }
         }
     }
-    let progress = |(event, regions)| Progress { event, regions, silent: silent.clone() };
+    let progress = |(event, regions)| ChangeProgress { event, regions, silent: silent.clone() };
     Ok(events.into_iter().zip(counts).map(progress).collect())
 }
 
@@ -306,12 +308,12 @@ fn concerns(scope: &Scope, site: &(String, String), wants: bool) -> bool {
     }
 }
 
-async fn namespaces(api: &Api, places: &[EventPlace]) -> Result<BTreeSet<String>, StatusError> {
+async fn namespaces(api: &Api, positions: &[EventLocator]) -> Result<BTreeSet<String>, StatusError> {
     let mut namespaces = BTreeSet::new();
-    for place in places {
+    for place in positions {
         match place.scope.namespace() {
             None => {
-                let of_sites = |held: &Held| held.names(Kind::Site, None, &BTreeMap::new());
+                let of_sites = |held: &NodeReplica| held.names(Kind::Site, None, &BTreeMap::new());
                 let sites = api.read(of_sites).await?;
                 namespaces.extend(sites.iter().map(|site| site.namespace().to_owned()));
                 break;
@@ -328,8 +330,8 @@ fn age_ms(event: &Event, now_ms: u64) -> u64 {
     now_ms.saturating_sub(event.header().time_ms)
 }
 
-impl Progress {
-    fn all(&self) -> Count {
+impl ChangeProgress {
+    fn all(&self) -> PropagationCounts {
         self.regions.get("").copied().unwrap_or_default()
     }
 
@@ -361,7 +363,7 @@ impl Progress {
     }
 }
 
-impl Count {
+impl PropagationCounts {
     fn to_json(self) -> Value {
         json!({
             "interested": self.interested,

@@ -19,12 +19,12 @@ use tokio::time::{Instant, sleep};
 
 use super::sites::{Listing, listing};
 use crate::http::request;
-use crate::http::server::Stop;
+use crate::http::server::RequestStop;
 use crate::v1::changes::{wait, waiter};
 use crate::{Api, Caller};
 
 /// Polling interval, and the minimum age of a listing before a write causes it to be rebuilt.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum interval between two notifications.
 const LINE_EVERY: Duration = Duration::from_millis(400);
 /// Interval at which presence is polled. It is also the delay of one extra notification after the last change, because
@@ -37,40 +37,40 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 const CONTACT_MS: u64 = 2_000;
 
 #[derive(Deserialize)]
-struct Question {
+struct PulseQuery {
     namespace: Option<String>,
     /// Duration after which the watch ends.
     wait: Option<String>,
 }
 
-struct Pulse {
+struct PulseWatch {
     api: Api,
     namespace: String,
-    stop: Option<Stop>,
+    stop: Option<RequestStop>,
     ends: Option<Instant>,
-    told: Option<(u64, blake3::Hash, bool)>,
-    owes_line: bool,
-    _place: tokio::sync::OwnedSemaphorePermit,
+    last_sent: Option<(u64, blake3::Hash, bool)>,
+    needs_followup: bool,
+    _permit: tokio::sync::OwnedSemaphorePermit,
 }
 
 pub(crate) async fn pulse(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     uri: Uri,
 ) -> Result<Response, StatusError> {
-    let question: Question = request::query(&uri)?;
-    let namespace = question.namespace.unwrap_or_else(|| api.local().namespace.clone());
+    let query: PulseQuery = request::query(&uri)?;
+    let namespace = query.namespace.unwrap_or_else(|| api.local().namespace.clone());
     check_reading_in(&caller, Some(&namespace))?;
-    let ends = question.wait.map(|text| wait(Some(&text), 0)).transpose()?.map(|time| Instant::now() + time);
-    let pulse = Pulse {
-        _place: waiter(&api)?,
+    let ends = query.wait.map(|text| wait(Some(&text), 0)).transpose()?.map(|time| Instant::now() + time);
+    let pulse = PulseWatch {
+        _permit: waiter(&api)?,
         api,
         namespace,
         stop: stop.map(|stop| stop.0),
         ends,
-        told: None,
-        owes_line: false,
+        last_sent: None,
+        needs_followup: false,
     };
     let lines = futures_util::stream::unfold(pulse, |mut pulse| async move {
         // The client reconnects, and gets the error in that response.
@@ -81,25 +81,26 @@ pub(crate) async fn pulse(
     Ok(([(header::CONTENT_TYPE, "application/jsonl")], Body::from_stream(lines)).into_response())
 }
 
-impl Pulse {
+impl PulseWatch {
     /// Waits for the next line. Returns `None` at the end of the watch.
     async fn next(&mut self) -> Result<Option<String>, StatusError> {
         let begun = Instant::now();
-        let mut pause = if self.told.is_some() { LINE_EVERY } else { Duration::ZERO };
+        let mut pause = if self.last_sent.is_some() { LINE_EVERY } else { Duration::ZERO };
         while self.ends.is_none_or(|ends| Instant::now() < ends) {
             tokio::select! {
-                () = sleep(std::mem::replace(&mut pause, LOOK_EVERY)) => Stop::check(self.stop.as_ref())?,
-                () = Stop::stopped(&mut self.stop) => break,
+                () = sleep(std::mem::replace(&mut pause, POLL_INTERVAL)) => RequestStop::check(self.stop.as_ref())?,
+                () = RequestStop::stopped(&mut self.stop) => break,
             }
             let position = *self.api.backend().positions().borrow();
             let suffices = |last: &Listing| {
-                last.made.elapsed() < if last.position < position { LOOK_EVERY } else { PRESENCE_EVERY }
+                last.built_at.elapsed()
+                    < if last.position < position { POLL_INTERVAL } else { PRESENCE_EVERY }
             };
             let listing = listing(&self.api, &self.namespace, suffices).await?;
             let now = (listing.position, listing.digest, self.is_cut_off().await?);
-            let before = self.told.replace(now);
-            if before != Some(now) || (self.owes_line && begun.elapsed() > PRESENCE_EVERY) {
-                self.owes_line = before.is_some_and(|before| before != now);
+            let before = self.last_sent.replace(now);
+            if before != Some(now) || (self.needs_followup && begun.elapsed() > PRESENCE_EVERY) {
+                self.needs_followup = before.is_some_and(|before| before != now);
                 return Ok(Some(format!("{}\n", self.line(now.2).await?)));
             }
             if begun.elapsed() >= SILENCE_MAX {

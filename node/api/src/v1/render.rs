@@ -14,12 +14,12 @@ use driftless_core::name::{Kind, Scope};
 use driftless_core::resolve::{Resolution, resolve as resolution_of};
 use driftless_fleet::clock::TOLERANCE_MS;
 use driftless_fleet::inputs::SiteFacts;
-use driftless_format::config::{Format, Shape, write};
+use driftless_format::config::{ConfigFormat, ConfigOutputOptions, write};
 use driftless_format::time::parse_rfc3339;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::resolve::{About, about_complete, about_past};
+use super::resolve::{SiteResolutionInputs, complete_site_inputs, past_site_inputs};
 use crate::http::request;
 use crate::{Api, Caller};
 
@@ -28,10 +28,10 @@ const STATES_TRIED_MAX: usize = 12;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Question {
+struct RenderQuery {
     site: String,
     namespace: Option<String>,
-    format: Format,
+    format: ConfigFormat,
     /// `true` for the active configuration; the default is the desired one.
     active: Option<String>,
     /// Path whose values are rendered.
@@ -50,35 +50,35 @@ pub(crate) async fn render(
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, StatusError> {
-    let question: Question = request::query(&uri)?;
-    let About { desired, site, .. } =
-        about_complete(&api, &caller, &question.site, question.namespace.as_deref()).await?;
+    let query: RenderQuery = request::query(&uri)?;
+    let SiteResolutionInputs { desired, site, .. } =
+        complete_site_inputs(&api, &caller, &query.site, query.namespace.as_deref()).await?;
     let (resolution, site) = blocking(move || (resolution_of(&desired.inputs(&site)), site)).await?;
-    let config = if request::is_true(question.active.as_deref()) {
+    let config = if request::is_true(query.active.as_deref()) {
         active(&api, &site, &resolution).await?
     } else {
-        wanted(&site, &resolution)?
+        desired_config(&site, &resolution)?
     };
-    let shape = Shape {
-        path: question.path,
-        name: question.name,
-        namespace: question.map_namespace,
-        key: question.key,
+    let shape = ConfigOutputOptions {
+        path: query.path,
+        name: query.name,
+        namespace: query.map_namespace,
+        key: query.key,
     };
-    let text = write(&config, question.format, &shape)
-        .map_err(|error| StatusError::bad_request(error.to_string()))?;
+    let text =
+        write(&config, query.format, &shape).map_err(|error| StatusError::bad_request(error.to_string()))?;
     let hash = config["configHash"].as_str().unwrap_or_default();
     let etag = HeaderValue::from_str(&format!("\"{hash}\"")).map_err(StatusError::internal)?;
-    if request::holds(&headers, hash) {
+    if request::matches_if_none_match(&headers, hash) {
         return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, etag)]).into_response());
     }
-    let media_type = HeaderValue::from_static(media_type(question.format));
+    let media_type = HeaderValue::from_static(media_type(query.format));
     Ok(([(header::CONTENT_TYPE, media_type), (header::ETAG, etag)], text).into_response())
 }
 
 /// Returns the desired configuration. Fails if the site does not resolve or has no profile, because consumers would
 /// otherwise apply a partial or empty configuration.
-fn wanted(site: &SiteFacts, resolution: &Resolution) -> Result<Value, StatusError> {
+fn desired_config(site: &SiteFacts, resolution: &Resolution) -> Result<Value, StatusError> {
     if let Some(failure) = &resolution.failed {
         return Err(StatusError::unprocessable(format!("the site does not resolve: {failure}")));
     }
@@ -112,7 +112,7 @@ async fn active(api: &Api, site: &SiteFacts, resolution: &Resolution) -> Result<
     match active_hash(site) {
         None => Err(StatusError::absent("the site has not reported its configuration")),
         Some(hash) if hash == resolution.config_hash && resolution.failed.is_none() => {
-            wanted(site, resolution)
+            desired_config(site, resolution)
         }
         Some(hash) => earlier(api, site, hash).await?.ok_or_else(|| {
             StatusError::absent(format!(
@@ -150,22 +150,23 @@ async fn earlier(api: &Api, site: &SiteFacts, hash: &str) -> Result<Option<Value
     let mut times: Vec<u64> = times.into_iter().chain([applied_ms]).collect();
     times.sort_by_key(|at_ms| at_ms.abs_diff(applied_ms));
     for at_ms in times.into_iter().take(STATES_TRIED_MAX) {
-        let About { desired, site, .. } = match about_past(api, site.document.clone(), at_ms).await {
-            Err(error) if matches!(error.reason(), "NotFound" | "Expired") => continue,
-            about => about?,
-        };
+        let SiteResolutionInputs { desired, site, .. } =
+            match past_site_inputs(api, site.document.clone(), at_ms).await {
+                Err(error) if matches!(error.reason(), "NotFound" | "Expired") => continue,
+                about => about?,
+            };
         let (resolution, site) = blocking(move || (resolution_of(&desired.inputs(&site)), site)).await?;
         if resolution.config_hash == hash {
-            return wanted(&site, &resolution).map(Some);
+            return desired_config(&site, &resolution).map(Some);
         }
     }
     Ok(None)
 }
 
-fn media_type(format: Format) -> &'static str {
+fn media_type(format: ConfigFormat) -> &'static str {
     match format {
-        Format::Json => "application/json",
-        Format::Helm | Format::ConfigMap | Format::Yaml => "application/yaml",
-        Format::Env => "text/plain; charset=utf-8",
+        ConfigFormat::Json => "application/json",
+        ConfigFormat::Helm | ConfigFormat::ConfigMap | ConfigFormat::Yaml => "application/yaml",
+        ConfigFormat::Env => "text/plain; charset=utf-8",
     }
 }

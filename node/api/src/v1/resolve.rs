@@ -15,8 +15,8 @@ use driftless_control::threads::blocking;
 use driftless_control::write::planned_resources;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
 use driftless_core::resolve::resolve_with_cluster;
-use driftless_fleet::held::Held;
 use driftless_fleet::inputs::{NamespaceInputs, PastDocuments, SiteFacts};
+use driftless_fleet::node_replica::NodeReplica;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -27,7 +27,7 @@ use crate::{Api, Caller};
 const WITH_MAX: usize = 256;
 
 #[derive(Deserialize)]
-struct Question {
+struct ResolveRequest {
     site: String,
     namespace: Option<String>,
     /// Planned resources.
@@ -38,7 +38,7 @@ struct Question {
 }
 
 /// Everything needed to resolve one site, now or at a past time.
-pub(crate) struct About {
+pub(crate) struct SiteResolutionInputs {
     pub(crate) desired: Arc<NamespaceInputs>,
     pub(crate) site: SiteFacts,
     /// Reconstructed past documents, if the query is about a past time.
@@ -53,18 +53,19 @@ pub(crate) async fn resolve(
     body: Body,
 ) -> Result<Json<Value>, StatusError> {
     let body = request::json(&headers, body).await?;
-    let question: Question = serde_json::from_value(body)
+    let resolve_request: ResolveRequest = serde_json::from_value(body)
         .map_err(|error| StatusError::bad_request(format!("expected {{site, namespace, with}}: {error}")))?;
-    let at_ms = as_of::moment_of(&api, question.at.as_deref()).await?;
-    let (name, namespace) = (&question.site, question.namespace.as_deref());
-    let About { desired, mut site, .. } = match at_ms {
-        Some(_) => about(&api, &caller, name, namespace, at_ms).await?,
-        None => about_complete(&api, &caller, name, namespace).await?,
+    let at_ms = as_of::moment_of(&api, resolve_request.at.as_deref()).await?;
+    let (name, namespace) = (&resolve_request.site, resolve_request.namespace.as_deref());
+    let SiteResolutionInputs { desired, mut site, .. } = match at_ms {
+        Some(_) => site_inputs(&api, &caller, name, namespace, at_ms).await?,
+        None => complete_site_inputs(&api, &caller, name, namespace).await?,
     };
-    if question.with.len() > WITH_MAX {
+    if resolve_request.with.len() > WITH_MAX {
         return Err(StatusError::bad_request("with: a what-if takes at most 256 resources"));
     }
-    let with = question.with.into_iter().map(|resource| Ok((document_of(&site, &resource)?, resource)));
+    let with =
+        resolve_request.with.into_iter().map(|resource| Ok((document_of(&site, &resource)?, resource)));
     let with = with.collect::<Result<_, StatusError>>()?;
     let mut others = Vec::new();
     for (document, resource) in planned_resources(&api, with).await? {
@@ -87,51 +88,59 @@ pub(crate) async fn resolve(
 }
 
 /// Collects the resolution inputs of one site, now or at a past time, after checking that the caller may read it.
-pub(crate) async fn about(
+pub(crate) async fn site_inputs(
     api: &Api,
     caller: &Caller,
     site: &str,
     namespace: Option<&str>,
     at_ms: Option<u64>,
-) -> Result<About, StatusError> {
+) -> Result<SiteResolutionInputs, StatusError> {
     let document = readable_site(api, caller, site, namespace)?;
     if let Some(at_ms) = at_ms {
-        return about_past(api, document, at_ms).await;
+        return past_site_inputs(api, document, at_ms).await;
     }
     let own = api.clone();
-    api.read(move |held| about_now(&own, held, &document)).await?
+    api.read(move |held| current_site_inputs(&own, held, &document)).await?
 }
 
 /// Collects the resolution inputs of a site from the last complete state, so that no script acts on a partially
 /// received backlog.
-pub(crate) async fn about_complete(
+pub(crate) async fn complete_site_inputs(
     api: &Api,
     caller: &Caller,
     site: &str,
     namespace: Option<&str>,
-) -> Result<About, StatusError> {
+) -> Result<SiteResolutionInputs, StatusError> {
     let (document, own) = (readable_site(api, caller, site, namespace)?, api.clone());
     let read = api.read(move |held| {
         let complete = held.complete();
         if complete.is_latest() || held.version(&document).is_none() {
-            return about_now(&own, held, &document);
+            return current_site_inputs(&own, held, &document);
         }
         let site = SiteFacts::collect_in(&complete, &document).map_err(StatusError::internal)?;
         let site = site.ok_or_else(|| {
             StatusError::not_yet("this node is catching up, and has no complete state of the site yet")
         })?;
         let inputs = NamespaceInputs::collect_all_in(&complete, document.namespace(), &mut own.model().pins);
-        Ok(About { desired: Arc::new(inputs.map_err(StatusError::internal)?), site, past: None })
+        Ok(SiteResolutionInputs {
+            desired: Arc::new(inputs.map_err(StatusError::internal)?),
+            site,
+            past: None,
+        })
     });
     read.await?
 }
 
 /// Collects the current resolution inputs of one site, inside a read of the replica.
-pub(super) fn about_now(api: &Api, held: &Held, site: &Document) -> Result<About, StatusError> {
+pub(super) fn current_site_inputs(
+    api: &Api,
+    held: &NodeReplica,
+    site: &Document,
+) -> Result<SiteResolutionInputs, StatusError> {
     let facts = SiteFacts::collect(held, site).map_err(StatusError::internal)?;
     let facts = facts.ok_or_else(|| StatusError::not_found(named(site)))?;
     let desired = api.inputs(held, site.namespace()).map_err(StatusError::internal)?;
-    Ok(About { desired, site: facts, past: None })
+    Ok(SiteResolutionInputs { desired, site: facts, past: None })
 }
 
 /// Parses the name of a site, and checks that the caller may read it.
@@ -149,7 +158,11 @@ pub(super) fn readable_site(
 }
 
 /// Reconstructs a site's resolution inputs as of `at_ms` from the histories of all documents that can affect it.
-pub(super) async fn about_past(api: &Api, site: Document, at_ms: u64) -> Result<About, StatusError> {
+pub(super) async fn past_site_inputs(
+    api: &Api,
+    site: Document,
+    at_ms: u64,
+) -> Result<SiteResolutionInputs, StatusError> {
     let namespace = site.namespace().to_owned();
     let profiles = Scope::profiles(&namespace);
     let catalog = api
@@ -168,13 +181,13 @@ pub(super) async fn about_past(api: &Api, site: Document, at_ms: u64) -> Result<
     let Some((desired, facts)) = past.inputs(&site).map_err(|forgotten| as_of::gone(&forgotten))? else {
         return Err(not_there_then(api, site).await?);
     };
-    Ok(About { desired: Arc::new(desired), site: facts, past: Some(past) })
+    Ok(SiteResolutionInputs { desired: Arc::new(desired), site: facts, past: Some(past) })
 }
 
 /// Builds the error for a site that did not exist at the requested time, including its creation time if known.
 async fn not_there_then(api: &Api, site: Document) -> Result<StatusError, StatusError> {
-    let asked = site.clone();
-    let now = api.read(move |held| held.get(&asked)).await?.map_err(StatusError::internal)?;
+    let requested = site.clone();
+    let now = api.read(move |held| held.get(&requested)).await?.map_err(StatusError::internal)?;
     let made = now.as_ref().and_then(|view| view.resource.pointer("/metadata/creationTimestamp")?.as_str());
     let made = made.map_or_else(String::new, |made| format!("; it was created at {made}"));
     Ok(StatusError::absent(format!("there was no site {:?} then{made}", site.name())))

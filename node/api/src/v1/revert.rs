@@ -24,17 +24,17 @@ use driftless_control::impact::check_together;
 use driftless_control::metadata;
 use driftless_control::provenance::value_of;
 use driftless_control::provenance::{is_below, removal_json, value_json};
-use driftless_control::read_model::statuses::can_move;
+use driftless_control::read_model::statuses::affects_status;
 use driftless_control::resource_version::LAST_APPLIED;
 use driftless_control::trace::{ChangeName, find_readable};
-use driftless_control::write::site_limits::Limits;
-use driftless_control::write::{Wish, WriteRequest, reason_with, write};
-use driftless_core::document::{DELETED_PATH, DocumentState, Stamped, is_of_nodes, view};
-use driftless_core::event::{EXTENSION_CHECKPOINT, Event, NOTE_BYTES_MAX, Operation};
+use driftless_control::write::site_limits::BlastRadiusLimits;
+use driftless_control::write::{WriteOperation, WriteRequest, reason_with, write};
+use driftless_core::document::{DELETED_PATH, DocumentState, Stamped, is_node_annotation, view};
+use driftless_core::event::{EXTENSION_CHECKPOINT, Event, NOTE_BYTES_MAX, RegisterOperation};
 use driftless_core::name::Kind;
 use driftless_core::replica::{HistoryEntry, PastError, attributed, before, whole_writes, without};
-use driftless_fleet::held::Held;
-use driftless_fleet::inputs::Forgotten;
+use driftless_fleet::inputs::HistoryCompacted;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -54,8 +54,8 @@ struct RevertQuery {
 type Registers = BTreeMap<String, Value>;
 
 /// Planned write that reverts an event.
-struct Plan {
-    wish: Wish,
+struct RevertPlan {
+    operation: WriteOperation,
     /// Changed paths, with their values before and after.
     changed: Vec<Value>,
     /// Later writes by other events, which the revert keeps.
@@ -74,16 +74,17 @@ pub(crate) async fn revert(
     let subject = find_readable(&api, &caller, &ChangeName::Event(event)).await?;
     let event = subject.event;
     if written.reason.is_empty() {
-        let said = &event.header().reason;
-        let said = if said.is_empty() { String::new() } else { format!(": {said}") };
-        written.reason = shortened(format!("revert {}{said}", event.id().short()), NOTE_BYTES_MAX);
+        let original_reason = &event.header().reason;
+        let original_reason =
+            if original_reason.is_empty() { String::new() } else { format!(": {original_reason}") };
+        written.reason = shortened(format!("revert {}{original_reason}", event.id().short()), NOTE_BYTES_MAX);
     }
     let is_forced = is_true(query.force.as_deref());
     if is_true(query.all.as_deref()) {
         return batch::revert(&api, &caller, event, &written, is_forced).await.map(Json);
     }
     let document = event.header().document.clone();
-    let mut request = new_write(&api, document, Wish::Delete, caller, &written).await?;
+    let mut request = new_write(&api, document, WriteOperation::Delete, caller, &written).await?;
     if let Some(why) = subject.void {
         return Err(StatusError::unprocessable(format!(
             "there is nothing to revert: the event is {}",
@@ -92,13 +93,13 @@ pub(crate) async fn revert(
     }
     let run = async |request| {
         let (own, event) = (api.clone(), Arc::clone(&event));
-        api.write(move |held| taken_back(&own, held, &event, request, is_forced)).await?
+        api.write(move |held| apply_revert(&own, held, &event, request, is_forced)).await?
     };
     let mut answer = run(WriteRequest { dry_run: true, ..request.clone() }).await?;
     let mut sites = 0;
-    if can_move(request.document.kind(), Kind::Site) && answer["changed"] != json!([]) {
-        let (document, asked) = (request.document.clone(), written.max_sites()?);
-        let limits = api.read(move |held| Limits::on(held, &document, asked)).await??;
+    if affects_status(request.document.kind(), Kind::Site) && answer["changed"] != json!([]) {
+        let (document, requested_max) = (request.document.clone(), written.max_sites()?);
+        let limits = api.read(move |held| BlastRadiusLimits::on(held, &document, requested_max)).await??;
         let planned =
             vec![(request.document.clone(), Some(answer["after"].clone()).filter(Value::is_object))];
         let limits = limits.permitted_by(&answer["before"]);
@@ -117,9 +118,9 @@ pub(crate) async fn revert(
 }
 
 /// Plans and writes the revert in a single command on the writer thread, so that no other write can interleave.
-fn taken_back(
+fn apply_revert(
     api: &Api,
-    held: &mut Held,
+    held: &mut NodeReplica,
     event: &Event,
     request: WriteRequest,
     is_forced: bool,
@@ -129,7 +130,7 @@ fn taken_back(
     let state = held.state(&document).map_err(StatusError::internal)?.unwrap_or_default();
     let state = attributed(state, &history);
     let shown =
-        held.get(&document).map_err(StatusError::internal)?.map(|view| metadata::shown(&view.resource));
+        held.get(&document).map_err(StatusError::internal)?.map(|view| metadata::to_served(&view.resource));
     let plan = plan(event, &history, &state, shown.as_ref(), is_forced)?;
     let is_dry_run = request.dry_run;
     let mut answer = json!({
@@ -147,15 +148,15 @@ fn taken_back(
         answer["after"] = answer["before"].clone();
         return Ok(answer);
     }
-    let is_deletion = matches!(plan.wish, Wish::Delete);
-    let outcome = write(api, held, WriteRequest { wish: plan.wish, ..request })?;
-    answer["after"] = if is_deletion { Value::Null } else { metadata::shown(&outcome.view.resource) };
+    let is_deletion = matches!(plan.operation, WriteOperation::Delete);
+    let outcome = write(api, held, WriteRequest { operation: plan.operation, ..request })?;
+    answer["after"] = if is_deletion { Value::Null } else { metadata::to_served(&outcome.view.resource) };
     if !is_dry_run {
         let history = held.history(&document).map_err(StatusError::internal)?;
         let now = held.state(&document).map_err(StatusError::internal)?.unwrap_or_default();
         let now = attributed(now, &history);
         answer["event"] = json!(whole_writes(history).last().map(|written| written.event.id().to_string()));
-        answer["settled"] = json!(settled(&state, &now, &answer["after"], event));
+        answer["settled"] = json!(discarded_losers(&state, &now, &answer["after"], event));
     }
     Ok(answer)
 }
@@ -166,7 +167,7 @@ fn plan(
     state: &DocumentState,
     shown: Option<&Value>,
     is_forced: bool,
-) -> Result<Plan, StatusError> {
+) -> Result<RevertPlan, StatusError> {
     let header = event.header();
     let document = &header.document;
     if event.needs_newer_version() || header.extensions.contains_key(&EXTENSION_CHECKPOINT) {
@@ -175,7 +176,7 @@ fn plan(
         ));
     }
     let was = before(history, &event.id()).map_err(|error| match error {
-        PastError::Forgotten { since_ms } => gone(&Forgotten { document: document.clone(), since_ms }),
+        PastError::Forgotten { since_ms } => gone(&HistoryCompacted { document: document.clone(), since_ms }),
         PastError::Rebuild(error) => StatusError::internal(error),
     })?;
     let was = was.map(|past| past.state).unwrap_or_default();
@@ -188,41 +189,41 @@ fn plan(
         )));
     }
     if was.incarnation() < header.incarnation {
-        return uncreated(event, state, is_forced);
+        return plan_creation_revert(event, state, is_forced);
     }
     let without = without(history, &event.id()).map_err(StatusError::internal)?;
     if is_deletion {
         let to = if without.is_live() { &without } else { &was };
-        return Ok(undeleted(event, to, state, shown, is_forced));
+        return Ok(plan_deletion_revert(event, to, state, shown, is_forced));
     }
-    Ok(unwritten(event, &was, &without, state, is_forced))
+    Ok(plan_update_revert(event, &was, &without, state, is_forced))
 }
 
 /// Plans the revert of an event that neither created nor deleted its resource.
-fn unwritten(
+fn plan_update_revert(
     event: &Event,
     was: &DocumentState,
     without: &DocumentState,
     state: &DocumentState,
     is_forced: bool,
-) -> Plan {
+) -> RevertPlan {
     let document = &event.header().document;
     let [was, without, shown] =
         [was, without, state].map(|state| registers(&view::resource(document, state)));
-    let mut plan = Plan { wish: Wish::Delete, changed: vec![], left: vec![] };
+    let mut plan = RevertPlan { operation: WriteOperation::Delete, changed: vec![], left: vec![] };
     let mut wanted = shown.clone();
-    for operation in event.operations().iter().filter(|operation| !is_of_nodes(operation.path())) {
+    for operation in event.operations().iter().filter(|operation| !is_node_annotation(operation.path())) {
         let path = operation.path();
         let since = written_since(state, event, operation);
-        let is_standing = since.is_empty();
+        let still_wins = since.is_empty();
         // kubectl's last-applied-configuration annotation may have changed since, but is not reported as a later write.
         if path != LAST_APPLIED {
             plan.left.extend(since);
         }
-        if is_standing || is_forced {
+        if still_wins || is_forced {
             // An empty map does not shadow its descendants, so later writes into it are kept.
             let reaches_below = is_forced || !is_empty_map(operation);
-            restore(&mut wanted, if is_standing { &without } else { &was }, path, reaches_below);
+            restore(&mut wanted, if still_wins { &without } else { &was }, path, reaches_below);
         }
     }
     let paths: BTreeSet<&String> = shown.keys().chain(wanted.keys()).collect();
@@ -232,19 +233,19 @@ fn unwritten(
     if !plan.left.is_empty() && plan.changed.iter().all(|change| change["path"] == LAST_APPLIED) {
         plan.changed.clear();
     }
-    plan.wish = Wish::Merge(merge_patch_to(&nested(&shown), &nested(&wanted)));
+    plan.operation = WriteOperation::Merge(merge_patch_to(&nested(&shown), &nested(&wanted)));
     plan
 }
 
 /// Returns the later writes by other events that are visible at the operation's path, an ancestor or a descendant.
-fn written_since(state: &DocumentState, event: &Event, operation: &Operation) -> Vec<Value> {
+fn written_since(state: &DocumentState, event: &Event, operation: &RegisterOperation) -> Vec<Value> {
     let path = operation.path();
     let is_others = |values: &[Stamped]| values.first().is_some_and(|winner| winner.stamp.id != event.id());
     let is_empty_map =
         |values: &[Stamped]| values.first().is_some_and(|value| value_of(&value.value) == json!({}));
     let here = state.values(path);
     if is_others(here) {
-        return vec![left(state, path)];
+        return vec![kept_write_json(state, path)];
     }
     if is_empty_map(here) {
         return vec![];
@@ -253,15 +254,17 @@ fn written_since(state: &DocumentState, event: &Event, operation: &Operation) ->
         is_below(other, path) || (here.is_empty() && is_below(path, other) && !is_empty_map(values))
     };
     let near = state.registers().filter(|(other, values)| is_near(other, values) && is_others(values));
-    let near: Vec<Value> = near.map(|(other, _)| left(state, other)).collect();
+    let near: Vec<Value> = near.map(|(other, _)| kept_write_json(state, other)).collect();
     match operation {
-        Operation::Put { .. } if near.is_empty() && here.is_empty() => vec![left(state, path)],
+        RegisterOperation::Put { .. } if near.is_empty() && here.is_empty() => {
+            vec![kept_write_json(state, path)]
+        }
         _ => near,
     }
 }
 
-fn is_empty_map(operation: &Operation) -> bool {
-    matches!(operation, Operation::Put { value, .. } if value_of(value) == json!({}))
+fn is_empty_map(operation: &RegisterOperation) -> bool {
+    matches!(operation, RegisterOperation::Put { value, .. } if value_of(value) == json!({}))
 }
 
 /// Replaces the values at `path` and its ancestors with those of `from`, and also its descendants if `reaches_below` is
@@ -279,18 +282,18 @@ fn restore(wanted: &mut Registers, from: &Registers, path: &str, reaches_below: 
 }
 
 /// Plans the revert of a deletion: recreates the resource in the state that it would have without the deletion.
-fn undeleted(
+fn plan_deletion_revert(
     event: &Event,
     without: &DocumentState,
     state: &DocumentState,
     shown: Option<&Value>,
     is_forced: bool,
-) -> Plan {
-    let to = metadata::shown(&view::resource(&event.header().document, without));
+) -> RevertPlan {
+    let to = metadata::to_served(&view::resource(&event.header().document, without));
     let changed = vec![json!({"path": DELETED_PATH, "from": shown, "to": to})];
     match shown {
-        None => Plan { wish: Wish::Create(to), changed, left: vec![] },
-        Some(_) if is_forced => Plan { wish: Wish::Replace(to), changed, left: vec![] },
+        None => RevertPlan { operation: WriteOperation::Create(to), changed, left: vec![] },
+        Some(_) if is_forced => RevertPlan { operation: WriteOperation::Replace(to), changed, left: vec![] },
         // Another resource of this name was created since.
         Some(_) => {
             let mut left = json!({"path": DELETED_PATH});
@@ -302,29 +305,33 @@ fn undeleted(
                 left["reason"] = json!(&*origin.reason);
                 left["time"] = json!(rfc3339(origin.time_ms));
             }
-            Plan { wish: Wish::Delete, changed: vec![], left: vec![left] }
+            RevertPlan { operation: WriteOperation::Delete, changed: vec![], left: vec![left] }
         }
     }
 }
 
 /// Plans the revert of a creation: deletes the resource, unless other events have since modified it and the revert is
 /// not forced.
-fn uncreated(event: &Event, state: &DocumentState, is_forced: bool) -> Result<Plan, StatusError> {
+fn plan_creation_revert(
+    event: &Event,
+    state: &DocumentState,
+    is_forced: bool,
+) -> Result<RevertPlan, StatusError> {
     let others =
         state.registers().filter(|(_, values)| values.iter().any(|value| value.stamp.id != event.id()));
     let gone = event.operations().iter().filter(|operation| state.values(operation.path()).is_empty());
-    let paths = others.map(|(path, _)| path).chain(gone.map(Operation::path));
-    let paths = paths.filter(|path| !is_of_nodes(path));
-    let left: Vec<Value> = paths.map(|path| left(state, path)).collect();
+    let paths = others.map(|(path, _)| path).chain(gone.map(RegisterOperation::path));
+    let paths = paths.filter(|path| !is_node_annotation(path));
+    let left: Vec<Value> = paths.map(|path| kept_write_json(state, path)).collect();
     let mut changed = vec![];
     if left.is_empty() || is_forced {
         changed.push(json!({"path": DELETED_PATH, "from": "created", "to": null}));
     }
-    Ok(Plan { wish: Wish::Delete, changed, left })
+    Ok(RevertPlan { operation: WriteOperation::Delete, changed, left })
 }
 
 /// Returns the current value of a path and its provenance, or only the path if it was removed.
-fn left(state: &DocumentState, path: &str) -> Value {
+fn kept_write_json(state: &DocumentState, path: &str) -> Value {
     let mut left = state.values(path).first().map_or_else(|| json!({}), |winner| value_json(state, winner));
     left["path"] = json!(path);
     left
@@ -344,12 +351,17 @@ fn shortened(mut text: String, bytes_max: usize) -> String {
 /// Returns the registers of a resource that a write may change.
 fn registers(resource: &Value) -> Registers {
     let flat = view::flatten(resource).unwrap_or_default();
-    let seen = flat.into_iter().filter(|(path, _)| !is_of_nodes(path));
+    let seen = flat.into_iter().filter(|(path, _)| !is_node_annotation(path));
     seen.map(|(path, text)| (path, value_of(&text))).collect()
 }
 
 /// Returns the losing values of other events whose conflicts the revert resolved without making those values visible.
-fn settled(before: &DocumentState, now: &DocumentState, shown: &Value, reverted: &Event) -> Vec<Value> {
+fn discarded_losers(
+    before: &DocumentState,
+    now: &DocumentState,
+    shown: &Value,
+    reverted: &Event,
+) -> Vec<Value> {
     let own = json!(reverted.id().to_string());
     let listed = lost(now);
     let is_shown = |lost: &Value| {

@@ -11,7 +11,7 @@ use driftless_control::error::{StatusError, named};
 use driftless_control::rollouts::{linked_hubs, read, waits, with_sites};
 use driftless_control::write::site_limits::SITES_NAMED_MAX;
 use driftless_core::name::Kind;
-use driftless_fleet::rollout::{Phase, Progress, Rollout, Site};
+use driftless_fleet::rollout::{Rollout, RolloutPhase, RolloutSite, SiteRolloutProgress};
 use serde_json::{Value, json};
 
 use crate::{Api, Caller};
@@ -54,34 +54,34 @@ pub(crate) async fn open(api: &Api) -> Result<Vec<Value>, StatusError> {
     let names = api.read(|held| held.names(Kind::Rollout, None, &BTreeMap::new())).await?;
     let open = api.undamaged_views(names).await?.into_iter().filter_map(|view| {
         let status = &view.resource["status"];
-        let phase = Phase::OPEN.into_iter().find(|phase| status["phase"] == json!(phase))?;
+        let phase = RolloutPhase::OPEN.into_iter().find(|phase| status["phase"] == json!(phase))?;
         Some(json!({"namespace": view.document.namespace(), "name": view.document.name(), "phase": phase, "wave": status["wave"]}))
     });
     Ok(open.collect())
 }
 
-fn counted(rollout: &Rollout, sites: &[Site<'_>]) -> Value {
+fn counted(rollout: &Rollout, sites: &[RolloutSite<'_>]) -> Value {
     let phase = rollout.phase();
     let mut counts = BTreeMap::from(STATES.map(|state| (state, 0)));
     let mut failures = vec![];
     let mut admitted = 0;
     for site in sites.iter().filter(|site| site.is_affected) {
         let is_admitted = match phase {
-            Phase::Finished => true,
-            Phase::Running => rollout.moved().is_some_and(|moved| site.is_admitted(moved)),
+            RolloutPhase::Finished => true,
+            RolloutPhase::Running => rollout.moved().is_some_and(|moved| site.is_admitted(moved)),
             _ => site.has_taken_up,
         };
         admitted += usize::from(is_admitted);
         let state = match &site.progress {
-            Progress::Older => "older",
+            SiteRolloutProgress::Older => "older",
             _ if !is_admitted => "notAdmitted",
-            Progress::Healthy if site.has_taken_up || phase.is_over() => "updated",
+            SiteRolloutProgress::Healthy if site.has_taken_up || phase.is_over() => "updated",
             _ if !site.is_online => "offline",
-            Progress::Healthy | Progress::Updating => "updating",
-            Progress::Held => "held",
-            Progress::OutsideWindow => "outsideWindow",
-            Progress::Prefetching => "prefetching",
-            Progress::Failed(why) => {
+            SiteRolloutProgress::Healthy | SiteRolloutProgress::Updating => "updating",
+            SiteRolloutProgress::Held => "held",
+            SiteRolloutProgress::OutsideWindow => "outsideWindow",
+            SiteRolloutProgress::Prefetching => "prefetching",
+            SiteRolloutProgress::Failed(why) => {
                 if failures.len() < SITES_NAMED_MAX {
                     failures.push(json!({"site": site.subject.name(), "message": why}));
                 }
@@ -94,11 +94,11 @@ fn counted(rollout: &Rollout, sites: &[Site<'_>]) -> Value {
     json!({
         "name": rollout.view.document.name(),
         "subject": rollout.view.resource["spec"]["subject"],
-        "from": rollout.said("from"),
-        "to": rollout.said("to"),
+        "from": rollout.status_field("from"),
+        "to": rollout.status_field("to"),
         "phase": phase,
         "coordinator": rollout.programme.coordinator,
-        "wave": rollout.wave().unwrap_or(rollout.said("wave")),
+        "wave": rollout.wave().unwrap_or(rollout.status_field("wave")),
         "waves": rollout.programme.wave_names().collect::<Vec<_>>(),
         "sites": counts,
         "maxFailed": rollout.programme.failures_max(admitted),
@@ -108,8 +108,11 @@ fn counted(rollout: &Rollout, sites: &[Site<'_>]) -> Value {
 
 /// Returns operator-facing notes on a rollout, such as its failure reason or an unreachable coordinator.
 async fn notes(api: &Api, rollout: &Rollout) -> Result<Vec<String>, StatusError> {
-    let mut notes: Vec<String> =
-        Some(rollout.said("failure")).filter(|why| !why.is_empty()).map(str::to_owned).into_iter().collect();
+    let mut notes: Vec<String> = Some(rollout.status_field("failure"))
+        .filter(|why| !why.is_empty())
+        .map(str::to_owned)
+        .into_iter()
+        .collect();
     if rollout.view.resource["status"]["coordinatedApart"] == true {
         notes.push(
             "two hubs coordinated this rollout while they were apart; the budgets held for each".to_owned(),

@@ -7,7 +7,7 @@ use axum::{Extension, Json};
 use driftless_control::authorization::check_reading_site;
 use driftless_control::documents::{document, views};
 use driftless_control::error::{StatusError, named};
-use driftless_control::read_model::presence::ShownPresence;
+use driftless_control::read_model::presence::PresenceSnapshot;
 use driftless_control::read_model::site_status::status;
 use driftless_control::read_model::sites::some_sites;
 use driftless_core::name::{Document, Kind};
@@ -22,7 +22,7 @@ use crate::{Api, Caller};
 const PAGE: usize = 50;
 
 #[derive(Deserialize)]
-struct Question {
+struct SiteDetailsQuery {
     #[serde(default)]
     offset: usize,
 }
@@ -33,7 +33,7 @@ pub(crate) async fn site(
     Path((namespace, name)): Path<(String, String)>,
     uri: Uri,
 ) -> Result<Response, StatusError> {
-    let Question { offset } = request::query(&uri)?;
+    let SiteDetailsQuery { offset } = request::query(&uri)?;
     let document = document(&api, "Site", Some(&namespace), &name)?;
     check_reading_site(&api, &caller, &document)?;
     let found = some_sites(&api, &namespace, views(&api, vec![document.clone()]).await?).await?.pop();
@@ -60,9 +60,9 @@ pub(crate) async fn site(
         "name": name,
         "labels": site.facts.resource["metadata"]["labels"],
         "spec": site.facts.resource["spec"],
-        "status": status(&api, &site, &ShownPresence::now(&api, &document)),
+        "status": status(&api, &site, &PresenceSnapshot::now(&api, &document)),
         "links": links,
-        "overrides": overrides.iter().map(exception).collect::<Value>(),
+        "overrides": overrides.iter().map(override_json).collect::<Value>(),
         "drift": drift,
         "machines": page.iter().map(machine).collect::<Value>(),
         "machinesTotal": machines.len(),
@@ -70,7 +70,7 @@ pub(crate) async fn site(
     Ok(api.warn_of_damage(&caller, Some(&namespace), None, details))
 }
 
-fn exception(view: &View) -> Value {
+fn override_json(view: &View) -> Value {
     let spec = &view.resource["spec"];
     json!({"name": view.document.name(), "reason": spec["reason"], "expiresAt": spec["expiresAt"]})
 }

@@ -13,10 +13,10 @@ use axum::response::Response;
 use axum::{Extension, Json};
 use driftless_control::authorization::check_reading_in;
 use driftless_control::error::StatusError;
-use driftless_control::read_model::resolved_site::Resolved;
-use driftless_control::read_model::resolved_sites::{EverySite, every_site};
+use driftless_control::read_model::resolved_site::ResolvedSite;
+use driftless_control::read_model::resolved_sites::{ResolvedSiteMap, every_site};
 use driftless_control::rollouts::waits;
-use driftless_control::selector::LabelSelector;
+use driftless_control::selector::ListLabelSelector;
 use driftless_control::threads::blocking;
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::REGION_LABEL;
@@ -39,10 +39,10 @@ const NAMESPACES_MAX: usize = 256;
 
 /// Cached site listings, by namespace.
 #[derive(Default)]
-pub(crate) struct Listings(Mutex<BTreeMap<String, Arc<Slot>>>);
+pub(crate) struct Listings(Mutex<BTreeMap<String, Arc<ListingSlot>>>);
 
 #[derive(Default)]
-struct Slot {
+struct ListingSlot {
     last: watch::Sender<Option<Arc<Listing>>>,
     renewal: Turn<()>,
 }
@@ -53,24 +53,24 @@ pub(super) struct Listing {
     pub(super) position: u64,
     /// Hash of the sites' problems and the reasons why rollouts are waiting. Both can change without a write.
     pub(super) digest: blake3::Hash,
-    pub(super) made: Instant,
-    rows: Vec<Row>,
+    pub(super) built_at: Instant,
+    rows: Vec<SiteRow>,
     conflicted: Vec<Document>,
 }
 
 #[derive(Clone)]
-struct Row {
-    site: Arc<Resolved>,
+struct SiteRow {
+    site: Arc<ResolvedSite>,
     /// The site's labels plus its region label, as a resource that label selectors can match.
     selectable: Arc<Value>,
     /// Whether the desired configuration that the site reports differs from the one that this node resolves.
-    has_not_heard: bool,
+    has_other_desired_hash: bool,
     problems: [bool; PROBLEMS.len()],
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Filter {
+struct SiteListFilter {
     namespace: Option<String>,
     search: String,
     label_selector: String,
@@ -85,10 +85,10 @@ pub(crate) async fn sites(
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Response, StatusError> {
-    let filter: Filter = request::query(&uri)?;
+    let filter: SiteListFilter = request::query(&uri)?;
     let namespace = filter.namespace.as_ref().unwrap_or(&api.local().namespace);
     check_reading_in(&caller, Some(namespace))?;
-    let labels = LabelSelector::parse(&filter.label_selector)
+    let labels = ListLabelSelector::parse(&filter.label_selector)
         .map_err(|error| StatusError::bad_request(format!("labelSelector: {error}")))?;
     let unknown = || StatusError::bad_request(format!("problem: expected one of {}", PROBLEMS.join(", ")));
     let problem = filter
@@ -96,15 +96,15 @@ pub(crate) async fn sites(
         .as_ref()
         .map(|name| PROBLEMS.iter().position(|known| known == name).ok_or_else(unknown))
         .transpose()?;
-    let listing = listing(&api, namespace, |last| last.made.elapsed() < AGE_MAX).await?;
+    let listing = listing(&api, namespace, |last| last.built_at.elapsed() < AGE_MAX).await?;
     blocking(move || {
         let search = filter.search.trim().to_lowercase();
-        let is_wanted = |row: &&Row| {
+        let is_wanted = |row: &&SiteRow| {
             row.site.facts.document.name().contains(&search)
                 && (labels.is_empty() || labels.matches(&row.selectable))
                 && filter.profile.as_ref().is_none_or(|profile| row.site.outcome.profiles.contains(profile))
         };
-        let mut rows: Vec<&Row> = listing.rows.iter().filter(is_wanted).collect();
+        let mut rows: Vec<&SiteRow> = listing.rows.iter().filter(is_wanted).collect();
         let total = rows.len();
         let counts: BTreeMap<&str, usize> = PROBLEMS.iter().enumerate().map(|(at, name)| (*name, rows.iter().filter(|row| row.problems[at]).count())).collect();
         rows.retain(|row| problem.is_none_or(|at| row.problems[at]));
@@ -136,7 +136,7 @@ pub(super) async fn listing(
     if let Some(last) = last().filter(|last| suffices(last)) {
         return Ok(last);
     }
-    let _turn = slot.renewal.lock().await;
+    let _guard = slot.renewal.lock().await;
     let before = match last() {
         Some(last) if suffices(&last) => return Ok(last),
         before => before,
@@ -150,13 +150,13 @@ pub(super) async fn listing(
     let mut state: Vec<u8> = rows.iter().flat_map(|row| row.problems.map(u8::from)).collect();
     state.extend(waits(api).values().flat_map(|wait| wait.reason.bytes()));
     let digest = blake3::hash(&state);
-    let listing = Arc::new(Listing { position, digest, made: Instant::now(), rows, conflicted });
+    let listing = Arc::new(Listing { position, digest, built_at: Instant::now(), rows, conflicted });
     slot.last.send_replace(Some(Arc::clone(&listing)));
     Ok(listing)
 }
 
 /// Builds the listing's rows, reusing those of unchanged sites and refreshing the presence of all.
-fn rows(api: &Api, sites: &EverySite, before: &[Row]) -> Vec<Row> {
+fn rows(api: &Api, sites: &ResolvedSiteMap, before: &[SiteRow]) -> Vec<SiteRow> {
     let now_ms = api.now_ms();
     let mut before = before.iter().peekable();
     let rows = sites.iter().map(|(name, site)| {
@@ -165,19 +165,19 @@ fn rows(api: &Api, sites: &EverySite, before: &[Row]) -> Vec<Row> {
             .is_some()
         {}
         let mut row =
-            before.next_if(|row| Arc::ptr_eq(&row.site, site)).cloned().unwrap_or_else(|| Row::of(site));
+            before.next_if(|row| Arc::ptr_eq(&row.site, site)).cloned().unwrap_or_else(|| SiteRow::of(site));
         let presence = api.backend().presence(name.namespace(), name.name());
         let [unreachable, behind, ..] = &mut row.problems;
         *unreachable = presence.phase(now_ms) != "Fresh";
-        *behind = row.has_not_heard || presence.synced == Some(false);
+        *behind = row.has_other_desired_hash || presence.synced == Some(false);
         row
     });
     rows.collect()
 }
 
-impl Row {
-    fn of(site: &Arc<Resolved>) -> Self {
-        let heard = site
+impl SiteRow {
+    fn of(site: &Arc<ResolvedSite>) -> Self {
+        let reported_hash = site
             .facts
             .report
             .as_deref()
@@ -187,7 +187,7 @@ impl Row {
             site.facts.resource["spec"].get("region").map(|region| (REGION_LABEL.to_owned(), region.clone())),
         );
         Self {
-            has_not_heard: heard.is_some_and(|hash| hash != site.outcome.config_hash),
+            has_other_desired_hash: reported_hash.is_some_and(|hash| hash != site.outcome.config_hash),
             problems: [
                 false,
                 false,
@@ -217,7 +217,7 @@ impl Row {
     }
 }
 
-fn failure(site: &Resolved) -> Option<String> {
+fn failure(site: &ResolvedSite) -> Option<String> {
     site.failure().or_else(|| why_false(site.healthy()))
 }
 

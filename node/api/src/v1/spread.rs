@@ -7,10 +7,10 @@ use axum::extract::{Extension, State};
 use axum::http::Uri;
 use driftless_control::authorization::{check_reading_in, check_reading_site};
 use driftless_control::error::StatusError;
-use driftless_control::read_model::resolved_site::{Resolved, active_hash};
+use driftless_control::read_model::resolved_site::{ResolvedSite, active_hash};
 use driftless_control::read_model::resolved_sites::every_site;
 use driftless_control::threads::blocking;
-use driftless_core::resolve::path::Path;
+use driftless_core::resolve::path::ValuePath;
 use driftless_core::resolve::resolve;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -19,14 +19,14 @@ use crate::http::request;
 use crate::{Api, Caller};
 
 #[derive(Deserialize)]
-struct Question {
+struct SpreadQuery {
     path: String,
     namespace: Option<String>,
 }
 
 /// One value, with the sites that should run it and those that do.
 #[derive(Default)]
-struct Sites<'a> {
+struct ValueGroup<'a> {
     value: Option<&'a Value>,
     desired: Vec<&'a str>,
     running: Vec<&'a str>,
@@ -41,21 +41,21 @@ pub(crate) async fn values(
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Json<Value>, StatusError> {
-    let question: Question = request::query(&uri)?;
-    let namespace = question.namespace.unwrap_or_else(|| api.local().namespace.clone());
+    let query: SpreadQuery = request::query(&uri)?;
+    let namespace = query.namespace.unwrap_or_else(|| api.local().namespace.clone());
     check_reading_in(&caller, Some(&namespace))?;
     let path =
-        Path::parse(&question.path).map_err(|error| StatusError::bad_request(format!("path: {error}")))?;
+        ValuePath::parse(&query.path).map_err(|error| StatusError::bad_request(format!("path: {error}")))?;
     let (every, inputs) = (every_site(&api, &namespace).await?, api.desired(&namespace).await?);
     let answer = blocking(move || {
         let readable =
             every.values().filter(|site| check_reading_site(&api, &caller, &site.facts.document).is_ok());
-        let sites: Vec<&Resolved> = readable.map(|site| &**site).collect();
+        let sites: Vec<&ResolvedSite> = readable.map(|site| &**site).collect();
         let resolving = sites.iter().filter(|site| site.outcome.failed.is_none());
-        let samples: BTreeMap<&str, &Resolved> =
+        let samples: BTreeMap<&str, &ResolvedSite> =
             resolving.map(|site| (&*site.outcome.config_hash, *site)).collect();
         let (inputs, pointer) = (inputs.of_many(), path.to_pointer());
-        let value_of = |site: &Resolved| {
+        let value_of = |site: &ResolvedSite| {
             // A write may have intervened between the two reads, so use the hash of this resolution.
             let mut resolution = resolve(&inputs.inputs(&site.facts));
             (resolution.config_hash, resolution.values.pointer_mut(&pointer).map(Value::take))
@@ -65,8 +65,8 @@ pub(crate) async fn values(
     answer.await.map(Json)
 }
 
-fn grouped(sites: &[&Resolved], by_hash: &BTreeMap<String, Option<Value>>) -> Value {
-    let mut groups: BTreeMap<Option<String>, Sites<'_>> = BTreeMap::new();
+fn grouped(sites: &[&ResolvedSite], by_hash: &BTreeMap<String, Option<Value>>) -> Value {
+    let mut groups: BTreeMap<Option<String>, ValueGroup<'_>> = BTreeMap::new();
     let mut unknown = vec![];
     for site in sites {
         let name = site.facts.document.name();
@@ -82,7 +82,7 @@ fn grouped(sites: &[&Resolved], by_hash: &BTreeMap<String, Option<Value>>) -> Va
             if is_running { &mut group.running } else { &mut group.desired }.push(name);
         }
     }
-    let row = |Sites { value, desired, running }| {
+    let row = |ValueGroup { value, desired, running }| {
         let mut row = json!({"desired": desired, "running": running});
         value.into_iter().for_each(|value: &Value| row["value"] = value.clone());
         row

@@ -14,7 +14,7 @@ use super::content;
 use super::operations::operate;
 use crate::http::metrics::sites;
 use crate::v1::rollouts;
-use crate::{Api, Caller, Operation};
+use crate::{Api, Caller, NodeOperation};
 
 /// Number of recent changes included in the status.
 const CHANGES_SHOWN: usize = 5;
@@ -28,7 +28,7 @@ pub(crate) async fn status(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Response, StatusError> {
-    let Json(mut status) = operate(&api, Operation::Status).await?;
+    let Json(mut status) = operate(&api, NodeOperation::Status).await?;
     if let Some(site) = caller.site.as_ref().filter(|_| caller.may(Right::Read, None).is_err()) {
         let status = of_namespace(&api, &caller, site, &status).await?;
         return Ok(api.warn_of_damage(&caller, Some(&site.0), None, Json(status)));

@@ -9,24 +9,28 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
-use driftless_control::error::{Named, StatusError};
+use driftless_control::error::{ResourceName, StatusError};
 use driftless_identity::caller::{Right, namespace_of_role};
-use driftless_identity::{ADMIN_NAME, Issued};
+use driftless_identity::{ADMIN_NAME, IssuedCredential};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::operations::{Answer, check_authority, operate};
-use crate::http::gate::Vouched;
+use super::operations::{JsonResult, check_authority, operate};
+use crate::http::gate::PresentedCredential;
 use crate::http::request;
-use crate::{Api, Caller, Operation, PeopleOperation};
+use crate::{Api, Caller, CredentialOperation, NodeOperation};
 
 /// `GET /v1/tokens[?namespace=NAMESPACE]`: the tokens that were minted here, without their secrets.
-pub(crate) async fn list(State(api): State<Api>, Extension(caller): Extension<Caller>, uri: Uri) -> Answer {
+pub(crate) async fn list(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+) -> JsonResult {
     let namespace = request::namespace(&uri)?;
     check(&api, &caller, namespace.as_deref())?;
-    let Json(mut answer) = operate(&api, Operation::Tokens).await?;
+    let Json(mut answer) = operate(&api, NodeOperation::Tokens).await?;
     if let (Some(namespace), Some(tokens)) = (namespace, answer["tokens"].as_array_mut()) {
-        tokens.retain(|token| reach_of_row(token) == Reach::In([namespace.clone()].into()));
+        tokens.retain(|token| reach_of_row(token) == TokenExtent::In([namespace.clone()].into()));
     }
     Ok(Json(answer))
 }
@@ -35,13 +39,13 @@ pub(crate) async fn list(State(api): State<Api>, Extension(caller): Extension<Ca
 pub(crate) async fn create(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    Extension(vouched): Extension<Vouched>,
+    Extension(vouched): Extension<PresentedCredential>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<(StatusCode, Json<Value>), StatusError> {
     let request = request::json(&headers, body).await?;
     match reach(&request) {
-        Reach::In(namespaces) => {
+        TokenExtent::In(namespaces) => {
             namespaces.iter().try_for_each(|namespace| check(&api, &caller, Some(namespace)))?;
             if let Some(user) = request["user"].as_str() {
                 check_name(&api, &caller, user, &namespaces).await?;
@@ -50,12 +54,12 @@ pub(crate) async fn create(
         reach => {
             check(&api, &caller, None)?;
             // The token enrols a hub or grants fleet-wide administration, and this hub would be its issuer.
-            if reach == Reach::Authority {
+            if reach == TokenExtent::Authority {
                 check_authority(&api, &vouched, &caller)?;
             }
         }
     }
-    Ok((StatusCode::CREATED, operate(&api, Operation::TokenCreate { request, by: caller.name }).await?))
+    Ok((StatusCode::CREATED, operate(&api, NodeOperation::TokenCreate { request, by: caller.name }).await?))
 }
 
 /// `DELETE /v1/tokens/{id}`.
@@ -63,22 +67,22 @@ pub(crate) async fn revoke(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
-) -> Answer {
+) -> JsonResult {
     if caller.may_administer(api.local()).is_err() {
-        let Json(answer) = operate(&api, Operation::Tokens).await?;
+        let Json(answer) = operate(&api, NodeOperation::Tokens).await?;
         let mut tokens = answer["tokens"].as_array().into_iter().flatten();
         match tokens.find(|token| token["id"] == id.as_str()).map(reach_of_row) {
-            Some(Reach::In(namespaces)) => {
+            Some(TokenExtent::In(namespaces)) => {
                 namespaces.iter().try_for_each(|namespace| check(&api, &caller, Some(namespace)))?;
             }
             _ => check(&api, &caller, None)?,
         }
     }
-    operate(&api, Operation::TokenRevoke { id, by: caller.name }).await
+    operate(&api, NodeOperation::TokenRevoke { id, by: caller.name }).await
 }
 
 fn check(api: &Api, caller: &Caller, namespace: Option<&str>) -> Result<(), StatusError> {
-    let named = Named { plural: "tokens", kind: "Token", name: "" };
+    let named = ResourceName { plural: "tokens", kind: "Token", name: "" };
     caller
         .may_at_home(api.local(), Right::Administer, namespace)
         .map_err(|why| StatusError::forbidden(named, &why))
@@ -96,11 +100,11 @@ async fn check_name(
     if caller.may_administer(api.local()).is_ok() {
         return Ok(());
     }
-    let known = api.backend().people(PeopleOperation::List).await?;
-    let known = Vec::<Issued>::deserialize(&known["credentials"]).map_err(StatusError::internal)?;
+    let known = api.backend().people(CredentialOperation::List).await?;
+    let known = Vec::<IssuedCredential>::deserialize(&known["credentials"]).map_err(StatusError::internal)?;
     let overlaps = |role: &String| namespace_of_role(role).is_none_or(|at| namespaces.contains(at));
     let is_beyond = |role: &String| caller.may(Right::Administer, namespace_of_role(role)).is_err();
-    let conflicts = |other: &Issued| {
+    let conflicts = |other: &IssuedCredential| {
         other.user == user && other.roles.iter().any(overlaps) && other.roles.iter().any(is_beyond)
     };
     if user != ADMIN_NAME && !known.iter().any(conflicts) {
@@ -110,12 +114,12 @@ async fn check_name(
         "{user:?} has credentials beyond the namespaces that {} administers: choose another name",
         caller.name
     );
-    Err(StatusError::forbidden(Named { plural: "tokens", kind: "Token", name: "" }, &why))
+    Err(StatusError::forbidden(ResourceName { plural: "tokens", kind: "Token", name: "" }, &why))
 }
 
 /// Extent of the rights that a token grants.
 #[derive(Debug, PartialEq, Eq)]
-enum Reach {
+enum TokenExtent {
     /// The token is limited to these namespaces, at least one.
     In(BTreeSet<String>),
     /// The token gives rights in the whole fleet.
@@ -125,32 +129,32 @@ enum Reach {
 }
 
 /// Returns the extent of a requested token. An invalid request counts as fleet-wide, and is rejected later.
-fn reach(request: &Value) -> Reach {
+fn reach(request: &Value) -> TokenExtent {
     let text = |key: &str| request[key].as_str();
     match (text("user"), text("role")) {
         (Some(_), _) => reach_of_roles(&request["roles"]),
-        (None, Some("edge")) => Reach::In([text("namespace").unwrap_or("default").to_owned()].into()),
-        (None, Some("hub")) => Reach::Authority,
-        (None, _) => Reach::Fleet,
+        (None, Some("edge")) => TokenExtent::In([text("namespace").unwrap_or("default").to_owned()].into()),
+        (None, Some("hub")) => TokenExtent::Authority,
+        (None, _) => TokenExtent::Fleet,
     }
 }
 
 /// Returns the extent of a token as listed by `GET /v1/tokens`.
-fn reach_of_row(token: &Value) -> Reach {
+fn reach_of_row(token: &Value) -> TokenExtent {
     match token.pointer("/spec/purpose/edge/namespace").and_then(Value::as_str) {
-        Some(namespace) => Reach::In([namespace.to_owned()].into()),
+        Some(namespace) => TokenExtent::In([namespace.to_owned()].into()),
         None => reach_of_roles(&token["access"]["roles"]),
     }
 }
 
-fn reach_of_roles(roles: &Value) -> Reach {
+fn reach_of_roles(roles: &Value) -> TokenExtent {
     let roles: Vec<&str> = roles.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let namespaces: Option<BTreeSet<String>> =
         roles.iter().map(|role| role.split_once('@').map(|(_, namespace)| namespace.to_owned())).collect();
     match namespaces {
-        Some(namespaces) if !namespaces.is_empty() => Reach::In(namespaces),
-        _ if roles.contains(&"admin") => Reach::Authority,
-        _ => Reach::Fleet,
+        Some(namespaces) if !namespaces.is_empty() => TokenExtent::In(namespaces),
+        _ if roles.contains(&"admin") => TokenExtent::Authority,
+        _ => TokenExtent::Fleet,
     }
 }
 
@@ -161,21 +165,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_reaches_as_far_as_it_says() {
-        let within = |names: &[&str]| Reach::In(names.iter().map(|name| (*name).to_owned()).collect());
+    fn token_extent_follows_requested_roles() {
+        let within = |names: &[&str]| TokenExtent::In(names.iter().map(|name| (*name).to_owned()).collect());
         for (request, reaches) in [
             (json!({"role": "edge", "site": "store-1"}), within(&["default"])),
             (json!({"role": "edge", "namespace": "acme", "newSites": "store-*"}), within(&["acme"])),
-            (json!({"role": "hub"}), Reach::Authority),
+            (json!({"role": "hub"}), TokenExtent::Authority),
             (json!({"user": "ci", "roles": ["viewer@acme", "operator@b"]}), within(&["acme", "b"])),
-            (json!({"user": "ci", "roles": ["viewer@acme", "operator"]}), Reach::Fleet),
-            (json!({"user": "ci", "roles": ["viewer@acme", "admin"]}), Reach::Authority),
+            (json!({"user": "ci", "roles": ["viewer@acme", "operator"]}), TokenExtent::Fleet),
+            (json!({"user": "ci", "roles": ["viewer@acme", "admin"]}), TokenExtent::Authority),
             (
                 json!({"user": "ci", "role": "edge", "namespace": "acme", "roles": ["admin"]}),
-                Reach::Authority,
+                TokenExtent::Authority,
             ),
-            (json!({"user": "ci", "roles": []}), Reach::Fleet),
-            (json!({}), Reach::Fleet),
+            (json!({"user": "ci", "roles": []}), TokenExtent::Fleet),
+            (json!({}), TokenExtent::Fleet),
         ] {
             assert_eq!(reach(&request), reaches, "{request}");
         }

@@ -31,7 +31,7 @@ pub(crate) async fn of_event(
     Path(event): Path<String>,
     uri: Uri,
 ) -> Answer {
-    answer(&api, &caller, &ChangeName::Event(event), &uri).await
+    serve_trace(&api, &caller, &ChangeName::Event(event), &uri).await
 }
 
 /// `GET /v1/trace/{kind}/{name}`.
@@ -42,7 +42,7 @@ pub(crate) async fn of_fleet_wide(
     uri: Uri,
 ) -> Answer {
     let document = readable(&api, &caller, &kind, None, &name)?;
-    answer(&api, &caller, &ChangeName::Last(document), &uri).await
+    serve_trace(&api, &caller, &ChangeName::Last(document), &uri).await
 }
 
 /// `GET /v1/trace/{kind}/{namespace}/{name}`.
@@ -53,15 +53,16 @@ pub(crate) async fn of_namespaced(
     uri: Uri,
 ) -> Answer {
     let document = readable(&api, &caller, &kind, Some(&namespace), &name)?;
-    answer(&api, &caller, &ChangeName::Last(document), &uri).await
+    serve_trace(&api, &caller, &ChangeName::Last(document), &uri).await
 }
 
-async fn answer(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> Answer {
+async fn serve_trace(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> Answer {
     let query: TraceQuery = request::query(uri)?;
     let subject = find_readable(api, caller, change).await?;
-    let asked = query.site.map(|site| api.site_asked(&subject, query.namespace.as_deref(), &site));
+    let requested = query.site.map(|site| api.requested_site(&subject, query.namespace.as_deref(), &site));
     // A caller that belongs to another site sees only that site.
-    let only = asked.or_else(|| caller.site.clone().filter(|site| Some(site) != api.local().site.as_ref()));
+    let only =
+        requested.or_else(|| caller.site.clone().filter(|site| Some(site) != api.local().site.as_ref()));
     if let Some((namespace, site)) = &only {
         let site = Document::new(Kind::Site, namespace, site)
             .map_err(|error| StatusError::bad_request(format!("site: {error}")))?;

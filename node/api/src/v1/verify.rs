@@ -17,8 +17,10 @@ use driftless_control::error::StatusError;
 use driftless_control::threads::blocking;
 use driftless_control::trace::node_of;
 use driftless_core::name::Scope;
-use driftless_core::replica::{Examination, Examined, ExaminedCounts, Finding, SCRUB_STEP_BYTES};
-use driftless_fleet::held::Held;
+use driftless_core::replica::{
+    SCRUB_STEP_BYTES, ScopeVerification, VerificationCounts, VerificationFinding, VerificationReport,
+};
+use driftless_fleet::node_replica::NodeReplica;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
@@ -31,7 +33,7 @@ use crate::http::request;
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
-struct ExamineQuery {
+struct VerifyQuery {
     /// Prefix that scope names must have, such as `sites/acme/`.
     #[serde(default)]
     prefix: String,
@@ -39,22 +41,22 @@ struct ExamineQuery {
 
 /// Starts verifying all scopes that match the prefix, and streams the results.
 pub(crate) async fn verify(State(api): State<Api>, uri: Uri) -> Result<Response, StatusError> {
-    let ExamineQuery { prefix } = request::query(&uri)?;
-    let permit = Arc::clone(&api.0.examinations).try_acquire_owned().map_err(|_| {
+    let VerifyQuery { prefix } = request::query(&uri)?;
+    let permit = Arc::clone(&api.0.verifications).try_acquire_owned().map_err(|_| {
         StatusError::too_many_requests("this node is being verified already; one such request runs at a time")
     })?;
-    let named = move |held: &Held| {
+    let named = move |held: &NodeReplica| {
         held.scopes()
             .filter(|scope| scope.as_str().starts_with(&prefix))
             .cloned()
             .collect::<VecDeque<Scope>>()
     };
     let scopes = api.read(named).await?;
-    let run = Run {
+    let run = VerificationRun {
         scopes_total: scopes.len(),
         scopes,
-        under_way: None,
-        counts: ExaminedCounts::default(),
+        current: None,
+        counts: VerificationCounts::default(),
         findings: 0,
         lines: VecDeque::new(),
         progress_at: Instant::now(),
@@ -69,13 +71,13 @@ pub(crate) async fn verify(State(api): State<Api>, uri: Uri) -> Result<Response,
     Ok(([(header::CONTENT_TYPE, "application/json")], Body::from_stream(lines)).into_response())
 }
 
-struct Run {
+struct VerificationRun {
     api: Api,
     scopes: VecDeque<Scope>,
     scopes_total: usize,
-    under_way: Option<Examination>,
+    current: Option<ScopeVerification>,
     /// Totals over the scopes that have been verified.
-    counts: ExaminedCounts,
+    counts: VerificationCounts,
     findings: u64,
     lines: VecDeque<Bytes>,
     progress_at: Instant,
@@ -83,7 +85,7 @@ struct Run {
     _permit: OwnedSemaphorePermit,
 }
 
-impl Run {
+impl VerificationRun {
     /// Returns the next line as soon as there is one, or `None` after the last.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
@@ -95,7 +97,7 @@ impl Run {
             }
             if let Err(error) = self.step().await {
                 self.is_over = true;
-                self.say(json!({"type": "ERROR", "object": error.to_json()}));
+                self.push_line(json!({"type": "ERROR", "object": error.to_json()}));
             }
         }
     }
@@ -103,19 +105,19 @@ impl Run {
     async fn step(&mut self) -> Result<(), StatusError> {
         if Instant::now() >= self.progress_at {
             self.progress_at = Instant::now() + PROGRESS_EVERY;
-            let line = self.summary("PROGRESS", self.under_way.as_ref().map(Examination::counts));
-            self.say(line);
+            let line = self.summary("PROGRESS", self.current.as_ref().map(ScopeVerification::counts));
+            self.push_line(line);
         }
-        let Some(examination) = self.under_way.take() else { return self.begin_next().await };
+        let Some(examination) = self.current.take() else { return self.begin_next().await };
         let mut examination = blocking(move || worked(examination)).await?;
-        let part = move |held: &Held| {
+        let part = move |held: &NodeReplica| {
             let outcome = held.examine_part(&mut examination, SCRUB_STEP_BYTES);
-            let told = outcome.map(|found| found.map(|found| (named(held, &found), found)));
-            (examination, told)
+            let result = outcome.map(|found| found.map(|found| (named(held, &found), found)));
+            (examination, result)
         };
-        let (examination, told) = self.api.read(part).await?;
-        match told.map_err(StatusError::internal)? {
-            None => self.under_way = Some(examination),
+        let (examination, result) = self.api.read(part).await?;
+        match result.map_err(StatusError::internal)? {
+            None => self.current = Some(examination),
             Some((findings, found)) => self.conclude(findings, &found),
         }
         Ok(())
@@ -124,25 +126,25 @@ impl Run {
     async fn begin_next(&mut self) -> Result<(), StatusError> {
         match self.scopes.pop_front() {
             Some(scope) => {
-                self.under_way = self.api.read(move |held| held.begin_examination(&scope)).await?;
+                self.current = self.api.read(move |held| held.begin_examination(&scope)).await?;
             }
             None => {
                 self.is_over = true;
-                self.say(self.summary("DONE", None));
+                self.push_line(self.summary("DONE", None));
             }
         }
         Ok(())
     }
 
-    fn conclude(&mut self, findings: Vec<Value>, found: &Examined) {
+    fn conclude(&mut self, findings: Vec<Value>, found: &VerificationReport) {
         add(&mut self.counts, found.counts);
         self.findings += found.findings_total;
         for finding in findings {
-            self.say(json!({"type": "FINDING", "object": finding}));
+            self.push_line(json!({"type": "FINDING", "object": finding}));
         }
     }
 
-    fn summary(&self, kind: &str, under_way: Option<ExaminedCounts>) -> Value {
+    fn summary(&self, kind: &str, under_way: Option<VerificationCounts>) -> Value {
         let mut counts = self.counts;
         let open = usize::from(under_way.is_some());
         add(&mut counts, under_way.unwrap_or_default());
@@ -163,21 +165,21 @@ impl Run {
         }})
     }
 
-    fn say(&mut self, line: Value) {
+    fn push_line(&mut self, line: Value) {
         let mut bytes = line.to_string().into_bytes();
         bytes.push(b'\n');
         self.lines.push_back(bytes.into());
     }
 }
 
-fn worked(mut examination: Examination) -> Examination {
+fn worked(mut examination: ScopeVerification) -> ScopeVerification {
     examination.work();
     examination
 }
 
 /// Converts findings to JSON, with the names of the nodes whose keys are involved.
-fn named(held: &Held, found: &Examined) -> Vec<Value> {
-    let one = |finding: &Finding| {
+fn named(held: &NodeReplica, found: &VerificationReport) -> Vec<Value> {
+    let one = |finding: &VerificationFinding| {
         json!({
             "kind": finding.kind.name(),
             "message": finding.kind.to_string(),
@@ -194,7 +196,7 @@ fn named(held: &Held, found: &Examined) -> Vec<Value> {
     found.findings.iter().map(one).collect()
 }
 
-fn add(sum: &mut ExaminedCounts, more: ExaminedCounts) {
+fn add(sum: &mut VerificationCounts, more: VerificationCounts) {
     sum.bytes += more.bytes;
     sum.records += more.records;
     sum.signatures += more.signatures;

@@ -19,30 +19,32 @@ use driftless_core::document::DocumentState;
 use driftless_core::json::pointer::below;
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::moves::REVISION_SLOT;
-use driftless_core::resolve::path::Path;
+use driftless_core::resolve::path::ValuePath;
 use driftless_core::resolve::{
     Contribution, ExplainError, Explanation, Layer, Variable, VariableOrigin, WhyNot, resolve_and_explain,
     revision, short, why_not as term,
 };
-use driftless_fleet::held::Held;
 use driftless_fleet::inputs::{applying_state, state_at};
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::resolve::{About, about, about_now, about_past, readable_site};
+use super::resolve::{
+    SiteResolutionInputs, current_site_inputs, past_site_inputs, readable_site, site_inputs,
+};
 use crate::http::request;
 use crate::http::warnings;
 use crate::{Api, Caller};
 
 /// Maximum number of existing keys suggested when a path is not found.
-const KEYS_TOLD_MAX: usize = 20;
+const SUGGESTED_KEYS_MAX: usize = 20;
 /// Warning about an explanation that includes provisional events.
 const PROVISIONAL: &str = "this node holds changes from a transfer that has not finished (see `driftless status`). \
                            The explanation includes them, but the site does not run them yet";
 
 #[derive(Deserialize)]
-struct Question {
+struct WhyQuery {
     site: String,
     namespace: Option<String>,
     path: String,
@@ -56,28 +58,29 @@ pub(crate) async fn why(
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Response, StatusError> {
-    let question: Question = request::query(&uri)?;
-    let at_ms = as_of::moment_of(&api, question.at.as_deref()).await?;
-    let site = readable_site(&api, &caller, &question.site, question.namespace.as_deref())?;
+    let query: WhyQuery = request::query(&uri)?;
+    let at_ms = as_of::moment_of(&api, query.at.as_deref()).await?;
+    let site = readable_site(&api, &caller, &query.site, query.namespace.as_deref())?;
     let namespace = site.namespace().to_owned();
-    let path = question.path;
+    let path = query.path;
     let explained = match at_ms {
         Some(at_ms) => {
-            let about = about_past(&api, site, at_ms).await?;
-            blocking(move || Explained::of(&about, &path, |document| past_state(&about, document))).await??
+            let about = past_site_inputs(&api, site, at_ms).await?;
+            blocking(move || ExplainedValue::of(&about, &path, |document| past_state(&about, document)))
+                .await??
         }
         // Read the value and its author in a single read of the replica, so that no write can interleave.
         None => {
             let own = api.clone();
             let explained = api.read(move |held| {
-                let about = about_now(&own, held, &site)?;
-                Explained::of(&about, &path, |document| present_state(held, &about, document))
+                let about = current_site_inputs(&own, held, &site)?;
+                ExplainedValue::of(&about, &path, |document| present_state(held, &about, document))
             });
             explained.await??
         }
     };
-    let mut answer = explained.to_json(&question.site);
-    answer["site"] = json!(question.site);
+    let mut answer = explained.to_json(&query.site);
+    answer["site"] = json!(query.site);
     answer["namespace"] = json!(namespace);
     answer["asOf"] = json!(at_ms.or(api.backend().freshness().as_of_ms).map(rfc3339));
     answer["node"] = json!(api.local().node);
@@ -88,18 +91,18 @@ pub(crate) async fn why(
 }
 
 /// An explained value, with the documents that contributed to it.
-struct Explained {
+struct ExplainedValue {
     explanation: Explanation,
     config_hash: String,
-    states: States,
+    states: ContributingStates,
     /// Profiles that apply to the site at a revision other than their newest, each with both revisions.
     pinned: Vec<Value>,
 }
 
-impl Explained {
+impl ExplainedValue {
     /// Resolves a site and explains one value. `state` must read documents as of the same time as the inputs.
     fn of(
-        about: &About,
+        about: &SiteResolutionInputs,
         path: &str,
         state: impl Fn(&Document) -> Result<Option<Arc<DocumentState>>, StatusError>,
     ) -> Result<Self, StatusError> {
@@ -107,11 +110,11 @@ impl Explained {
         let explanation = explanation.map_err(|error| match error {
             ExplainError::Path(error) => StatusError::bad_request(format!("path: {error}")),
             ExplainError::Unset(_) => {
-                StatusError::absent(format!("{error}{}", beside(&resolution.values, path)))
+                StatusError::absent(format!("{error}{}", nearby_keys_hint(&resolution.values, path)))
             }
             ExplainError::Failed(_) => StatusError::unprocessable(error.to_string()),
         })?;
-        let mut states = States::new();
+        let mut states = ContributingStates::new();
         for document in documents(&about.site.document, &explanation) {
             if let Some(state) = state(&document)? {
                 states.push((document, state));
@@ -140,8 +143,8 @@ impl Explained {
 
 /// Returns the state of a document at the revision that applies to the site.
 fn present_state(
-    held: &Held,
-    about: &About,
+    held: &NodeReplica,
+    about: &SiteResolutionInputs,
     document: &Document,
 ) -> Result<Option<Arc<DocumentState>>, StatusError> {
     let state = match about.desired.content_at(document, REVISION_SLOT, &about.site) {
@@ -151,7 +154,10 @@ fn present_state(
     state.map_err(StatusError::internal)
 }
 
-fn past_state(about: &About, document: &Document) -> Result<Option<Arc<DocumentState>>, StatusError> {
+fn past_state(
+    about: &SiteResolutionInputs,
+    document: &Document,
+) -> Result<Option<Arc<DocumentState>>, StatusError> {
     let Some(past) = &about.past else { return Ok(None) };
     let state = match about.desired.content_at(document, REVISION_SLOT, &about.site) {
         Some(revision) => past.state_at(document, revision),
@@ -161,8 +167,8 @@ fn past_state(about: &About, document: &Document) -> Result<Option<Arc<DocumentS
 }
 
 /// Formats a hint that lists the existing keys nearest to a missing path, in case of a typo.
-fn beside(values: &Value, path: &str) -> String {
-    let Ok(path) = Path::parse(path) else { return String::new() };
+fn nearby_keys_hint(values: &Value, path: &str) -> String {
+    let Ok(path) = ValuePath::parse(path) else { return String::new() };
     let mut at = values;
     let mut found = Vec::new();
     for key in path.keys() {
@@ -171,9 +177,9 @@ fn beside(values: &Value, path: &str) -> String {
         found.push(key.clone());
     }
     let keys: Vec<&str> = at.as_object().into_iter().flatten().map(|(key, _)| key.as_str()).collect();
-    let listed = keys.iter().take(KEYS_TOLD_MAX).copied().collect::<Vec<_>>().join(", ");
-    let more = if keys.len() > KEYS_TOLD_MAX { ", …" } else { "" };
-    match (keys.is_empty(), Path::new(found)) {
+    let listed = keys.iter().take(SUGGESTED_KEYS_MAX).copied().collect::<Vec<_>>().join(", ");
+    let more = if keys.len() > SUGGESTED_KEYS_MAX { ", …" } else { "" };
+    match (keys.is_empty(), ValuePath::new(found)) {
         (true, _) => String::new(),
         (false, Ok(found)) => format!("; in {found} there is {listed}{more}"),
         (false, Err(_)) => format!("; its values are in {listed}{more}"),
@@ -181,7 +187,7 @@ fn beside(values: &Value, path: &str) -> String {
 }
 
 #[derive(Deserialize)]
-struct NotQuestion {
+struct WhyNotQuery {
     site: String,
     namespace: Option<String>,
     profile: String,
@@ -195,11 +201,11 @@ pub(crate) async fn why_not(
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Json<Value>, StatusError> {
-    let question: NotQuestion = request::query(&uri)?;
-    let at_ms = as_of::moment_of(&api, question.at.as_deref()).await?;
-    let About { desired, site, .. } =
-        about(&api, &caller, &question.site, question.namespace.as_deref(), at_ms).await?;
-    let profile = question.profile.clone();
+    let query: WhyNotQuery = request::query(&uri)?;
+    let at_ms = as_of::moment_of(&api, query.at.as_deref()).await?;
+    let SiteResolutionInputs { desired, site, .. } =
+        site_inputs(&api, &caller, &query.site, query.namespace.as_deref(), at_ms).await?;
+    let profile = query.profile.clone();
     let found = blocking(move || term(&desired.inputs(&site), &profile)).await?;
     let (reason, message) = match found {
         WhyNot::Matches => ("Matches", "the profile applies to the site".to_owned()),
@@ -209,8 +215,8 @@ pub(crate) async fn why_not(
         WhyNot::Invalid(message) => ("Invalid", message),
     };
     Ok(Json(json!({
-        "site": question.site,
-        "profile": question.profile,
+        "site": query.site,
+        "profile": query.profile,
         "matches": reason == "Matches",
         "reason": reason,
         "message": message,
@@ -218,7 +224,7 @@ pub(crate) async fn why_not(
 }
 
 /// States of the documents that contributed to a value.
-type States = Vec<(Document, Arc<DocumentState>)>;
+type ContributingStates = Vec<(Document, Arc<DocumentState>)>;
 
 /// Returns the documents that contributed to a value, including those that set its variables.
 fn documents(site: &Document, explanation: &Explanation) -> Vec<Document> {
@@ -226,8 +232,8 @@ fn documents(site: &Document, explanation: &Explanation) -> Vec<Document> {
     let contributed = contributions(explanation).filter_map(|found| document(namespace, found));
     let variables = explanation.variables.iter().filter_map(|(_, variable)| variable.as_ref());
     let given = variables.filter_map(|variable| {
-        let place = place_of(variable, site.name(), "")?;
-        Document::new(place.kind, namespace, &place.name).ok()
+        let source = variable_source(variable, site.name(), "")?;
+        Document::new(source.kind, namespace, &source.name).ok()
     });
     let mut documents: Vec<Document> = contributed.chain(given).collect();
     documents.sort();
@@ -236,15 +242,15 @@ fn documents(site: &Document, explanation: &Explanation) -> Vec<Document> {
 }
 
 /// Document and JSON pointer from which a variable got its value.
-struct GivenAt {
+struct VariableLocation {
     kind: Kind,
     name: String,
     pointer: String,
 }
 
 /// Finds the document and JSON pointer that give a variable its value.
-fn place_of(found: &Variable, site: &str, variable: &str) -> Option<GivenAt> {
-    let at = |kind, name: &str, pointer| Some(GivenAt { kind, name: name.to_owned(), pointer });
+fn variable_source(found: &Variable, site: &str, variable: &str) -> Option<VariableLocation> {
+    let at = |kind, name: &str, pointer| Some(VariableLocation { kind, name: name.to_owned(), pointer });
     let of_site = |pointer| at(Kind::Site, site, pointer);
     match found.origin()? {
         VariableOrigin::Override(name) => at(Kind::Override, name, below("/spec/vars", variable)),
@@ -256,7 +262,7 @@ fn place_of(found: &Variable, site: &str, variable: &str) -> Option<GivenAt> {
             (Some(label), _) => of_site(below("/metadata/labels", label)),
             (_, Some(claim)) => {
                 let pointer = below("/status/claims", claim);
-                Some(GivenAt { kind: Kind::SiteStatus, name: site.to_owned(), pointer })
+                Some(VariableLocation { kind: Kind::SiteStatus, name: site.to_owned(), pointer })
             }
             // A site's name is not written by any event.
             _ => None,
@@ -273,7 +279,7 @@ fn document(namespace: &str, contribution: &Contribution) -> Option<Document> {
     Document::new(kind, namespace, &contribution.name).ok()
 }
 
-fn explanation_json(explanation: &Explanation, site: &str, states: &States) -> Value {
+fn explanation_json(explanation: &Explanation, site: &str, states: &ContributingStates) -> Value {
     let all = |contributions: &[Contribution]| {
         contributions.iter().map(|found| contribution_json(found, states)).collect::<Vec<Value>>()
     };
@@ -283,8 +289,8 @@ fn explanation_json(explanation: &Explanation, site: &str, states: &States) -> V
         .map(|(name, variable)| {
             let shown = variable.as_ref().map(|found| {
                 let mut shown = json!({"value": found.value, "source": found.source});
-                let place = place_of(found, site, name);
-                if let Some(writer) = place.and_then(|place| writer_at(states, &place)) {
+                let source = variable_source(found, site, name);
+                if let Some(writer) = source.and_then(|source| writer_at(states, &source)) {
                     shown["writer"] = writer;
                 }
                 shown
@@ -306,15 +312,15 @@ fn explanation_json(explanation: &Explanation, site: &str, states: &States) -> V
 }
 
 /// Returns the provenance of a variable's value.
-fn writer_at(states: &States, place: &GivenAt) -> Option<Value> {
+fn writer_at(states: &ContributingStates, source: &VariableLocation) -> Option<Value> {
     let is_it = |(document, _): &&(Document, Arc<DocumentState>)| {
-        document.kind() == place.kind && document.name() == place.name
+        document.kind() == source.kind && document.name() == source.name
     };
     let (_, state) = states.iter().find(is_it)?;
-    register(state, &place.pointer).map(|register| value_json(state, register))
+    register(state, &source.pointer).map(|register| value_json(state, register))
 }
 
-fn contribution_json(contribution: &Contribution, states: &States) -> Value {
+fn contribution_json(contribution: &Contribution, states: &ContributingStates) -> Value {
     let mut shown = json!({
         "layer": match contribution.layer {
             Layer::Profile => "Profile",

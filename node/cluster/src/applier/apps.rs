@@ -4,32 +4,32 @@ use std::collections::BTreeMap;
 
 use driftless_fleet::site_reports::cluster::{AppStatus, Readiness};
 
-use super::Applier;
-use super::object::{Gate, Outcome};
+use super::ClusterReconciler;
+use super::object::{ApplyGate, ObjectOutcome};
 use crate::fields::text;
-use crate::kubernetes::Lost;
-use crate::plan::{DEFINITION, Part, Plan, Wanted, is_container};
-use crate::problem::Problem;
+use crate::kubernetes::ClusterUnavailable;
+use crate::plan::{AppPlan, ApplyPlan, CRD, DesiredObject, is_container};
+use crate::problem::ReconcileProblem;
 
 /// Outcome of one reconciliation pass for one app.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct AppOutcome {
     /// Why the app is not fully applied.
-    lack: Option<Problem>,
+    unapplied: Option<ReconcileProblem>,
     /// Why the app's objects are not ready.
-    unready: Option<Problem>,
+    unready: Option<ReconcileProblem>,
     /// Whether a change to the app is blocked, for example by a dependency or hook.
-    waits: bool,
+    is_blocked: bool,
 }
 
-impl Applier {
-    pub(super) async fn apply(&mut self, plan: &Plan) -> Result<(), Lost> {
+impl ClusterReconciler {
+    pub(super) async fn apply(&mut self, plan: &ApplyPlan) -> Result<(), ClusterUnavailable> {
         self.note_finished();
         let mut begun = vec![];
         for part in &plan.apps {
             let containers = part.objects.iter().filter(|wanted| is_container(&wanted.key));
-            let gate = if part.problem.is_some() { Gate::OnlyMissing } else { Gate::Open };
-            let mut found = Found::default();
+            let gate = if part.problem.is_some() { ApplyGate::OnlyMissing } else { ApplyGate::Open };
+            let mut found = AppOutcome::default();
             self.apply_each(containers, gate, &mut found).await?;
             begun.push(found);
         }
@@ -48,67 +48,69 @@ impl Applier {
 
     async fn apply_app(
         &mut self,
-        plan: &Plan,
-        part: &Part,
+        plan: &ApplyPlan,
+        part: &AppPlan,
         is_ready: &BTreeMap<&str, bool>,
-        mut found: Found,
-    ) -> Result<Found, Lost> {
+        mut found: AppOutcome,
+    ) -> Result<AppOutcome, ClusterUnavailable> {
         let unmet = part.needs.iter().find_map(|need| match (is_ready.get(&**need), plan.part(need)) {
             (Some(true), _) => None,
             (Some(false), _) => {
-                Some(Problem::progressing("Waiting", format!("it needs {need}, which is not ready")))
+                Some(ReconcileProblem::progressing("Waiting", format!("it needs {need}, which is not ready")))
             }
-            (None, Some(_)) => Some(Problem::failed(
+            (None, Some(_)) => Some(ReconcileProblem::failed(
                 "NeedsEachOther",
                 format!("it needs {need}, and the needs form a circle"),
             )),
-            (None, None) => Some(Problem::failed(
+            (None, None) => Some(ReconcileProblem::failed(
                 "NeedsMissingApp",
                 format!("it needs {need}, which the site does not run"),
             )),
         });
-        let mut obstacle = found.lack.clone().or(unmet);
+        let mut obstacle = found.unapplied.clone().or(unmet);
         if obstacle.is_none() && part.problem.is_none() {
             obstacle = self.run_hooks(&part.name, &part.hooks, "pre-").await?;
         }
         let gate = match (&obstacle, &part.problem) {
-            (Some(_), _) => Gate::Closed,
-            (None, Some(_)) => Gate::OnlyMissing,
-            (None, None) => Gate::Open,
+            (Some(_), _) => ApplyGate::Closed,
+            (None, Some(_)) => ApplyGate::OnlyMissing,
+            (None, None) => ApplyGate::Open,
         };
         self.apply_each(part.objects.iter().filter(|wanted| !is_container(&wanted.key)), gate, &mut found)
             .await?;
-        if gate == Gate::Open && found.lack.is_none() {
-            found.lack = self.run_hooks(&part.name, &part.hooks, "post-").await?;
+        if gate == ApplyGate::Open && found.unapplied.is_none() {
+            found.unapplied = self.run_hooks(&part.name, &part.hooks, "post-").await?;
         }
         if part.problem.is_none() {
             let left = self.clear_hooks(&part.name, &part.hooks).await?;
-            Problem::keep_worst(&mut found.lack, left);
+            ReconcileProblem::keep_worst(&mut found.unapplied, left);
         }
         // An app that is already fully applied does not wait for its dependencies.
         let has_hooks_left = self.set.record.apps.get(&part.name).is_some_and(|app| !app.pending.is_empty());
-        let obstacle = obstacle.filter(|why| found.waits || has_hooks_left || why.reason != "Waiting");
+        let obstacle = obstacle.filter(|why| found.is_blocked || has_hooks_left || why.reason != "Waiting");
         let mut lack = part.problem.clone();
-        [obstacle, found.lack.take()].into_iter().for_each(|other| Problem::keep_worst(&mut lack, other));
+        [obstacle, found.unapplied.take()]
+            .into_iter()
+            .for_each(|other| ReconcileProblem::keep_worst(&mut lack, other));
         let missing = self.missing_secrets(plan, part).await?;
         if let Some((secret, unready)) = missing.zip(found.unready.as_mut()) {
             unready.message = format!("{}; Secret {secret} is missing", unready.message);
         }
-        Ok(Found { lack, ..found })
+        Ok(AppOutcome { unapplied: lack, ..found })
     }
 
     async fn apply_each(
         &mut self,
-        objects: impl Iterator<Item = &Wanted>,
-        gate: Gate,
-        found: &mut Found,
-    ) -> Result<(), Lost> {
+        objects: impl Iterator<Item = &DesiredObject>,
+        gate: ApplyGate,
+        found: &mut AppOutcome,
+    ) -> Result<(), ClusterUnavailable> {
         for wanted in objects {
             match self.converge(wanted, gate).await? {
-                Outcome::Applied(live) => {
-                    let unready = self.judge(&wanted.key, &live).await?;
+                ObjectOutcome::Applied(live) => {
+                    let unready = self.check_readiness(&wanted.key, &live).await?;
                     let spec = &live["spec"];
-                    if wanted.key.is(DEFINITION.0, DEFINITION.1)
+                    if wanted.key.is(CRD.0, CRD.1)
                         && unready.is_none()
                         && self
                             .planning
@@ -118,28 +120,30 @@ impl Applier {
                     {
                         self.miss_kind();
                     }
-                    Problem::keep_worst(&mut found.unready, unready);
+                    ReconcileProblem::keep_worst(&mut found.unready, unready);
                 }
-                Outcome::Needless => {}
-                Outcome::Waits => found.waits = true,
-                Outcome::Lacks(problem) => Problem::keep_worst(&mut found.lack, Some(problem)),
+                ObjectOutcome::NotNeeded => {}
+                ObjectOutcome::Blocked => found.is_blocked = true,
+                ObjectOutcome::NotApplied(problem) => {
+                    ReconcileProblem::keep_worst(&mut found.unapplied, Some(problem))
+                }
             }
         }
         Ok(())
     }
 }
 
-impl Found {
-    pub(super) fn lacking(lack: Problem) -> Self {
-        Self { lack: Some(lack), ..Self::default() }
+impl AppOutcome {
+    pub(super) fn not_applied(lack: ReconcileProblem) -> Self {
+        Self { unapplied: Some(lack), ..Self::default() }
     }
 
     pub(super) fn status(self, version: &str) -> AppStatus {
-        let is_applied = self.lack.is_none();
-        let mut worst = self.lack;
-        Problem::keep_worst(&mut worst, self.unready);
+        let is_applied = self.unapplied.is_none();
+        let mut worst = self.unapplied;
+        ReconcileProblem::keep_worst(&mut worst, self.unready);
         let mut status = AppStatus { version: version.to_owned(), is_applied, ..AppStatus::default() };
-        if let Some(Problem { state, reason, message }) = worst {
+        if let Some(ReconcileProblem { state, reason, message }) = worst {
             (status.state, status.reason, status.message) = (state, reason, message);
         }
         status

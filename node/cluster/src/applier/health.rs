@@ -7,30 +7,34 @@ use driftless_fleet::site_reports::cluster::Readiness;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::Applier;
-use crate::kubernetes::Lost;
-use crate::kubernetes::discovery::Resource;
-use crate::live::Watched;
-use crate::problem::Problem;
-use crate::readiness::{self, is_made_from, trouble};
+use super::ClusterReconciler;
+use crate::kubernetes::ClusterUnavailable;
+use crate::kubernetes::discovery::KubeApiResource;
+use crate::live::WatchTarget;
+use crate::problem::ReconcileProblem;
+use crate::readiness::{self, is_made_from, pod_failure};
 
 /// Time without a recurrence after which a pod problem counts as resolved. A crash-looping pod looks healthy between
 /// crashes.
-const OVER_AFTER: Duration = Duration::from_secs(60);
+const RESOLVED_AFTER: Duration = Duration::from_secs(60);
 
 /// A recurring problem with a workload's pods, and when it was first and last seen.
-pub(super) struct Trouble {
+pub(super) struct PodProblemHistory {
     /// The `uid` and the generation of the object.
     state: [Value; 2],
-    problem: Problem,
+    problem: ReconcileProblem,
     first_seen: Instant,
     last_seen: Instant,
 }
 
-impl Applier {
+impl ClusterReconciler {
     /// Returns why an applied object is not ready, or `None` if it is.
-    pub(super) async fn judge(&mut self, key: &ObjectKey, live: &Value) -> Result<Option<Problem>, Lost> {
-        let Some(problem) = readiness::judge(key, live) else {
+    pub(super) async fn check_readiness(
+        &mut self,
+        key: &ObjectKey,
+        live: &Value,
+    ) -> Result<Option<ReconcileProblem>, ClusterUnavailable> {
+        let Some(problem) = readiness::evaluate(key, live) else {
             self.troubles.remove(key);
             return Ok(None);
         };
@@ -43,45 +47,54 @@ impl Applier {
         &mut self,
         key: &ObjectKey,
         live: &Value,
-        problem: Problem,
-    ) -> Result<Problem, Lost> {
-        let found = if key.is("", "Pod") { trouble(live) } else { self.trouble_of_pods(key, live).await? };
+        problem: ReconcileProblem,
+    ) -> Result<ReconcileProblem, ClusterUnavailable> {
+        let found = if key.is("", "Pod") { pod_failure(live) } else { self.pod_problem(key, live).await? };
         let state = ["uid", "generation"].map(|field| live["metadata"][field].clone());
         let now = Instant::now();
-        let last =
-            self.troubles.remove(key).filter(|last| last.state == state && now < last.last_seen + OVER_AFTER);
+        let last = self
+            .troubles
+            .remove(key)
+            .filter(|last| last.state == state && now < last.last_seen + RESOLVED_AFTER);
         let trouble = match (last, found) {
             (None, None) => return Ok(problem.at(key)),
-            (None, Some(problem)) => Trouble { state, problem, first_seen: now, last_seen: now },
+            (None, Some(problem)) => PodProblemHistory { state, problem, first_seen: now, last_seen: now },
             (Some(last), None) => last,
             // A pod's reason alternates with each restart, and every change to the report is a replicated event. Keep
             // the `BackOff` reason, which lasts longest.
             (Some(last), Some(found))
                 if last.problem.reason.ends_with("BackOff") && !found.reason.ends_with("BackOff") =>
             {
-                Trouble { last_seen: now, ..last }
+                PodProblemHistory { last_seen: now, ..last }
             }
-            (Some(last), Some(problem)) => Trouble { problem, last_seen: now, ..last },
+            (Some(last), Some(problem)) => PodProblemHistory { problem, last_seen: now, ..last },
         };
         let ends = trouble.first_seen + self.options.grace;
         let has_failed = problem.state == Readiness::Failed || trouble.last_seen >= ends;
         if now < ends {
-            self.again_at(ends);
+            self.requeue_at(ends);
         }
         let state = if has_failed { Readiness::Failed } else { Readiness::Progressing };
-        let explained = Problem { state, ..trouble.problem.clone() }.at(key);
+        let explained = ReconcileProblem { state, ..trouble.problem.clone() }.at(key);
         self.troubles.insert(key.clone(), trouble);
         Ok(explained)
     }
 
     /// Returns the first problem among a workload's pods. This watches the namespace's pods for as long as the workload
     /// is not ready.
-    async fn trouble_of_pods(&mut self, key: &ObjectKey, workload: &Value) -> Result<Option<Problem>, Lost> {
+    async fn pod_problem(
+        &mut self,
+        key: &ObjectKey,
+        workload: &Value,
+    ) -> Result<Option<ReconcileProblem>, ClusterUnavailable> {
         if !workload["spec"]["template"]["spec"]["containers"].is_array() {
             return Ok(None);
         }
-        let pods = self.live.all(&Watched::all(Resource::built_in("", "Pod", true), &key.namespace)).await?;
+        let pods = self
+            .live
+            .all(&WatchTarget::all(KubeApiResource::built_in("", "Pod", true), &key.namespace))
+            .await?;
         let mut own = pods.into_iter().flatten().filter(|(_, pod)| is_made_from(pod, workload));
-        Ok(own.find_map(|(key, pod)| Some(trouble(pod)?.at(format!("pod {}", key.name)))))
+        Ok(own.find_map(|(key, pod)| Some(pod_failure(pod)?.at(format!("pod {}", key.name)))))
     }
 }

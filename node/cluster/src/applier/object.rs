@@ -15,24 +15,24 @@ use driftless_fleet::desired::goal::{ADOPT, RECREATE};
 use driftless_fleet::site_reports::cluster::Readiness;
 use serde_json::{Value, json};
 
-use super::Applier;
+use super::ClusterReconciler;
 use crate::apply_set::{ADOPTED, APP, KEY, MARK, NAME, PART_OF, is_ours};
-use crate::fields::{self, Field, Mark, annotation, items, text};
-use crate::kubernetes::discovery::Resource;
-use crate::kubernetes::{Lost, Refusal, Verb};
-use crate::live::Watched;
-use crate::plan::{Wanted, is_container};
-use crate::problem::{Pauses, Problem, Retry};
+use crate::fields::{self, AppliedHashes, ObjectFieldPath, annotation, items, text};
+use crate::kubernetes::discovery::KubeApiResource;
+use crate::kubernetes::{ClusterUnavailable, KubeRejection, Verb};
+use crate::live::WatchTarget;
+use crate::plan::{DesiredObject, is_container};
+use crate::problem::{BackoffRange, ReconcileProblem, Retry};
 use crate::readiness::{completion, is_terminating};
 
 /// Backoff after a failed attempt that involves a write.
-const WRITE: Pauses = (Duration::from_millis(250), Duration::from_secs(60));
+const WRITE_BACKOFF: BackoffRange = (Duration::from_millis(250), Duration::from_secs(60));
 /// Backoff after a failed attempt that only reads.
-const READ: Pauses = (Duration::from_millis(250), Duration::from_secs(10));
+const READ_BACKOFF: BackoffRange = (Duration::from_millis(250), Duration::from_secs(10));
 
 /// Which changes to an app's objects are currently allowed. Restoring previously applied state is always allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Gate {
+pub(super) enum ApplyGate {
     Open,
     /// The objects come from the previous release: missing ones are created, but none is updated.
     OnlyMissing,
@@ -40,52 +40,52 @@ pub(super) enum Gate {
 }
 
 /// Result of reconciling one object.
-pub(super) enum Outcome {
+pub(super) enum ObjectOutcome {
     /// The object is applied, and this is its live state.
     Applied(Arc<Value>),
     /// Nothing needs to be applied: a Job has completed and been removed, or the namespace belongs to someone else.
-    Needless,
+    NotNeeded,
     /// A change is pending, but not allowed yet.
-    Waits,
-    Lacks(Problem),
+    Blocked,
+    NotApplied(ReconcileProblem),
 }
 
 /// In-memory state of the reconciler for one object. Losing it only costs extra API requests.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct ObjectState {
     /// Hashes of the desired object, and the object from which they were computed.
-    mark: Mark,
+    mark: AppliedHashes,
     marked: Weak<Value>,
     /// Whether the object has been applied with the current hashes.
     was_applied: bool,
     has_finished: bool,
     /// The last live state known to have no drift, which need not be compared again.
-    quiet: Weak<Value>,
+    last_in_sync: Weak<Value>,
     /// Live values of the fields that the chart generates randomly, which are preserved across applies.
-    random: BTreeMap<Field, Value>,
+    random: BTreeMap<ObjectFieldPath, Value>,
     retry: Option<Retry>,
-    drift: drift::Memory,
+    drift: drift::DriftState,
 }
 
 /// Context of one attempt to reconcile an object.
-struct Attempt<'a> {
-    wanted: &'a Wanted,
-    resource: Resource,
+struct ApplyAttempt<'a> {
+    wanted: &'a DesiredObject,
+    resource: KubeApiResource,
     /// The desired object as it is hashed: with Secret values filled in, and randomly generated fields set to null.
     marked: Arc<Value>,
     salt: String,
-    memory: &'a mut Memory,
+    memory: &'a mut ObjectState,
     is_adopted: bool,
 }
 
-impl Memory {
+impl ObjectState {
     /// Resets the backoff and the limit on drift restorations, when the desired cluster state changes.
     pub(super) fn try_again(&mut self) {
         self.retry = None;
         self.drift.try_again();
     }
 
-    pub(super) fn is_deleted(&mut self) {
+    pub(super) fn mark_deleted(&mut self) {
         (self.was_applied, self.has_finished) = (false, false);
     }
 
@@ -95,20 +95,27 @@ impl Memory {
     }
 }
 
-impl Applier {
-    pub(super) async fn converge(&mut self, wanted: &Wanted, gate: Gate) -> Result<Outcome, Lost> {
+impl ClusterReconciler {
+    pub(super) async fn converge(
+        &mut self,
+        wanted: &DesiredObject,
+        gate: ApplyGate,
+    ) -> Result<ObjectOutcome, ClusterUnavailable> {
         let mut memory = self.objects.remove(&wanted.key).unwrap_or_default();
         let outcome = self.attempt(wanted, gate, &mut memory).await;
         let outcome = outcome.map(|outcome| match (outcome, memory.retry.take()) {
-            (Outcome::Lacks(_), Some(retry)) => {
-                self.again_at(retry.again);
+            (ObjectOutcome::NotApplied(_), Some(retry)) => {
+                self.requeue_at(retry.retry_at);
                 let is_definite = retry.problem.state == Readiness::Failed;
-                let problem =
-                    if is_definite { retry.problem.clone() } else { self.aged(&retry.problem, retry.since) };
+                let problem = if is_definite {
+                    retry.problem.clone()
+                } else {
+                    self.with_grace_period(&retry.problem, retry.since)
+                };
                 memory.retry = Some(retry);
-                Outcome::Lacks(problem.at(&wanted.key))
+                ObjectOutcome::NotApplied(problem.at(&wanted.key))
             }
-            (Outcome::Lacks(problem), None) => Outcome::Lacks(problem.at(&wanted.key)),
+            (ObjectOutcome::NotApplied(problem), None) => ObjectOutcome::NotApplied(problem.at(&wanted.key)),
             (outcome, _) => outcome,
         });
         self.objects.insert(wanted.key.clone(), memory);
@@ -125,7 +132,12 @@ impl Applier {
         }
     }
 
-    async fn attempt(&mut self, wanted: &Wanted, gate: Gate, memory: &mut Memory) -> Result<Outcome, Lost> {
+    async fn attempt(
+        &mut self,
+        wanted: &DesiredObject,
+        gate: ApplyGate,
+        memory: &mut ObjectState,
+    ) -> Result<ObjectOutcome, ClusterUnavailable> {
         let key = &wanted.key;
         let Some(resource) =
             self.resource_of(wanted).filter(|found| found.is_namespaced != key.namespace.is_empty())
@@ -136,7 +148,7 @@ impl Applier {
             Ok(marked) => without_random(marked, &wanted.random),
             Err(problem) => {
                 memory.retry = None;
-                return Ok(Outcome::Lacks(problem));
+                return Ok(ObjectOutcome::NotApplied(problem));
             }
         };
         let salt = if key.is("", "Secret") {
@@ -145,10 +157,10 @@ impl Applier {
             String::new()
         };
         if !std::ptr::eq(memory.marked.as_ptr(), Arc::as_ptr(&marked)) {
-            let mark = Mark::of(&marked, &wanted.app, &salt);
+            let mark = AppliedHashes::of(&marked, &wanted.app, &salt);
             if mark != memory.mark {
-                (memory.mark, memory.retry, memory.quiet) = (mark, None, Weak::new());
-                memory.is_deleted();
+                (memory.mark, memory.retry, memory.last_in_sync) = (mark, None, Weak::new());
+                memory.mark_deleted();
             }
             memory.marked = Arc::downgrade(&marked);
         }
@@ -156,39 +168,44 @@ impl Applier {
         if let Some(retry) =
             memory.retry.as_ref().filter(|retry| !retry.is_due() && retry.problem.reason != "UnknownKind")
         {
-            return Ok(Outcome::Lacks(retry.problem.clone()));
+            return Ok(ObjectOutcome::NotApplied(retry.problem.clone()));
         }
-        let mut attempt = Attempt { wanted, resource, marked, salt, memory, is_adopted: false };
+        let mut attempt = ApplyAttempt { wanted, resource, marked, salt, memory, is_adopted: false };
         match member {
             Err(refusal) => Ok(self.refused(&mut attempt, &refusal)),
-            Ok(Some(live)) if std::ptr::eq(attempt.memory.quiet.as_ptr(), Arc::as_ptr(&live)) => {
-                Ok(Outcome::Applied(live))
+            Ok(Some(live)) if std::ptr::eq(attempt.memory.last_in_sync.as_ptr(), Arc::as_ptr(&live)) => {
+                Ok(ObjectOutcome::Applied(live))
             }
             Ok(Some(live)) if is_ours(key, &live) => self.update(&mut attempt, live, gate).await,
-            Ok(_) => self.begin(&mut attempt, gate).await,
+            Ok(_) => self.create_or_adopt(&mut attempt, gate).await,
         }
     }
 
     /// Reconciles an object that is not in the ApplySet: it is missing, belongs to someone else, or has lost its label.
-    async fn begin(&mut self, attempt: &mut Attempt<'_>, gate: Gate) -> Result<Outcome, Lost> {
-        let Wanted { key, app, is_optional, .. } = attempt.wanted;
+    async fn create_or_adopt(
+        &mut self,
+        attempt: &mut ApplyAttempt<'_>,
+        gate: ApplyGate,
+    ) -> Result<ObjectOutcome, ClusterUnavailable> {
+        let DesiredObject { key, app, is_optional, .. } = attempt.wanted;
         if *is_optional
-            && let Ok(Some(found)) = self.live.get(&Watched::one(attempt.resource.clone(), key), key).await?
+            && let Ok(Some(found)) =
+                self.live.get(&WatchTarget::one(attempt.resource.clone(), key), key).await?
             && !is_ours(key, &found)
         {
-            return Ok(Outcome::Needless);
+            return Ok(ObjectOutcome::NotNeeded);
         }
         if attempt.memory.has_finished
             || self.live.gone.get(key).is_some_and(|last| attempt.has_succeeded(last))
         {
-            return Ok(Outcome::Needless);
+            return Ok(ObjectOutcome::NotNeeded);
         }
-        if gate == Gate::Closed && !attempt.memory.was_applied {
-            return Ok(Outcome::Waits);
+        if gate == ApplyGate::Closed && !attempt.memory.was_applied {
+            return Ok(ObjectOutcome::Blocked);
         }
         let live = match self.read(&attempt.resource.path(key)).await? {
             Ok(live) => live,
-            Err(Refusal { code: 404, .. }) => return self.create(attempt).await,
+            Err(KubeRejection { code: 404, .. }) => return self.create(attempt).await,
             Err(refusal) => return Ok(self.refused(attempt, &refusal)),
         };
         if is_ours(key, &live) {
@@ -198,20 +215,23 @@ impl Applier {
             .any(|entry| entry["manager"] == NAME && entry["operation"] == "Apply");
         let is_offered = annotation(&live, ADOPT) == "true" || self.goal.permits(ADOPT, app, key);
         if *is_optional {
-            return Ok(Outcome::Needless);
+            return Ok(ObjectOutcome::NotNeeded);
         } else if !is_offered && !is_managed {
             let way = format!(
                 "it exists already; to take it over, annotate it with {ADOPT}=true, or a profile with {ADOPT}"
             );
-            return Ok(attempt.fail(Problem::failed("NotAdopted", way), READ));
+            return Ok(attempt.fail(ReconcileProblem::failed("NotAdopted", way), READ_BACKOFF));
         }
         attempt.is_adopted = true;
         self.update(attempt, Arc::new(live), gate).await
     }
 
-    async fn create(&mut self, attempt: &mut Attempt<'_>) -> Result<Outcome, Lost> {
-        if attempt.memory.was_applied && !self.restores_whole(attempt) {
-            return Ok(Outcome::Lacks(Problem::failed("Fighting", "something keeps deleting it")));
+    async fn create(&mut self, attempt: &mut ApplyAttempt<'_>) -> Result<ObjectOutcome, ClusterUnavailable> {
+        if attempt.memory.was_applied && !self.should_restore_object(attempt) {
+            return Ok(ObjectOutcome::NotApplied(ReconcileProblem::failed(
+                "Fighting",
+                "something keeps deleting it",
+            )));
         }
         let mut body = self.body(attempt);
         // No object has this resource version, so the server rejects the apply if someone else has just created one of
@@ -222,14 +242,14 @@ impl Applier {
 
     async fn update(
         &mut self,
-        attempt: &mut Attempt<'_>,
+        attempt: &mut ApplyAttempt<'_>,
         live: Arc<Value>,
-        gate: Gate,
-    ) -> Result<Outcome, Lost> {
+        gate: ApplyGate,
+    ) -> Result<ObjectOutcome, ClusterUnavailable> {
         let key = &attempt.wanted.key;
         if is_terminating(&live) {
             attempt.memory.retry = None;
-            return Ok(Outcome::Lacks(Problem::progressing(
+            return Ok(ObjectOutcome::NotApplied(ReconcileProblem::progressing(
                 "Terminating",
                 "it is being deleted, and is made again then",
             )));
@@ -240,35 +260,40 @@ impl Applier {
             && live["metadata"]["labels"][PART_OF] == *self.id;
         let is_new = !is_marked && !attempt.memory.was_applied;
         attempt.memory.was_applied |= is_marked;
-        if is_new && (gate != Gate::Open || self.belongs_to_unknown(&live, attempt.wanted)) {
-            return Ok(if attempt.wanted.is_optional { Outcome::Needless } else { Outcome::Waits });
+        if is_new && (gate != ApplyGate::Open || self.belongs_to_unknown(&live, attempt.wanted)) {
+            return Ok(if attempt.wanted.is_optional {
+                ObjectOutcome::NotNeeded
+            } else {
+                ObjectOutcome::Blocked
+            });
         }
-        if !is_marked && !is_new && !self.restores_whole(attempt) {
-            return Ok(Outcome::Lacks(Problem::failed(
+        if !is_marked && !is_new && !self.should_restore_object(attempt) {
+            return Ok(ObjectOutcome::NotApplied(ReconcileProblem::failed(
                 "Fighting",
                 "something keeps removing our label or annotations",
             )));
         }
         let verdict = self.drift(attempt, live).await?;
         if is_marked && verdict.restored.is_empty() {
-            if verdict.staying.is_empty() {
-                attempt.memory.quiet = Arc::downgrade(&verdict.live);
+            if verdict.tolerated.is_empty() {
+                attempt.memory.last_in_sync = Arc::downgrade(&verdict.live);
             }
-            return Ok(Outcome::Applied(verdict.live));
+            return Ok(ObjectOutcome::Applied(verdict.live));
         }
         let mut body = self.body(attempt);
         body["metadata"]["uid"] = verdict.live["metadata"]["uid"].clone();
-        verdict.leave_in(&mut body);
-        match self.send(attempt, &body, &verdict.fields_that_stay()).await? {
+        verdict.preserve_tolerated(&mut body);
+        match self.send(attempt, &body, &verdict.tolerated_fields()).await? {
             Ok(applied) => {
                 self.report.restored.extend(verdict.restored);
                 Ok(applied)
             }
             Err(refusal) if refusal.is_immutable() && self.may_recreate(attempt, &verdict.live) => {
-                attempt.memory.is_deleted();
+                attempt.memory.mark_deleted();
                 let refused = self.delete(&attempt.resource, key, &verdict.live).await?;
-                let again = Problem::progressing("Terminating", "it is made again for an immutable field");
-                Ok(attempt.fail(refused.unwrap_or(again), WRITE))
+                let again =
+                    ReconcileProblem::progressing("Terminating", "it is made again for an immutable field");
+                Ok(attempt.fail(refused.unwrap_or(again), WRITE_BACKOFF))
             }
             Err(refusal) => Ok(self.refused(attempt, &refusal)),
         }
@@ -278,23 +303,23 @@ impl Applier {
     /// object.
     async fn send(
         &mut self,
-        attempt: &mut Attempt<'_>,
+        attempt: &mut ApplyAttempt<'_>,
         body: &Value,
-        staying: &[&Field],
-    ) -> Result<Result<Outcome, Refusal>, Lost> {
-        let answer = self.write(Verb::Apply, &attempt.path(), body).await?;
-        Ok(answer.map(|answer| {
+        drifted: &[&ObjectFieldPath],
+    ) -> Result<Result<ObjectOutcome, KubeRejection>, ClusterUnavailable> {
+        let response = self.write(Verb::Apply, &attempt.path(), body).await?;
+        Ok(response.map(|response| {
             tracing::info!(object = %attempt.wanted.key, app = attempt.wanted.app, "applied");
-            let live = self.live.note(&self.members(&attempt.resource), answer);
+            let live = self.live.insert_written(&self.members(&attempt.resource), response);
             attempt.memory.was_applied = true;
-            attempt.memory.drift.note_answer(body, &live, staying);
-            Outcome::Applied(live)
+            attempt.memory.drift.record_response(body, &live, drifted);
+            ObjectOutcome::Applied(live)
         }))
     }
 
     /// Returns the body to apply: the desired object with the ApplySet label and Driftless's annotations.
-    fn body(&self, attempt: &Attempt<'_>) -> Value {
-        let mut body = attempt.whole();
+    fn body(&self, attempt: &ApplyAttempt<'_>) -> Value {
+        let mut body = attempt.desired_object();
         body["metadata"]["labels"][PART_OF] = json!(self.id);
         let annotations = &mut body["metadata"]["annotations"];
         annotations[KEY] = json!(attempt.wanted.key.to_string());
@@ -306,7 +331,7 @@ impl Applier {
         body
     }
 
-    fn refused(&mut self, attempt: &mut Attempt<'_>, refusal: &Refusal) -> Outcome {
+    fn refused(&mut self, attempt: &mut ApplyAttempt<'_>, refusal: &KubeRejection) -> ObjectOutcome {
         if refusal.code == 404 && refusal.message.contains("could not find the requested resource") {
             self.miss_kind();
         }
@@ -316,35 +341,43 @@ impl Applier {
                 // The server's cause quotes the whole value, and names the rule last.
                 let causes: Vec<&str> =
                     refusal.causes.iter().filter_map(|cause| cause.rsplit(": ").next()).collect();
-                Problem::failed("Immutable", format!("{}; {way}: {}", causes.join(", "), refusal.message))
+                ReconcileProblem::failed(
+                    "Immutable",
+                    format!("{}; {way}: {}", causes.join(", "), refusal.message),
+                )
             }
-            400 | 422 => Problem::failed("Refused", &refusal.message),
-            _ => Problem::progressing("Refused", &refusal.message),
+            400 | 422 => ReconcileProblem::failed("Refused", &refusal.message),
+            _ => ReconcileProblem::progressing("Refused", &refusal.message),
         };
-        attempt.fail(problem, WRITE)
+        attempt.fail(problem, WRITE_BACKOFF)
     }
 
-    fn unknown_kind(&mut self, wanted: &Wanted, gate: Gate, memory: &mut Memory) -> Outcome {
+    fn unknown_kind(
+        &mut self,
+        wanted: &DesiredObject,
+        gate: ApplyGate,
+        memory: &mut ObjectState,
+    ) -> ObjectOutcome {
         let problem = match self.resource_of(wanted) {
             Some(found) if found.is_namespaced => {
-                Problem::failed("InvalidObject", "its key needs a namespace")
+                ReconcileProblem::failed("InvalidObject", "its key needs a namespace")
             }
-            Some(_) => Problem::failed("InvalidObject", "its kind has no namespaces"),
-            None if gate == Gate::Closed => return Outcome::Waits,
+            Some(_) => ReconcileProblem::failed("InvalidObject", "its kind has no namespaces"),
+            None if gate == ApplyGate::Closed => return ObjectOutcome::Blocked,
             None => {
                 self.miss_kind();
-                Problem::progressing(
+                ReconcileProblem::progressing(
                     "UnknownKind",
                     format!("the cluster serves no such kind in {}", text(&wanted.object["apiVersion"])),
                 )
             }
         };
-        memory.retry = Some(Retry::after(memory.retry.as_ref(), problem.clone(), READ));
-        Outcome::Lacks(problem)
+        memory.retry = Some(Retry::after(memory.retry.as_ref(), problem.clone(), READ_BACKOFF));
+        ObjectOutcome::NotApplied(problem)
     }
 
-    fn may_recreate(&self, attempt: &Attempt<'_>, live: &Value) -> bool {
-        let Wanted { key, app, .. } = attempt.wanted;
+    fn may_recreate(&self, attempt: &ApplyAttempt<'_>, live: &Value) -> bool {
+        let DesiredObject { key, app, .. } = attempt.wanted;
         self.goal.permits(RECREATE, app, key) && !attempt.is_adopted && self.may_replace(key, live)
     }
 
@@ -354,19 +387,19 @@ impl Applier {
     }
 
     /// Returns whether an object belongs to another app that this node currently cannot render.
-    fn belongs_to_unknown(&self, live: &Value, wanted: &Wanted) -> bool {
+    fn belongs_to_unknown(&self, live: &Value, wanted: &DesiredObject) -> bool {
         let owner = annotation(live, APP);
         owner != wanted.app && self.planning.is_unknown(owner)
     }
 }
 
-impl Attempt<'_> {
+impl ApplyAttempt<'_> {
     fn path(&self) -> String {
         format!("{}?fieldManager={NAME}&force=true", self.resource.path(&self.wanted.key))
     }
 
     /// Returns the complete desired object, with randomly generated fields set to their existing live values.
-    fn whole(&self) -> Value {
+    fn desired_object(&self) -> Value {
         let mut whole = Value::clone(&self.marked);
         if !self.wanted.random.is_empty() {
             let mut rendered = Value::clone(&self.wanted.object);
@@ -376,7 +409,7 @@ impl Attempt<'_> {
                     .random
                     .get(field)
                     .cloned()
-                    .or_else(|| fields::place_of(&mut rendered, field).cloned());
+                    .or_else(|| fields::field_mut(&mut rendered, field).cloned());
                 fields::set(&mut whole, field, value.unwrap_or_default());
             }
         }
@@ -390,7 +423,7 @@ impl Attempt<'_> {
                 .wanted
                 .random
                 .iter()
-                .filter_map(|field| Some((field.clone(), fields::place_of(&mut live, field)?.take())));
+                .filter_map(|field| Some((field.clone(), fields::field_mut(&mut live, field)?.take())));
             self.memory.random.extend(found);
         }
     }
@@ -401,13 +434,13 @@ impl Attempt<'_> {
             && completion(&self.wanted.key, last).is_ok()
     }
 
-    fn fail(&mut self, problem: Problem, pauses: Pauses) -> Outcome {
+    fn fail(&mut self, problem: ReconcileProblem, pauses: BackoffRange) -> ObjectOutcome {
         self.memory.retry = Some(Retry::after(self.memory.retry.as_ref(), problem.clone(), pauses));
-        Outcome::Lacks(problem)
+        ObjectOutcome::NotApplied(problem)
     }
 }
 
-fn without_random(mut object: Arc<Value>, random: &[Field]) -> Arc<Value> {
+fn without_random(mut object: Arc<Value>, random: &[ObjectFieldPath]) -> Arc<Value> {
     random.iter().for_each(|field| fields::set(Arc::make_mut(&mut object), field, Value::Null));
     object
 }

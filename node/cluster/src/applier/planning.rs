@@ -7,19 +7,19 @@ use std::time::Duration;
 use driftless_fleet::desired::goal::App;
 use driftless_fleet::site_reports::cluster::Readiness;
 
-use super::Applier;
-use crate::kubernetes::Lost;
-use crate::kubernetes::discovery::{Discovery, Resource};
-use crate::plan::{Input, Plan, Wanted};
-use crate::problem::{Pauses, Problem, Retry};
+use super::ClusterReconciler;
+use crate::kubernetes::ClusterUnavailable;
+use crate::kubernetes::discovery::{Discovery, KubeApiResource};
+use crate::plan::{AppRenderResult, ApplyPlan, DesiredObject};
+use crate::problem::{BackoffRange, ReconcileProblem, Retry};
 use crate::render::{self, Rendered, Renderer};
 
 /// Backoff for repeating API discovery while a needed kind is not served.
-const DISCOVER: Pauses = (Duration::from_millis(100), Duration::from_secs(30));
+const DISCOVER: BackoffRange = (Duration::from_millis(100), Duration::from_secs(30));
 /// Backoff while the edge is still downloading a release's content.
-const FETCH: Pauses = (Duration::from_millis(100), Duration::from_secs(5));
+const FETCH: BackoffRange = (Duration::from_millis(100), Duration::from_secs(5));
 /// Backoff after a chart fails to render. An operator may fix the cause meanwhile, for example by installing helm.
-const RENDER: Pauses = (Duration::from_secs(5), Duration::from_secs(300));
+const RENDER: BackoffRange = (Duration::from_secs(5), Duration::from_secs(300));
 
 /// The cached apply plan and its inputs: API discovery and rendered releases.
 #[derive(Default)]
@@ -27,12 +27,12 @@ pub(super) struct Planning {
     is_connected: bool,
     pub(super) discovery: Arc<Discovery>,
     /// Whether the next pass must rerun API discovery.
-    asks: bool,
+    needs_discovery: bool,
     /// Backoff state for rediscovering a missing kind, and whether the last pass needed such a kind.
     missing: (Option<Retry>, bool),
     /// Renderings by app and revision.
     renderings: BTreeMap<(String, String), Rendering>,
-    plan: Option<Arc<Plan>>,
+    plan: Option<Arc<ApplyPlan>>,
 }
 
 struct Rendering {
@@ -43,8 +43,8 @@ struct Rendering {
 
 impl Planning {
     /// Invalidates the plan and schedules API discovery, when the desired cluster state changes.
-    pub(super) fn ask_again(&mut self) {
-        (self.asks, self.missing, self.plan) = (true, (None, false), None);
+    pub(super) fn invalidate(&mut self) {
+        (self.needs_discovery, self.missing, self.plan) = (true, (None, false), None);
     }
 
     /// Returns whether `app` failed to render in the current plan, so that its full set of objects is unknown.
@@ -57,44 +57,46 @@ impl Planning {
     }
 }
 
-impl Applier {
+impl ClusterReconciler {
     /// Connects to the API server and reruns API discovery, if either is needed.
-    pub(super) async fn discover(&mut self) -> Result<(), Lost> {
+    pub(super) async fn discover(&mut self) -> Result<(), ClusterUnavailable> {
         let planning = &mut self.planning;
         if !planning.is_connected {
             self.kubernetes.connect().await?;
-            planning.asks = true;
+            planning.needs_discovery = true;
         }
         let (retry, is_missed) = std::mem::take(&mut planning.missing);
         let is_due = is_missed && retry.as_ref().is_none_or(Retry::is_due);
         planning.missing.0 = match is_due {
-            true => Some(Retry::after(retry.as_ref(), Problem::progressing("UnknownKind", ""), DISCOVER)),
+            true => {
+                Some(Retry::after(retry.as_ref(), ReconcileProblem::progressing("UnknownKind", ""), DISCOVER))
+            }
             false => retry.filter(|_| is_missed),
         };
-        if planning.asks || is_due {
-            let found = Discovery::ask(&*self.kubernetes).await?;
+        if planning.needs_discovery || is_due {
+            let found = Discovery::fetch(&*self.kubernetes).await?;
             if found != *planning.discovery {
                 (planning.discovery, planning.plan, planning.missing.0) = (Arc::new(found), None, None);
             }
         }
-        (planning.is_connected, planning.asks) = (true, false);
+        (planning.is_connected, planning.needs_discovery) = (true, false);
         Ok(())
     }
 
     /// Records that a needed kind is not served as expected, and schedules another API discovery.
     pub(super) fn miss_kind(&mut self) {
         self.planning.missing.1 = true;
-        self.again_at(
-            self.planning.missing.0.as_ref().map_or_else(tokio::time::Instant::now, |retry| retry.again),
+        self.requeue_at(
+            self.planning.missing.0.as_ref().map_or_else(tokio::time::Instant::now, |retry| retry.retry_at),
         );
     }
 
     /// Returns the API resource for an object's kind and version, if the cluster serves it.
-    pub(super) fn resource_of(&self, wanted: &Wanted) -> Option<Resource> {
+    pub(super) fn resource_of(&self, wanted: &DesiredObject) -> Option<KubeApiResource> {
         self.planning.discovery.find(&wanted.key.group, &wanted.key.kind, Some(wanted.version())).cloned()
     }
 
-    pub(super) async fn plan(&mut self) -> Arc<Plan> {
+    pub(super) async fn plan(&mut self) -> Arc<ApplyPlan> {
         let goal = Arc::clone(&self.goal);
         let mut inputs = BTreeMap::new();
         for (name, app) in &goal.apps {
@@ -102,15 +104,17 @@ impl Applier {
             if rendered.as_ref().is_ok_and(|found| !found.is_for_clusters)
                 && self.set.record.apps.contains_key(name)
             {
-                rendered = Err(Problem::failed(
+                rendered = Err(ReconcileProblem::failed(
                     "NoManifests",
                     "the release has no manifests and no chart; the last ones stay",
                 ));
             }
             let input = match (rendered, goal.before.get(name)) {
-                (Ok(rendered), _) => Input { rendered, problem: None },
-                (Err(problem), None) => Input { problem: Some(problem), ..Input::default() },
-                (Err(problem), Some(before)) => Input {
+                (Ok(rendered), _) => AppRenderResult { rendered, problem: None },
+                (Err(problem), None) => {
+                    AppRenderResult { problem: Some(problem), ..AppRenderResult::default() }
+                }
+                (Err(problem), Some(before)) => AppRenderResult {
                     rendered: self.rendered(name, before).await.unwrap_or_default(),
                     problem: Some(problem),
                 },
@@ -119,10 +123,10 @@ impl Applier {
         }
         let Planning { renderings, plan, discovery, .. } = &mut self.planning;
         renderings.retain(|_, rendering| std::mem::take(&mut rendering.is_used));
-        Arc::clone(plan.get_or_insert_with(|| Arc::new(Plan::new(&goal, &inputs, discovery))))
+        Arc::clone(plan.get_or_insert_with(|| Arc::new(ApplyPlan::new(&goal, &inputs, discovery))))
     }
 
-    async fn rendered(&mut self, name: &str, app: &App) -> Result<Arc<Rendered>, Problem> {
+    async fn rendered(&mut self, name: &str, app: &App) -> Result<Arc<Rendered>, ReconcileProblem> {
         let key = (name.to_owned(), render::revision(app));
         let discovery = Arc::clone(&self.planning.discovery);
         let is_current = |last: &Rendering| match &last.outcome {
@@ -147,7 +151,7 @@ impl Applier {
             .renderings
             .insert(key, Rendering { outcome: outcome.clone(), discovery, is_used: true });
         outcome.map_err(|retry| {
-            self.again_at(retry.again);
+            self.requeue_at(retry.retry_at);
             retry.problem
         })
     }

@@ -12,32 +12,32 @@ use driftless_fleet::desired::goal::DELETE_CLAIMS;
 use driftless_fleet::site_reports::cluster::Readiness;
 use serde_json::{Value, json};
 
-use super::Applier;
-use super::apps::Found;
+use super::ClusterReconciler;
+use super::apps::AppOutcome;
 use super::hooks::RUN;
-use crate::apply_set::{ADOPTED, APP, Installed, PART_OF, is_ours};
+use crate::apply_set::{ADOPTED, APP, InstalledApp, PART_OF, is_ours};
 use crate::fields::{annotation, items, text};
-use crate::kubernetes::discovery::{Discovery, Resource};
-use crate::kubernetes::{Lost, Verb};
-use crate::plan::{Plan, Wanted, is_container, lists};
-use crate::problem::{Pauses, Problem, Retry};
+use crate::kubernetes::discovery::{Discovery, KubeApiResource};
+use crate::kubernetes::{ClusterUnavailable, Verb};
+use crate::plan::{ApplyPlan, DesiredObject, annotation_contains, is_container};
+use crate::problem::{BackoffRange, ReconcileProblem, Retry};
 use crate::readiness::is_terminating;
 
 /// Backoff for retrying to prune an object, such as a non-empty namespace or CRD, or one whose deletion was rejected.
-const LOOK_AGAIN: Pauses = (Duration::from_secs(1), Duration::from_secs(3_600));
+const PRUNE_BACKOFF: BackoffRange = (Duration::from_secs(1), Duration::from_secs(3_600));
 
 /// A member of the ApplySet.
 #[derive(Clone)]
-struct Member {
+struct ApplySetMember {
     key: ObjectKey,
-    resource: Resource,
+    resource: KubeApiResource,
     live: Arc<Value>,
 }
 
-impl Applier {
-    pub(super) async fn prune(&mut self, plan: &Plan) -> Result<(), Lost> {
+impl ClusterReconciler {
+    pub(super) async fn prune(&mut self, plan: &ApplyPlan) -> Result<(), ClusterUnavailable> {
         let (members, unlisted) = self.list_members(plan).await?;
-        let mut surplus: BTreeMap<String, Vec<Member>> = BTreeMap::new();
+        let mut surplus: BTreeMap<String, Vec<ApplySetMember>> = BTreeMap::new();
         for member in members.values().filter(|member| !plan.keys.contains_key(&member.key)) {
             surplus.entry(annotation(&member.live, APP).to_owned()).or_default().push(member.clone());
         }
@@ -59,7 +59,7 @@ impl Applier {
             };
             if let Some(problem) = problem {
                 let version = plan.part(app).map_or("", |part| &part.version);
-                self.report.status.apps.insert(app.clone(), Found::lacking(problem).status(version));
+                self.report.status.apps.insert(app.clone(), AppOutcome::not_applied(problem).status(version));
             }
         }
         self.forget(plan, &members, &unlisted).await
@@ -70,7 +70,7 @@ impl Applier {
         let is_volume = key.is("", "PersistentVolumeClaim") || key.is("", "PersistentVolume");
         if annotation(live, ADOPTED) == "true" {
             Some("it was adopted".to_owned())
-        } else if lists(live, "helm.sh/resource-policy", "keep") {
+        } else if annotation_contains(live, "helm.sh/resource-policy", "keep") {
             Some("its resource policy keeps it".to_owned())
         } else {
             (is_volume && !self.goal.permits(DELETE_CLAIMS, annotation(live, APP), key))
@@ -82,8 +82,8 @@ impl Applier {
     /// listed.
     async fn list_members(
         &mut self,
-        plan: &Plan,
-    ) -> Result<(BTreeMap<ObjectKey, Member>, BTreeSet<(String, String)>), Lost> {
+        plan: &ApplyPlan,
+    ) -> Result<(BTreeMap<ObjectKey, ApplySetMember>, BTreeSet<(String, String)>), ClusterUnavailable> {
         let discovery = Arc::clone(&self.planning.discovery);
         let versions: BTreeMap<_, _> =
             plan.keys.iter().map(|(key, version)| ((&key.group, &key.kind), &**version)).collect();
@@ -101,7 +101,11 @@ impl Applier {
                     |(key, live)| {
                         (
                             key.clone(),
-                            Member { key: key.clone(), resource: resource.clone(), live: Arc::clone(live) },
+                            ApplySetMember {
+                                key: key.clone(),
+                                resource: resource.clone(),
+                                live: Arc::clone(live),
+                            },
                         )
                     },
                 )),
@@ -125,21 +129,21 @@ impl Applier {
     async fn uninstall(
         &mut self,
         app: &str,
-        own: &[Member],
-        members: &BTreeMap<ObjectKey, Member>,
-    ) -> Result<Option<Problem>, Lost> {
+        own: &[ApplySetMember],
+        members: &BTreeMap<ObjectKey, ApplySetMember>,
+    ) -> Result<Option<ReconcileProblem>, ClusterUnavailable> {
         let Some(installed) = self.set.record.apps.get(app).cloned() else {
             return self.remove(own, members).await;
         };
-        let is_needed_by = |(other, theirs): &(&String, &Installed)| {
+        let is_needed_by = |(other, theirs): &(&String, &InstalledApp)| {
             theirs.needs.contains(app) && !self.goal.apps.contains_key(*other) && !self.needs(app, other)
         };
         if let Some((other, _)) = self.set.record.apps.iter().find(is_needed_by) {
-            return Ok(Some(Problem::progressing("Uninstalling", format!("{other} leaves first"))));
+            return Ok(Some(ReconcileProblem::progressing("Uninstalling", format!("{other} leaves first"))));
         }
-        let hooks: Vec<Wanted> =
-            installed.delete_hooks.iter().map(|hook| Wanted::new(app, hook.clone().into())).collect();
-        let (of_hooks, others): (Vec<Member>, Vec<Member>) = own
+        let hooks: Vec<DesiredObject> =
+            installed.delete_hooks.iter().map(|hook| DesiredObject::new(app, hook.clone().into())).collect();
+        let (of_hooks, others): (Vec<ApplySetMember>, Vec<ApplySetMember>) = own
             .iter()
             .cloned()
             .partition(|member| !annotation(&member.live, RUN).is_empty() || is_container(&member.key));
@@ -149,7 +153,9 @@ impl Applier {
             let pending =
                 ["pre-delete", "post-delete"].into_iter().filter(has_hooks).map(str::to_owned).collect();
             let run = text(&self.parent["metadata"]["resourceVersion"]).to_owned();
-            set.record.apps.insert(app.to_owned(), Installed { pending, run, is_leaving: true, ..installed });
+            set.record
+                .apps
+                .insert(app.to_owned(), InstalledApp { pending, run, is_leaving: true, ..installed });
             self.write_set(set).await?;
         }
         let mut left = self.run_hooks(app, &hooks, "pre-").await?;
@@ -166,7 +172,7 @@ impl Applier {
             let mut set = self.set.clone();
             set.record.apps.remove(app);
             self.write_set(set).await?;
-            self.again_at(tokio::time::Instant::now());
+            self.requeue_at(tokio::time::Instant::now());
         }
         Ok(left)
     }
@@ -185,14 +191,14 @@ impl Applier {
     /// ignoring those deliberately kept.
     async fn remove(
         &mut self,
-        surplus: &[Member],
-        members: &BTreeMap<ObjectKey, Member>,
-    ) -> Result<Option<Problem>, Lost> {
+        surplus: &[ApplySetMember],
+        members: &BTreeMap<ObjectKey, ApplySetMember>,
+    ) -> Result<Option<ReconcileProblem>, ClusterUnavailable> {
         let mut left = None;
         for tier in 0..3 {
             for member in surplus.iter().filter(|member| tier_of(&member.key) == tier) {
                 let found = self.remove_one(member, members).await?;
-                Problem::keep_worst(&mut left, found);
+                ReconcileProblem::keep_worst(&mut left, found);
             }
             if left.is_some() {
                 break;
@@ -203,14 +209,14 @@ impl Applier {
 
     async fn remove_one(
         &mut self,
-        member: &Member,
-        members: &BTreeMap<ObjectKey, Member>,
-    ) -> Result<Option<Problem>, Lost> {
-        let Member { key, resource, live } = member;
+        member: &ApplySetMember,
+        members: &BTreeMap<ObjectKey, ApplySetMember>,
+    ) -> Result<Option<ReconcileProblem>, ClusterUnavailable> {
+        let ApplySetMember { key, resource, live } = member;
         // Deleting a namespace can take a long time, so do not wait for it.
-        let leaving =
-            (!is_container(key)).then(|| Problem::progressing("Uninstalling", "it is being deleted").at(key));
-        let last = self.left.get(key).cloned();
+        let leaving = (!is_container(key))
+            .then(|| ReconcileProblem::progressing("Uninstalling", "it is being deleted").at(key));
+        let last = self.unpruned.get(key).cloned();
         let problem = match (self.why_kept(key, live), &last) {
             _ if is_terminating(live) => return Ok(leaving),
             (_, Some(last)) if !last.is_due() => last.problem.clone(),
@@ -219,11 +225,11 @@ impl Applier {
                 let Err(refusal) = self.write(Verb::Merge, &resource.path(key), &patch).await? else {
                     return Ok(None);
                 };
-                Problem::progressing("Stays", refusal.message)
+                ReconcileProblem::progressing("Stays", refusal.message)
             }
-            (Some(why), _) => Problem::progressing("Stays", why),
-            (None, _) => match self.held_by(member, members).await? {
-                Some(why) => Problem::progressing("Stays", why),
+            (Some(why), _) => ReconcileProblem::progressing("Stays", why),
+            (None, _) => match self.why_not_empty(member, members).await? {
+                Some(why) => ReconcileProblem::progressing("Stays", why),
                 None => match self.delete(resource, key, live).await? {
                     Some(refused) => refused,
                     None => return Ok(leaving),
@@ -233,9 +239,9 @@ impl Applier {
         let retry = last
             .clone()
             .filter(|last| !last.is_due())
-            .unwrap_or_else(|| Retry::after(last.as_ref(), problem.clone(), LOOK_AGAIN));
-        self.again_at(retry.again);
-        self.left.insert(key.clone(), retry);
+            .unwrap_or_else(|| Retry::after(last.as_ref(), problem.clone(), PRUNE_BACKOFF));
+        self.requeue_at(retry.retry_at);
+        self.unpruned.insert(key.clone(), retry);
         if problem.state == Readiness::Failed {
             return Ok(Some(problem));
         }
@@ -244,11 +250,11 @@ impl Applier {
     }
 
     /// Returns why a Namespace or CRD may still contain objects, which deleting it would also delete.
-    async fn held_by(
+    async fn why_not_empty(
         &mut self,
-        container: &Member,
-        members: &BTreeMap<ObjectKey, Member>,
-    ) -> Result<Option<String>, Lost> {
+        container: &ApplySetMember,
+        members: &BTreeMap<ObjectKey, ApplySetMember>,
+    ) -> Result<Option<String>, ClusterUnavailable> {
         let (key, spec) = (&container.key, &container.live["spec"]);
         if !is_container(key) {
             return Ok(None);
@@ -262,13 +268,13 @@ impl Applier {
             return Ok(Some(format!("it holds {member}")));
         }
         // Rerun discovery, because a kind added since the last one may also have objects.
-        let discovery = Discovery::ask(&*self.kubernetes).await?;
+        let discovery = Discovery::fetch(&*self.kubernetes).await?;
         if let Some(group) =
             discovery.stale.iter().find(|group| is_namespace && !group.ends_with("metrics.k8s.io"))
         {
             return Ok(Some(format!("the server of {group} does not say what it holds")));
         }
-        let may_hold = |found: &&Resource| match is_namespace {
+        let may_hold = |found: &&KubeApiResource| match is_namespace {
             true => found.is_namespaced && found.kind != "Event",
             false => is_defined(&found.group, &found.kind),
         };
@@ -287,11 +293,11 @@ impl Applier {
                     return Ok(Some(format!("{} cannot be listed: {}", resource.plural, refusal.message)));
                 }
             };
-            if let Some(held) = items(&list["items"])
+            if let Some(contained) = items(&list["items"])
                 .map(|object| resource.key_of(object))
-                .find(|held| !is_in_each_namespace(held))
+                .find(|contained| !is_in_each_namespace(contained))
             {
-                return Ok(Some(format!("it holds {held}")));
+                return Ok(Some(format!("it holds {contained}")));
             }
         }
         Ok(kinds.is_empty().then(|| "the cluster does not serve its kind".to_owned()))
@@ -301,16 +307,17 @@ impl Applier {
     /// ApplySet.
     async fn forget(
         &mut self,
-        plan: &Plan,
-        members: &BTreeMap<ObjectKey, Member>,
+        plan: &ApplyPlan,
+        members: &BTreeMap<ObjectKey, ApplySetMember>,
         unlisted: &BTreeSet<(String, String)>,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), ClusterUnavailable> {
         let hooks = self.set.record.apps.values().flat_map(|app| &app.delete_hooks);
-        let hooks: BTreeSet<ObjectKey> = hooks.map(|hook| Wanted::new("", hook.clone().into()).key).collect();
+        let hooks: BTreeSet<ObjectKey> =
+            hooks.map(|hook| DesiredObject::new("", hook.clone().into()).key).collect();
         let is_wanted = |key: &ObjectKey| plan.keys.contains_key(key) || hooks.contains(key);
         self.objects.retain(|key, _| is_wanted(key));
         self.troubles.retain(|key, _| is_wanted(key));
-        self.left.retain(|key, _| members.contains_key(key));
+        self.unpruned.retain(|key, _| members.contains_key(key));
         self.failed_hooks.retain(|app, _| self.set.record.apps.contains_key(app));
         let mut set = self.set.clone();
         set.kinds.retain(|kind| unlisted.contains(kind));

@@ -10,25 +10,25 @@ use base64::engine::general_purpose::STANDARD;
 use driftless_core::schema::objects::{DATA_FROM, ObjectKey};
 use serde_json::Value;
 
-use super::Applier;
+use super::ClusterReconciler;
 use crate::fields::{self, items};
-use crate::kubernetes::discovery::Resource;
-use crate::kubernetes::{Answer, Lost};
-use crate::live::Watched;
-use crate::plan::{Part, Plan, Wanted};
-use crate::problem::Problem;
+use crate::kubernetes::discovery::KubeApiResource;
+use crate::kubernetes::{ClusterUnavailable, KubeResult};
+use crate::live::WatchTarget;
+use crate::plan::{AppPlan, ApplyPlan, DesiredObject};
+use crate::problem::ReconcileProblem;
 
 /// Maximum size of a Secret's source file, in bytes, which is Kubernetes' limit on a Secret.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of externally managed Secrets checked per app, because each needs a watch.
 const NEEDED_MAX: usize = 32;
 
-impl Applier {
+impl ClusterReconciler {
     /// Returns the desired object, with a Secret's `dataFrom` references resolved to values.
     pub(super) async fn with_secrets(
         &mut self,
-        wanted: &Wanted,
-    ) -> Result<Result<Arc<Value>, Problem>, Lost> {
+        wanted: &DesiredObject,
+    ) -> Result<Result<Arc<Value>, ReconcileProblem>, ClusterUnavailable> {
         let sources = wanted.object[DATA_FROM].as_object().filter(|_| wanted.key.is("", "Secret"));
         let Some(sources) = sources else { return Ok(Ok(Arc::clone(&wanted.object))) };
         let mut secret = Value::clone(&wanted.object);
@@ -50,7 +50,7 @@ impl Applier {
                 Ok(value) => data.insert(name.clone(), value),
                 Err(why) => {
                     self.report.status.missing_secrets.insert(short(&wanted.key));
-                    return Ok(Err(Problem::failed("SecretMissing", format!("key {name}: {why}"))));
+                    return Ok(Err(ReconcileProblem::failed("SecretMissing", format!("key {name}: {why}"))));
                 }
             };
         }
@@ -60,7 +60,11 @@ impl Applier {
 
     /// Reports the Secrets that an app's pods need but that are in neither the plan nor the cluster. Returns the first
     /// one.
-    pub(super) async fn missing_secrets(&mut self, plan: &Plan, part: &Part) -> Result<Option<String>, Lost> {
+    pub(super) async fn missing_secrets(
+        &mut self,
+        plan: &ApplyPlan,
+        part: &AppPlan,
+    ) -> Result<Option<String>, ClusterUnavailable> {
         let mut needed = BTreeSet::new();
         for wanted in &part.objects {
             let spec = &wanted.object["spec"];
@@ -80,10 +84,10 @@ impl Applier {
 
     async fn read_secret(
         &mut self,
-        wanted: &Wanted,
+        wanted: &DesiredObject,
         from: &str,
         name: &str,
-    ) -> Result<Result<Value, String>, Lost> {
+    ) -> Result<Result<Value, String>, ClusterUnavailable> {
         let (namespace, secret) = from.split_once('/').unwrap_or((&wanted.key.namespace, from));
         let key = ObjectKey::new("", "Secret", namespace, secret);
         Ok(match self.secret(&key).await? {
@@ -95,8 +99,8 @@ impl Applier {
         })
     }
 
-    async fn secret(&mut self, key: &ObjectKey) -> Answer<Option<Arc<Value>>> {
-        self.live.get(&Watched::one(Resource::built_in("", "Secret", true), key), key).await
+    async fn secret(&mut self, key: &ObjectKey) -> KubeResult<Option<Arc<Value>>> {
+        self.live.get(&WatchTarget::one(KubeApiResource::built_in("", "Secret", true), key), key).await
     }
 }
 

@@ -12,14 +12,14 @@ use hyper::{Request, Response};
 use kube::client::Body;
 use serde_json::Value;
 
-use super::connection::{Connection, root};
-use super::{Answer, Events, Kubernetes, Lost, Refusal, Verb};
-use crate::Pending;
+use super::connection::{KubeConnection, root_cause};
+use super::{ClusterUnavailable, KubeRejection, KubeResult, KubeWatchStream, Kubernetes, Verb};
+use crate::ClusterFuture;
 
 /// Timeout for a response. It exceeds the 30 seconds that the API server allows an admission webhook.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Maximum size of a response, in bytes: enough for a page of 100 objects of etcd's maximum size.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Maximum size of a watch event, in bytes. It contains one object, and the API server accepts none above 3 MiB.
 const EVENT_BYTES_MAX: usize = 32 << 20;
 const JSON: &str = "application/json";
@@ -27,21 +27,21 @@ const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroup
     application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
 /// Kubernetes API client that uses a kubeconfig or the in-cluster service account.
-pub struct Client {
+pub struct KubeClient {
     kubeconfig: Option<PathBuf>,
-    connection: Mutex<Option<Connection>>,
+    connection: Mutex<Option<KubeConnection>>,
 }
 
-impl Client {
+impl KubeClient {
     /// Creates a client for a kubeconfig's current context or, with `None`, for the pod's service account.
     pub fn new(kubeconfig: Option<PathBuf>) -> Self {
         Self { kubeconfig, connection: Mutex::default() }
     }
 
     /// Sends a request and returns a successful response with its body unread, or else the rejection.
-    async fn exchange(&self, verb: Verb, path: &str, body: &Value) -> Answer<Response<Body>> {
+    async fn exchange(&self, verb: Verb, path: &str, body: &Value) -> KubeResult<Response<Body>> {
         let connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let connection = connection.ok_or_else(|| Lost::new("the client has not connected"))?;
+        let connection = connection.ok_or_else(|| ClusterUnavailable::new("the client has not connected"))?;
         let (method, media_type) = match verb {
             Verb::Get | Verb::Discover => ("GET", JSON),
             Verb::Post => ("POST", JSON),
@@ -54,17 +54,20 @@ impl Client {
         let request = request.header(ACCEPT, if verb == Verb::Discover { DISCOVERY } else { JSON });
         let request = match request.body(if body.is_null() { Body::empty() } else { encode(body).into() }) {
             Ok(request) => request,
-            Err(error) => return Ok(Err(Refusal { code: 400, message: error.to_string(), causes: vec![] })),
+            Err(error) => {
+                return Ok(Err(KubeRejection { code: 400, message: error.to_string(), causes: vec![] }));
+            }
         };
         let response = connection.client.send(request).await;
-        let response = response
-            .map_err(|error| Lost::new(format!("{} does not answer: {}", connection.server, root(&error))))?;
+        let response = response.map_err(|error| {
+            ClusterUnavailable::new(format!("{} does not answer: {}", connection.server, root_cause(&error)))
+        })?;
         match response.status().as_u16() {
             200..300 => Ok(Ok(response)),
-            401 => Err(Lost { message: connection.unauthorized(), needs_person: true }),
+            401 => Err(ClusterUnavailable { message: connection.unauthorized(), needs_person: true }),
             code => {
                 let status = read(response).await?;
-                let mut refusal = Refusal::of(code, &status);
+                let mut refusal = KubeRejection::of(code, &status);
                 if refusal.message.is_empty() {
                     refusal.message = format!("the server answers {code}");
                 }
@@ -74,18 +77,18 @@ impl Client {
     }
 }
 
-impl Kubernetes for Client {
-    fn connect(&self) -> Pending<'_, Result<(), Lost>> {
+impl Kubernetes for KubeClient {
+    fn connect(&self) -> ClusterFuture<'_, Result<(), ClusterUnavailable>> {
         Box::pin(async {
-            let opened = Connection::open(self.kubeconfig.as_deref()).await;
-            let connection = opened.map_err(|message| Lost { message, needs_person: true })?;
+            let opened = KubeConnection::open(self.kubeconfig.as_deref()).await;
+            let connection = opened.map_err(|message| ClusterUnavailable { message, needs_person: true })?;
             *self.connection.lock().unwrap_or_else(PoisonError::into_inner) = Some(connection);
             Ok(())
         })
     }
 
-    fn send<'a>(&'a self, verb: Verb, path: &'a str, body: &'a Value) -> Pending<'a, Answer> {
-        Box::pin(in_time(async move {
+    fn send<'a>(&'a self, verb: Verb, path: &'a str, body: &'a Value) -> ClusterFuture<'a, KubeResult> {
+        Box::pin(with_timeout(async move {
             match self.exchange(verb, path, body).await? {
                 Ok(response) => read(response).await.map(Ok),
                 Err(refusal) => Ok(Err(refusal)),
@@ -93,8 +96,10 @@ impl Kubernetes for Client {
         }))
     }
 
-    fn watch<'a>(&'a self, path: &'a str) -> Pending<'a, Answer<Events>> {
-        Box::pin(in_time(async move { Ok(self.exchange(Verb::Get, path, &Value::Null).await?.map(events)) }))
+    fn watch<'a>(&'a self, path: &'a str) -> ClusterFuture<'a, KubeResult<KubeWatchStream>> {
+        Box::pin(with_timeout(
+            async move { Ok(self.exchange(Verb::Get, path, &Value::Null).await?.map(events)) },
+        ))
     }
 }
 
@@ -111,17 +116,25 @@ fn encode(body: &Value) -> Vec<u8> {
     text.into_bytes()
 }
 
-async fn in_time<T>(answer: impl Future<Output = Answer<T>>) -> Answer<T> {
-    let late = |_| Lost::new(format!("the API server gives no answer within {} s", ANSWER_TIMEOUT.as_secs()));
-    tokio::time::timeout(ANSWER_TIMEOUT, answer).await.map_err(late)?
+async fn with_timeout<T>(response: impl Future<Output = KubeResult<T>>) -> KubeResult<T> {
+    let late = |_| {
+        ClusterUnavailable::new(format!(
+            "the API server gives no answer within {} s",
+            RESPONSE_TIMEOUT.as_secs()
+        ))
+    };
+    tokio::time::timeout(RESPONSE_TIMEOUT, response).await.map_err(late)?
 }
 
 /// Reads a response body as JSON. One that is not JSON, such as that of `/readyz`, is returned as a string.
-async fn read(response: Response<Body>) -> Result<Value, Lost> {
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+async fn read(response: Response<Body>) -> Result<Value, ClusterUnavailable> {
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
     let body = body.map_err(|error| match error.is::<LengthLimitError>() {
-        true => Lost::new(format!("a response exceeds the limit of {}", shown(ANSWER_BYTES_MAX as u64))),
-        false => Lost::new(format!("a response was interrupted: {}", root(&*error))),
+        true => ClusterUnavailable::new(format!(
+            "a response exceeds the limit of {}",
+            shown(RESPONSE_BYTES_MAX as u64)
+        )),
+        false => ClusterUnavailable::new(format!("a response was interrupted: {}", root_cause(&*error))),
     });
     let bytes = body?.to_bytes();
     Ok(serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()))
@@ -129,8 +142,8 @@ async fn read(response: Response<Body>) -> Result<Value, Lost> {
 
 /// Parses a watch response into events, one per line. Unlike the stream in `kube`, it distinguishes a broken connection
 /// from a normal end.
-fn events(response: Response<Body>) -> Events {
-    let broke = |why: String| Lost::new(format!("a watch was interrupted: {why}"));
+fn events(response: Response<Body>) -> KubeWatchStream {
+    let broke = |why: String| ClusterUnavailable::new(format!("a watch was interrupted: {why}"));
     let next = move |(mut body, mut bytes): (Body, Vec<u8>)| async move {
         let mut searched = 0;
         loop {
@@ -141,7 +154,7 @@ fn events(response: Response<Body>) -> Events {
             }
             searched = bytes.len();
             let Some(frame) = body.frame().await else { return Ok(None) };
-            bytes.extend(frame.map_err(|error| broke(root(&error)))?.into_data().unwrap_or_default());
+            bytes.extend(frame.map_err(|error| broke(root_cause(&error)))?.into_data().unwrap_or_default());
             if bytes.len() > EVENT_BYTES_MAX {
                 return Err(broke(format!(
                     "an event exceeds the limit of {}",

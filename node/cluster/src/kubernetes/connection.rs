@@ -25,14 +25,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An HTTP client with the credentials that were current when it was created.
 #[derive(Clone)]
-pub(super) struct Connection {
+pub(super) struct KubeConnection {
     pub(super) client: kube::Client,
     pub(super) server: String,
     /// Expiry time of the client certificate, if there is one.
     not_after: Option<jiff::Timestamp>,
 }
 
-impl Connection {
+impl KubeConnection {
     /// Loads a kubeconfig's current context, or else the pod's service account, without contacting the server.
     pub(super) async fn open(kubeconfig: Option<&Path>) -> Result<Self, String> {
         let config = match kubeconfig {
@@ -97,8 +97,8 @@ impl Connection {
 }
 
 /// Returns the message of an error's root cause, which is the operating system or TLS error.
-pub(super) fn root(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string(), root)
+pub(super) fn root_cause(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 /// Removes the client certificate and key from a kubeconfig user entry, and returns them parsed.
@@ -128,7 +128,7 @@ fn take_certificate(user: &mut AuthInfo) -> Result<Option<CertifiedKey>, BoxErro
 /// credentials.
 fn cause(error: &dyn Error) -> String {
     let [outer, inner] =
-        [error.to_string(), root(error)].map(|text| text.lines().next().unwrap_or_default().to_owned());
+        [error.to_string(), root_cause(error)].map(|text| text.lines().next().unwrap_or_default().to_owned());
     if outer.contains(&inner) { outer } else { format!("{outer}: {inner}") }
 }
 
@@ -149,7 +149,7 @@ tYDfzEA6m59pDSGdC4kMvAbM0wMM
 ";
 
     #[tokio::test]
-    async fn a_certificate_of_version_1_is_taken_and_its_end_is_known() {
+    async fn x509_v1_certificate_is_accepted_and_expiry_is_parsed() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("key"), rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
         let kubeconfig = format!(
@@ -159,7 +159,7 @@ tYDfzEA6m59pDSGdC4kMvAbM0wMM
             STANDARD.encode(OLD)
         );
         std::fs::write(dir.path().join("kubeconfig"), kubeconfig).unwrap();
-        let connection = Connection::open(Some(&dir.path().join("kubeconfig"))).await.unwrap();
+        let connection = KubeConnection::open(Some(&dir.path().join("kubeconfig"))).await.unwrap();
         assert!(connection.not_after.unwrap().to_string().starts_with("2026-12-26"));
     }
 }

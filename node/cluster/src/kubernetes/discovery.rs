@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use driftless_core::schema::objects::ObjectKey;
 use serde_json::Value;
 
-use super::{Kubernetes, Lost, Verb};
+use super::{ClusterUnavailable, Kubernetes, Verb};
 use crate::fields::{items, text};
 
 /// One served version of a Kubernetes kind, as reported by API discovery.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Resource {
+pub(crate) struct KubeApiResource {
     pub(crate) group: String,
     pub(crate) kind: String,
     pub(crate) version: String,
@@ -24,14 +24,14 @@ pub(crate) struct Discovery {
     /// The version of Kubernetes.
     pub(crate) version: String,
     /// The kinds that can be listed and deleted. The preferred version of each comes first.
-    pub(crate) resources: Vec<Resource>,
+    pub(crate) resources: Vec<KubeApiResource>,
     /// Groups whose aggregated API server is not responding. Their kinds may be missing from `resources`.
     pub(crate) stale: BTreeSet<String>,
     /// Every `GROUP/VERSION` and `GROUP/VERSION/KIND`, as charts expect in `.Capabilities.APIVersions`.
     pub(crate) api_versions: BTreeSet<String>,
 }
 
-impl Resource {
+impl KubeApiResource {
     /// Returns the API resource of a built-in kind at version `v1`, without discovery.
     pub(crate) fn built_in(group: &str, kind: &str, is_namespaced: bool) -> Self {
         let plural = format!("{}s", kind.to_lowercase());
@@ -61,10 +61,12 @@ impl Resource {
 
 impl Discovery {
     /// Runs API discovery. Fails unless the server is ready, because one that is still starting omits custom resources.
-    pub(crate) async fn ask(kubernetes: &dyn Kubernetes) -> Result<Self, Lost> {
+    pub(crate) async fn fetch(kubernetes: &dyn Kubernetes) -> Result<Self, ClusterUnavailable> {
         let read = async |verb, path| {
-            let answer = kubernetes.send(verb, path, &Value::Null).await?;
-            answer.map_err(|refusal| Lost::of(&format!("the API server is not ready ({path})"), &refusal))
+            let response = kubernetes.send(verb, path, &Value::Null).await?;
+            response.map_err(|refusal| {
+                ClusterUnavailable::of(&format!("the API server is not ready ({path})"), &refusal)
+            })
         };
         read(Verb::Get, "/readyz").await?;
         let mut found = Self {
@@ -76,7 +78,7 @@ impl Discovery {
             if groups["kind"] != "APIGroupDiscoveryList" {
                 let message =
                     format!("the cluster runs Kubernetes {}; Driftless needs 1.27 or later", found.version);
-                return Err(Lost { message, needs_person: true });
+                return Err(ClusterUnavailable { message, needs_person: true });
             }
             for group in items(&groups["items"]) {
                 items(&group["versions"])
@@ -87,8 +89,8 @@ impl Discovery {
     }
 
     /// Looks up a kind at the given version, or at the preferred version for `None`.
-    pub(crate) fn find(&self, group: &str, kind: &str, version: Option<&str>) -> Option<&Resource> {
-        let is_it = |found: &&Resource| found.kind == kind && found.group == group;
+    pub(crate) fn find(&self, group: &str, kind: &str, version: Option<&str>) -> Option<&KubeApiResource> {
+        let is_it = |found: &&KubeApiResource| found.kind == kind && found.group == group;
         self.resources
             .iter()
             .filter(is_it)
@@ -105,7 +107,7 @@ impl Discovery {
             let kind = text(&resource["responseKind"]["kind"]);
             self.api_versions.insert(format!("{api_version}/{kind}"));
             if ["list", "delete"].iter().all(|verb| items(&resource["verbs"]).any(|found| found == verb)) {
-                self.resources.push(Resource {
+                self.resources.push(KubeApiResource {
                     group: group.into(),
                     kind: kind.into(),
                     version: version.into(),

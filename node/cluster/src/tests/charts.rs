@@ -13,7 +13,7 @@ fn hook(name: &str, events: &str, weight: i64, policy: &str) -> Value {
 }
 
 /// Completes the only running Job with `outcome`, and returns its name.
-async fn end_job(site: &Site, outcome: &str) -> Option<String> {
+async fn end_job(site: &ClusterTestSite, outcome: &str) -> Option<String> {
     let runs = |name: &String| name.starts_with("Job/") && site.server.get(name)["status"].is_null();
     let running: Vec<String> = site.objects().into_iter().filter(runs).collect();
     assert!(running.len() <= 1, "{running:?}");
@@ -24,8 +24,8 @@ async fn end_job(site: &Site, outcome: &str) -> Option<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hooks_run_in_helms_order_and_once_although_the_process_ends_after_each() {
-    let mut site = Site::new();
+async fn hooks_run_once_in_helm_order_across_restarts() {
+    let mut site = ClusterTestSite::new();
     let hooks = [
         hook("a-late", "pre-install", 10, ""),
         hook("z-early", "pre-install,pre-upgrade", -1, "hook-succeeded"),
@@ -55,9 +55,9 @@ async fn hooks_run_in_helms_order_and_once_although_the_process_ends_after_each(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_hook_holds_the_release_back_and_runs_again() {
+async fn failed_hook_blocks_release_and_is_retried() {
     for policy in ["", "hook-failed"] {
-        let mut site = Site::new();
+        let mut site = ClusterTestSite::new();
         site.release("till", "1", &[], &[hook("migrate", "pre-install", 0, policy), settings("till", "1")]);
         let process = site.start().await;
         site.run(&process, "till=1").await;
@@ -75,8 +75,8 @@ async fn a_failed_hook_holds_the_release_back_and_runs_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_app_leaves_although_its_delete_hook_keeps_failing() {
-    let mut site = Site::new();
+async fn app_is_uninstalled_despite_failing_delete_hook() {
+    let mut site = ClusterTestSite::new();
     site.release("till", "1", &[], &[hook("backup", "pre-delete", 0, ""), settings("till", "1")]);
     let process = site.start().await;
     site.run(&process, "till=1").await;
@@ -91,7 +91,7 @@ async fn an_app_leaves_although_its_delete_hook_keeps_failing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_job_that_its_controller_removes_after_success_does_not_run_again() {
-    let mut site = Site::new();
+    let mut site = ClusterTestSite::new();
     site.release(
         "till",
         "1",
@@ -133,7 +133,7 @@ stringData:
     std::fs::write(dir.path().join("templates/secret.yaml"), template).unwrap();
     std::fs::write(dir.path().join("Chart.yaml"), "{apiVersion: v2, name: till, version: 1.0.0}").unwrap();
     assert!(Command::new("helm").args(["package", "."]).current_dir(&dir).output().unwrap().status.success());
-    let mut site = Site::new();
+    let mut site = ClusterTestSite::new();
     site.release_of("till", "1", &[], CHART, std::fs::read(dir.path().join("till-1.0.0.tgz")).unwrap());
     let mut seen = vec![];
     for values in [json!({"tills": 2}), json!({"tills": 3}), json!({})] {
@@ -158,7 +158,7 @@ stringData:
 #[tokio::test(start_paused = true)]
 async fn an_oversized_or_damaged_chart_fails_its_app_before_helm_gets_it() {
     for (chart, message) in [(vec![0; 33 << 20], "limit of 32 MiB"), (vec![0x1f, 0x8b, 8, 0], "damaged")] {
-        let mut site = Site::new();
+        let mut site = ClusterTestSite::new();
         site.release_of("till", "1", &[], CHART, chart);
         site.profile("till=1", json!({}), json!({}));
         let process = site.start().await;

@@ -7,20 +7,20 @@ use super::*;
 const SETTINGS: &str = "ConfigMap/pos/till";
 const TILL: &str = "Deployment/pos/till";
 
-async fn site_in_mode(mode: Option<&str>) -> (Site, Process) {
-    let mut site = Site::new();
+async fn site_in_mode(mode: Option<&str>) -> (ClusterTestSite, ReconcilerProcess) {
+    let mut site = ClusterTestSite::new();
     site.release("till", "1", &[], &[settings("till", "1"), deployment("till", "till")]);
     patch(&mut site, mode, json!({}));
     let process = site.start().await;
     (site, process)
 }
 
-fn patch(site: &mut Site, mode: Option<&str>, objects: Value) {
+fn patch(site: &mut ClusterTestSite, mode: Option<&str>, objects: Value) {
     site.profile("till=1", mode.map_or(json!({}), |mode| json!({MODES: mode})), json!({"objects": objects}));
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_conflict_the_rest_is_applied_and_a_new_value_takes_the_field_back() {
+async fn conflict_leaves_other_fields_applied_and_new_value_reclaims_field() {
     let (mut site, process) = site_in_mode(Some("Inform")).await;
     site.server.edit(SETTINGS, "rival", &json!({"data": {"value": "theirs"}}));
     // The hashes on the object let a restarted reconciler see which values are new.
@@ -38,7 +38,7 @@ async fn after_a_conflict_the_rest_is_applied_and_a_new_value_takes_the_field_ba
 }
 
 #[tokio::test(start_paused = true)]
-async fn enforce_stops_against_a_rival_that_keeps_writing_until_the_goal_changes() {
+async fn enforce_gives_up_on_persistent_writer_until_desired_state_changes() {
     let (mut site, process) = site_in_mode(None).await;
     site.writes();
     for _ in 0..50 {
@@ -62,7 +62,7 @@ async fn enforce_stops_against_a_rival_that_keeps_writing_until_the_goal_changes
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rival_that_keeps_deleting_or_unmarking_an_object_costs_five_writes() {
+async fn repeated_deletion_or_unlabelling_is_restored_five_times() {
     let unmark = json!({"metadata": {"labels": null}});
     for deletes in [true, false] {
         let (site, process) = site_in_mode(Some("Ignore")).await;
@@ -81,7 +81,7 @@ async fn a_rival_that_keeps_deleting_or_unmarking_an_object_costs_five_writes() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_site_scales_on_its_own_unless_a_profile_says_enforce() {
+async fn scale_subresource_changes_are_kept_unless_enforced() {
     for (mode, replicas) in [
         (None, 7),
         (Some("Inform"), 7),

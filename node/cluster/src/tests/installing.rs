@@ -6,8 +6,8 @@ use driftless_fleet::desired::goal::{ADOPT, DELETE_CLAIMS, RECREATE};
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn an_app_is_installed_changed_and_uninstalled_and_its_claim_stays() {
-    let mut site = Site::new();
+async fn install_update_and_uninstall_keep_volume_claim() {
+    let mut site = ClusterTestSite::new();
     site.release("till", "1", &[], &[deployment("till", "till:1"), settings("old", "1"), claim("data")]);
     site.release("till", "2", &[], &[deployment("till", "till:2"), settings("new", "1"), claim("data")]);
     let process = site.start().await;
@@ -26,8 +26,8 @@ async fn an_app_is_installed_changed_and_uninstalled_and_its_claim_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_definition_and_its_object_come_in_one_change_and_it_stays_for_objects_of_others() {
-    let mut site = Site::new();
+async fn crd_and_custom_resource_apply_together_and_crd_in_use_is_kept() {
+    let mut site = ClusterTestSite::new();
     site.release("scales", "1", &[], &[scale("front"), definition()]);
     let process = site.start().await;
     site.run(&process, "scales=1").await;
@@ -44,8 +44,8 @@ async fn a_definition_and_its_object_come_in_one_change_and_it_stays_for_objects
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_app_waits_until_those_that_it_needs_are_ready_and_leaves_before_them() {
-    let mut site = Site::new();
+async fn app_waits_for_dependencies_and_is_uninstalled_first() {
+    let mut site = ClusterTestSite::new();
     site.release("db", "1", &[], &[deployment("db", "missing/db")]);
     site.release("db", "2", &[], &[deployment("db", "db")]);
     site.release("till", "1", &["db"], &[deployment("till", "till")]);
@@ -72,8 +72,8 @@ async fn an_app_waits_until_those_that_it_needs_are_ready_and_leaves_before_them
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_starts_slowly_after_a_short_trouble_has_not_failed() {
-    let mut site = Site::new();
+async fn slow_start_after_brief_pod_error_is_not_a_failure() {
+    let mut site = ClusterTestSite::new();
     site.release("db", "1", &[], &[deployment("db", "missing/db")]);
     let process = site.start().await;
     site.run(&process, "db=1").await;
@@ -85,8 +85,8 @@ async fn a_pod_that_starts_slowly_after_a_short_trouble_has_not_failed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn apps_that_need_each_other_or_share_an_object_fail_by_name() {
-    let mut site = Site::new();
+async fn dependency_cycles_and_duplicate_objects_are_reported() {
+    let mut site = ClusterTestSite::new();
     site.release("a", "1", &["b"], &[settings("a", "1")]);
     site.release("b", "1", &["a"], &[settings("b", "1")]);
     site.release("c", "1", &[], &[settings("same", "1"), settings("shared", "1")]);
@@ -103,7 +103,7 @@ async fn apps_that_need_each_other_or_share_an_object_fail_by_name() {
 
 #[tokio::test(start_paused = true)]
 async fn an_object_moves_to_an_app_whose_content_comes_late() {
-    let mut site = Site::new();
+    let mut site = ClusterTestSite::new();
     site.release("till", "1", &[], &[settings("prices", "1"), settings("own", "1")]);
     site.release("till", "2", &[], &[settings("own", "1")]);
     let late = site.release("prices", "1", &[], &[settings("prices", "1")]);
@@ -124,7 +124,7 @@ async fn an_object_moves_to_an_app_whose_content_comes_late() {
 
 #[tokio::test(start_paused = true)]
 async fn an_existing_object_is_adopted_only_on_request_and_never_deleted() {
-    let mut site = Site::new();
+    let mut site = ClusterTestSite::new();
     site.release(
         "till",
         "1",
@@ -138,7 +138,7 @@ async fn an_existing_object_is_adopted_only_on_request_and_never_deleted() {
     let process = site.start().await;
     site.run(&process, "till=1").await;
     process.shows("till", Failed, "NotAdopted");
-    let values = |site: &Site| {
+    let values = |site: &ClusterTestSite| {
         ["one", "two", "three"]
             .map(|name| site.server.get(&format!("ConfigMap/pos/{name}"))["data"]["value"].clone())
     };
@@ -156,7 +156,7 @@ async fn an_existing_object_is_adopted_only_on_request_and_never_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn an_immutable_field_is_reported_until_a_profile_allows_recreation() {
-    let mut site = Site::new();
+    let mut site = ClusterTestSite::new();
     let mut other = deployment("till", "till");
     other["spec"]["selector"]["app"] = json!("other");
     site.release("till", "1", &[], &[deployment("till", "till")]);
@@ -175,7 +175,7 @@ async fn an_immutable_field_is_reported_until_a_profile_allows_recreation() {
 
 #[tokio::test(start_paused = true)]
 async fn of_500_objects_one_change_costs_two_writes_and_an_idle_site_only_renews_its_lease() {
-    let mut site = Site::new();
+    let mut site = ClusterTestSite::new();
     let mut objects: Vec<Value> = (0..499).map(|number| settings(&format!("s{number}"), "1")).collect();
     objects.push(object("v1", "Service", "till", json!({"spec": {"weight": 0.5, "type": "ClusterIP"}})));
     site.release("till", "1", &[], &objects);
@@ -201,7 +201,7 @@ async fn of_500_objects_one_change_costs_two_writes_and_an_idle_site_only_renews
 
 #[tokio::test(start_paused = true)]
 async fn secrets_come_from_files_and_secrets_of_the_site() {
-    let mut site = Site::new();
+    let mut site = ClusterTestSite::new();
     let mut till = deployment("till", "till");
     till["spec"]["template"]["spec"]["volumes"] = json!([{"name": "a", "secret": {"secretName": "by-hand"}}, {"name": "b", "secret": {"secretName": "extra", "optional": true}}]);
     site.release(
@@ -236,8 +236,8 @@ async fn secrets_come_from_files_and_secrets_of_the_site() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_app_of_an_override_adds_nothing_to_a_closed_kind_and_a_stray_patch_makes_nothing() {
-    let mut site = Site::new();
+async fn override_app_cannot_add_closed_kind_and_unmatched_patch_is_ignored() {
+    let mut site = ClusterTestSite::new();
     site.release("extra", "1", &[], &[settings("open", "1"), deployment("extra", "extra")]);
     let objects = json!({"ConfigMap/pos/rules": {"apiVersion": "v1", "data": {"run": "${HOME}"}}, "apps/Deployment/pos/typo": {"spec": {}}});
     site.profile("", json!({}), json!({"closed": ["ConfigMap/pos"], "objects": objects}));

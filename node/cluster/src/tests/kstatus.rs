@@ -9,8 +9,8 @@ use std::process::{Command, Stdio};
 use driftless_core::testing::random::Random;
 
 use super::*;
-use crate::plan::Wanted;
-use crate::readiness::judge;
+use crate::plan::DesiredObject;
+use crate::readiness::evaluate;
 
 const RECORDING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/kstatus.txt");
 const KINDS: [(&str, &str); 12] = [
@@ -29,7 +29,7 @@ const KINDS: [(&str, &str); 12] = [
 ];
 
 #[test]
-fn an_object_is_ready_or_failed_when_kstatus_says_so() {
+fn readiness_matches_kstatus() {
     let mut random = Random::new(1);
     let objects: Vec<Value> = KINDS.iter().cycle().take(6_000).map(|kind| any(&mut random, *kind)).collect();
     if std::env::var_os("DRIFTLESS_RECORD").is_some() {
@@ -40,13 +40,13 @@ fn an_object_is_ready_or_failed_when_kstatus_says_so() {
     assert_eq!(verdicts.len(), objects.len());
     let mut seen = BTreeSet::new();
     for (object, verdict) in objects.into_iter().zip(verdicts) {
-        let wanted = Wanted::new("", object.into());
+        let wanted = DesiredObject::new("", object.into());
         let expected = match verdict {
             'C' => Readiness::Ready,
             'F' => Readiness::Failed,
             _ => Readiness::Progressing,
         };
-        let found = judge(&wanted.key, &wanted.object).map_or(Readiness::Ready, |problem| problem.state);
+        let found = evaluate(&wanted.key, &wanted.object).map_or(Readiness::Ready, |problem| problem.state);
         assert_eq!(found, expected, "{}", wanted.object);
         seen.insert((wanted.key.kind, expected));
     }

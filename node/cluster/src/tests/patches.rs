@@ -4,7 +4,7 @@ use driftless_core::resolve::{Inputs, ObjectInput, SiteInput, resolve_with_clust
 use driftless_core::testing::random::{Random, seeds};
 
 use super::*;
-use crate::fields::{self, Mark};
+use crate::fields::{self, AppliedHashes};
 
 const KEY: &str = "apps/Deployment/pos/till";
 
@@ -37,7 +37,7 @@ fn the_merged_patch_does_what_its_layers_do_in_turn() {
         fields::patch(&mut patched, &cluster.objects[KEY]);
         assert_eq!(sorted(&patched), sorted(&expected), "seed {seed}: {manifest} {layers:?}");
         // The fields that the applied hashes report as new are exactly those that differ.
-        let new = Mark::of(&manifest, "", "").new_fields(&patched, "");
+        let new = AppliedHashes::of(&manifest, "", "").new_fields(&patched, "");
         let differing = fields::differences(&patched, &manifest);
         assert!(
             new.iter().all(|field| differing.iter().any(|above| field.starts_with(above))),

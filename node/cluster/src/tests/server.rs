@@ -11,8 +11,8 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::Pending;
-use crate::kubernetes::{Answer, Events, Kubernetes, Lost, Refusal, Verb};
+use crate::ClusterFuture;
+use crate::kubernetes::{ClusterUnavailable, KubeRejection, KubeResult, KubeWatchStream, Kubernetes, Verb};
 
 /// Group, kind, and whether the kind has namespaces.
 const KINDS: [(&str, &str, bool); 12] = [
@@ -32,17 +32,17 @@ const KINDS: [(&str, &str, bool); 12] = [
 
 /// The fake API server. Objects are named `KIND/NAMESPACE/NAME` or `KIND/NAME`.
 #[derive(Default)]
-pub(super) struct Server {
-    state: Mutex<State>,
+pub(super) struct FakeApiServer {
+    state: Mutex<FakeApiState>,
     changes: watch::Sender<()>,
 }
 
 #[derive(Default)]
-pub(super) struct State {
-    pub(super) objects: BTreeMap<String, Stored>,
+pub(super) struct FakeApiState {
+    pub(super) objects: BTreeMap<String, FakeStoredObject>,
     /// The object before and after each change. A resource version is an index into this list.
     log: Vec<(Option<Value>, Option<Value>)>,
-    pub(super) away: Option<Lost>,
+    pub(super) away: Option<ClusterUnavailable>,
     /// Each request of the applier, as verb and name.
     pub(super) requests: Vec<(Verb, String)>,
     /// Objects that the reconciler deleted, directly or by cascade, each with whether it had created them.
@@ -50,30 +50,30 @@ pub(super) struct State {
 }
 
 #[derive(Clone)]
-pub(super) struct Stored {
+pub(super) struct FakeStoredObject {
     pub(super) object: Value,
     applied: Value,
     pub(super) is_made_by_applier: bool,
 }
 
 /// One reconciler's connection to the fake server, which can be made to fail after a number of writes.
-pub(super) struct Connection {
-    pub(super) server: Arc<Server>,
+pub(super) struct FakeApiConnection {
+    pub(super) server: Arc<FakeApiServer>,
     /// Number of further writes that reach the server. The last one takes effect but gets no response.
     pub(super) writes_left: watch::Sender<usize>,
 }
 
 /// The objects that a request path addresses.
-struct Target {
+struct FakeRequestTarget {
     kind: String,
     namespace: String,
     name: String,
     query: BTreeMap<String, String>,
 }
 
-impl Server {
+impl FakeApiServer {
     /// Lets a test read or change the state.
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, FakeApiState> {
         self.changes.send_replace(());
         self.state.lock().unwrap()
     }
@@ -88,7 +88,7 @@ impl Server {
         let parts: Vec<&str> = name.split('/').collect();
         let metadata =
             json!({"name": parts[parts.len() - 1], "namespace": (parts.len() == 3).then(|| parts[1])});
-        let new = Stored {
+        let new = FakeStoredObject {
             object: json!({"kind": parts[0], "metadata": metadata}),
             applied: json!({}),
             is_made_by_applier: false,
@@ -102,7 +102,7 @@ impl Server {
     }
 }
 
-impl State {
+impl FakeApiState {
     /// Deletes an object and, by cascade, those that it contains.
     pub(super) fn remove(&mut self, name: &str) -> Vec<(String, bool)> {
         let Some(stored) = self.objects.remove(name) else { return vec![] };
@@ -132,7 +132,7 @@ impl State {
         deleted
     }
 
-    fn store(&mut self, name: &str, mut stored: Stored) -> Value {
+    fn store(&mut self, name: &str, mut stored: FakeStoredObject) -> Value {
         let before = self.objects.get(name).map(|last| last.object.clone());
         let object = &mut stored.object;
         let version = self.log.len() + 1;
@@ -146,7 +146,7 @@ impl State {
         if let Some(made) = made {
             self.store(
                 &name_of(&made),
-                Stored { object: made, applied: json!({}), is_made_by_applier: false },
+                FakeStoredObject { object: made, applied: json!({}), is_made_by_applier: false },
             );
         }
         object
@@ -167,7 +167,7 @@ impl State {
             .collect()
     }
 
-    fn target(&self, path: &str) -> Result<Target, Refusal> {
+    fn target(&self, path: &str) -> Result<FakeRequestTarget, KubeRejection> {
         let path = path.replace("%3D", "=").replace("%2F", "/");
         let (path, query) = path.split_once('?').unwrap_or((&path, ""));
         let query = query
@@ -185,10 +185,10 @@ impl State {
         let kind =
             self.kinds().into_iter().find(|(_, kind, _)| format!("{}s", kind.to_lowercase()) == plural);
         let kind = kind.ok_or_else(|| refusal(404, "the server could not find the requested resource"))?.1;
-        Ok(Target { kind, namespace: namespace.into(), name: name.into(), query: query.collect() })
+        Ok(FakeRequestTarget { kind, namespace: namespace.into(), name: name.into(), query: query.collect() })
     }
 
-    fn answer(&mut self, verb: Verb, path: &str, body: &Value) -> Result<Value, Refusal> {
+    fn answer(&mut self, verb: Verb, path: &str, body: &Value) -> Result<Value, KubeRejection> {
         if verb == Verb::Discover {
             let kinds = self.kinds().into_iter().filter(|(group, ..)| group.is_empty() == (path == "/api"));
             let groups = kinds.map(|(group, kind, has_namespaces)| {
@@ -238,15 +238,19 @@ impl State {
             {
                 return Err(refusal(404, "no such namespace"));
             }
-            (_, last) => {
-                last.unwrap_or(Stored { object: json!({}), applied: json!({}), is_made_by_applier: true })
-            }
+            (_, last) => last.unwrap_or(FakeStoredObject {
+                object: json!({}),
+                applied: json!({}),
+                is_made_by_applier: true,
+            }),
         };
         match verb {
             Verb::Put => stored.object = body.clone(),
-            Verb::Apply => {
-                take_back(&mut stored.object, &std::mem::replace(&mut stored.applied, body.clone()), body)
-            }
+            Verb::Apply => remove_unapplied_fields(
+                &mut stored.object,
+                &std::mem::replace(&mut stored.applied, body.clone()),
+                body,
+            ),
             _ => {}
         }
         merge_patch(&mut stored.object, body);
@@ -254,7 +258,7 @@ impl State {
             stored.object["metadata"]["namespace"] = json!(target.namespace);
         }
         if last.is_some_and(|last| last.object["spec"]["selector"] != stored.object["spec"]["selector"]) {
-            return Err(Refusal {
+            return Err(KubeRejection {
                 causes: vec!["field is immutable".into()],
                 ..refusal(422, "spec.selector: field is immutable")
             });
@@ -263,7 +267,7 @@ impl State {
     }
 }
 
-impl Target {
+impl FakeRequestTarget {
     fn has(&self, object: &Value) -> bool {
         let metadata = &object["metadata"];
         let term = |key: &str| self.query.get(key).map(|term| term.split_once('=').unwrap());
@@ -274,12 +278,12 @@ impl Target {
     }
 }
 
-impl Kubernetes for Connection {
-    fn connect(&self) -> Pending<'_, Result<(), Lost>> {
+impl Kubernetes for FakeApiConnection {
+    fn connect(&self) -> ClusterFuture<'_, Result<(), ClusterUnavailable>> {
         Box::pin(async { Ok(()) })
     }
 
-    fn send<'a>(&'a self, verb: Verb, path: &'a str, body: &'a Value) -> Pending<'a, Answer> {
+    fn send<'a>(&'a self, verb: Verb, path: &'a str, body: &'a Value) -> ClusterFuture<'a, KubeResult> {
         Box::pin(async move {
             tokio::task::yield_now().await;
             let away = self.server.state().away.clone();
@@ -292,7 +296,7 @@ impl Kubernetes for Connection {
         })
     }
 
-    fn watch<'a>(&'a self, path: &'a str) -> Pending<'a, Answer<Events>> {
+    fn watch<'a>(&'a self, path: &'a str) -> ClusterFuture<'a, KubeResult<KubeWatchStream>> {
         let target = self.server.state().target(path);
         let events = target.map(|target| {
             let seen: usize = target.query["resourceVersion"].parse().unwrap();
@@ -315,7 +319,11 @@ impl Kubernetes for Connection {
     }
 }
 
-fn next_event(state: &State, target: &Target, seen: &mut usize) -> Result<Option<Value>, Lost> {
+fn next_event(
+    state: &FakeApiState,
+    target: &FakeRequestTarget,
+    seen: &mut usize,
+) -> Result<Option<Value>, ClusterUnavailable> {
     state.away.clone().map_or(Ok(()), Err)?;
     while let Some((before, after)) = state.log.get(*seen) {
         *seen += 1;
@@ -371,11 +379,11 @@ fn control(object: &mut Value) -> Option<Value> {
 }
 
 /// Removes the fields that the last apply had and the new one lacks, unless another manager has changed them.
-fn take_back(live: &mut Value, last: &Value, new: &Value) {
+fn remove_unapplied_fields(live: &mut Value, last: &Value, new: &Value) {
     let Some(live) = live.as_object_mut() else { return };
     for (key, value) in last.as_object().into_iter().flatten() {
         match live.get_mut(key) {
-            Some(below) if value.is_object() => take_back(below, value, &new[key]),
+            Some(below) if value.is_object() => remove_unapplied_fields(below, value, &new[key]),
             Some(same) if same == value && new.get(key).is_none() && key != "uid" => drop(live.remove(key)),
             _ => {}
         }
@@ -398,6 +406,6 @@ pub(super) fn name_of(object: &Value) -> String {
     parts.into_iter().filter_map(Value::as_str).collect::<Vec<_>>().join("/")
 }
 
-fn refusal(code: u16, message: &str) -> Refusal {
-    Refusal { code, message: message.to_owned(), causes: vec![] }
+fn refusal(code: u16, message: &str) -> KubeRejection {
+    KubeRejection { code, message: message.to_owned(), causes: vec![] }
 }

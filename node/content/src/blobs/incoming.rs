@@ -5,15 +5,17 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::room::Demand;
-use super::{BlobError, Blobs, Claim, Form, PUSH, create_dir, remove_file, sync_name};
+use super::eviction::SpaceRequest;
+use super::{
+    BlobError, BlobFileState, BlobStore, PUSH, RetentionPriority, create_dir, remove_file, sync_parent_dir,
+};
 use crate::{BlobId, Digest};
 
 /// A blob being written, for which space has been reserved. If dropped, a fetch leaves a resumable partial file,
 /// whereas a push leaves nothing.
 #[derive(Debug)]
 pub struct Incoming {
-    blobs: Arc<Blobs>,
+    blobs: Arc<BlobStore>,
     id: BlobId,
     path: PathBuf,
     file: File,
@@ -23,25 +25,26 @@ pub struct Incoming {
     begun_ms: u64,
 }
 
-impl Blobs {
+impl BlobStore {
     /// Starts or resumes downloading a blob, evicting others if necessary. At most one fetch per blob may run at a
     /// time.
     pub fn fetch(
         self: &Arc<Self>,
         id: &BlobId,
         size: u64,
-        claim: Claim,
+        claim: RetentionPriority,
         now_ms: u64,
     ) -> Result<Incoming, BlobError> {
-        let part = (id.clone(), Form::Part);
-        let path = self.path(id, Form::Part);
+        let part = (id.clone(), BlobFileState::Part);
+        let path = self.path(id, BlobFileState::Part);
         let mut index = self.index();
         let written = match fs::metadata(&path).map(|found| found.len()) {
             Ok(written) if written <= size => written,
             _ => self.remove(&mut index, &part).map(|()| 0)?,
         };
         index.take(&part);
-        let demand = Demand { unwritten: size - written, ..Demand::of_file(id.namespace(), size, claim) };
+        let demand =
+            SpaceRequest { unwritten: size - written, ..SpaceRequest::of_file(id.namespace(), size, claim) };
         let opened = self.make_room(&mut index, &demand, now_ms).and_then(|()| self.create(&path));
         let file = opened.inspect_err(|_| {
             if written > 0 {
@@ -58,7 +61,11 @@ impl Blobs {
     /// Starts receiving a blob from a client. Several clients may push the same blob concurrently.
     pub fn push(self: &Arc<Self>, id: &BlobId, size: u64, now_ms: u64) -> Result<Incoming, BlobError> {
         let mut index = self.index();
-        self.make_room(&mut index, &Demand::of_file(id.namespace(), size, Claim::Since(now_ms)), now_ms)?;
+        self.make_room(
+            &mut index,
+            &SpaceRequest::of_file(id.namespace(), size, RetentionPriority::Since(now_ms)),
+            now_ms,
+        )?;
         index.pushes += 1;
         let path = self.dir.join(id.namespace()).join(format!("{}.{PUSH}", index.pushes));
         let file = self.create(&path)?;
@@ -109,14 +116,14 @@ impl Incoming {
         // After a failed fsync, pages may be lost on disk yet still readable from the cache, so a later fetch must not
         // resume from this file.
         self.file.sync_all().or_else(|error| remove_file(&self.path).and(Err(error)))?;
-        let whole = self.blobs.path(&self.id, Form::Whole);
+        let whole = self.blobs.path(&self.id, BlobFileState::Complete);
         {
             let mut index = self.blobs.index();
             fs::rename(&self.path, &whole)?;
-            index.put((self.id.clone(), Form::Whole), size, now_ms).checked_ms = Some(now_ms);
-            self.blobs.remove(&mut index, &(self.id.clone(), Form::Part))?;
+            index.put((self.id.clone(), BlobFileState::Complete), size, now_ms).checked_ms = Some(now_ms);
+            self.blobs.remove(&mut index, &(self.id.clone(), BlobFileState::Part))?;
         }
-        sync_name(&whole)?;
+        sync_parent_dir(&whole)?;
         if self.is_push {
             self.blobs.changed.send_replace(());
         }
@@ -135,7 +142,7 @@ impl Drop for Incoming {
                 tracing::warn!(%error, path = %self.path.display(), "cannot delete an unfinished blob");
             }
         } else if let Ok(part) = fs::metadata(&self.path) {
-            index.put((self.id.clone(), Form::Part), part.len(), self.begun_ms);
+            index.put((self.id.clone(), BlobFileState::Part), part.len(), self.begun_ms);
         }
     }
 }

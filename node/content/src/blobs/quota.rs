@@ -9,7 +9,7 @@ use std::io;
 use driftless_format::size::human_size;
 use serde::{Deserialize, Serialize};
 
-use super::{Blobs, Claim, Index};
+use super::{BlobIndex, BlobStore, RetentionPriority};
 
 /// Minimum number of bytes charged per file, because even a tiny file takes a disk block and an index entry.
 const FILE_BYTES_MIN: u64 = 4_096;
@@ -40,7 +40,7 @@ pub struct NamespaceUsage {
     pub incoming_bytes: u64,
 }
 
-impl Blobs {
+impl BlobStore {
     /// Enforces quotas from now on. A namespace that has files but is not listed gets the default share.
     ///
     /// This evicts nothing: a namespace above its new quota stops growing when it next stores a blob.
@@ -61,7 +61,7 @@ impl Blobs {
     }
 }
 
-impl Index {
+impl BlobIndex {
     /// Returns a namespace's quota, or `None` if it may use the whole capacity.
     pub(super) fn quota(&self, namespace: &str, capacity: u64) -> Option<u64> {
         let tenants = self.tenants(namespace)?;
@@ -94,7 +94,7 @@ impl Index {
         *self.charged_bytes.entry(namespace.to_owned()).or_default() += cost(size);
     }
 
-    /// Reverts one [`Index::charge`].
+    /// Reverts one [`BlobIndex::charge`].
     pub(super) fn refund(&mut self, namespace: &str, size: u64) {
         match self.charged(namespace) - cost(size) {
             0 => self.charged_bytes.remove(namespace),
@@ -113,9 +113,9 @@ impl Index {
         for ((id, _), entry) in self.files.iter().filter(|((id, _), _)| id.namespace() == namespace) {
             usage.incoming_bytes -= cost(entry.size);
             *match self.claim(id) {
-                _ if self.of_registry.contains_key(id) => &mut usage.image_bytes,
-                Some(Claim::Pinned) => &mut usage.pinned_bytes,
-                Some(Claim::Since(_)) => &mut usage.spare_bytes,
+                _ if self.registry_refs.contains_key(id) => &mut usage.image_bytes,
+                Some(RetentionPriority::Pinned) => &mut usage.pinned_bytes,
+                Some(RetentionPriority::Since(_)) => &mut usage.spare_bytes,
                 None => &mut usage.unreferenced_bytes,
             } += cost(entry.size);
         }

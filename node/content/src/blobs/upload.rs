@@ -7,34 +7,35 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha512};
 
+use super::eviction::SpaceRequest;
 use super::quota::cost;
-use super::room::Demand;
-use super::{BlobError, Blobs, Claim, Form, PUSH, remove_file, sync_name};
+use super::{BlobError, BlobFileState, BlobStore, PUSH, RetentionPriority, remove_file, sync_parent_dir};
 use crate::registry::AnyDigest;
 use crate::{BlobId, Digest, Hasher};
 
 /// An upload in progress. It keeps no file open between calls, and deletes its temporary file when dropped.
 #[derive(Debug)]
 pub struct Upload {
-    blobs: Arc<Blobs>,
+    blobs: Arc<BlobStore>,
     /// Id of the blob, with a placeholder digest until the upload finishes.
-    place: BlobId,
+    pending_id: BlobId,
     path: PathBuf,
     hasher: Hasher,
     written: u64,
 }
 
-impl Blobs {
+impl BlobStore {
     /// Begins an upload into a namespace.
     pub fn upload(self: &Arc<Self>, namespace: &str) -> Result<Upload, BlobError> {
-        let place = BlobId::new(namespace, Digest([0; 32]));
-        let place = place.ok_or_else(|| BlobError::Wrong(format!("{namespace:?} is no namespace")))?;
+        let pending_id = BlobId::new(namespace, Digest([0; 32]));
+        let pending_id =
+            pending_id.ok_or_else(|| BlobError::Wrong(format!("{namespace:?} is no namespace")))?;
         let mut index = self.index();
         index.pushes += 1;
         let path = self.dir.join(namespace).join(format!("{}.{PUSH}", index.pushes));
         self.create(&path)?;
         index.charge(namespace, 0);
-        Ok(Upload { blobs: Arc::clone(self), place, path, hasher: Hasher::default(), written: 0 })
+        Ok(Upload { blobs: Arc::clone(self), pending_id, path, hasher: Hasher::default(), written: 0 })
     }
 }
 
@@ -61,8 +62,8 @@ impl Upload {
             let mut index = self.blobs.index();
             self.blobs.make_room(&mut index, &self.demand(length, now_ms), now_ms)?;
             index.incoming_bytes += length;
-            index.refund(self.place.namespace(), self.written);
-            index.charge(self.place.namespace(), self.written + length);
+            index.refund(self.pending_id.namespace(), self.written);
+            index.charge(self.pending_id.namespace(), self.written + length);
         }
         self.written += length;
         self.hasher.update(bytes);
@@ -81,25 +82,29 @@ impl Upload {
             )));
         }
         file.sync_all()?;
-        let mut id = self.place.clone();
+        let mut id = self.pending_id.clone();
         id.digest = digest;
-        let whole = self.blobs.path(&id, Form::Whole);
+        let whole = self.blobs.path(&id, BlobFileState::Complete);
         {
             let mut index = self.blobs.index();
             fs::rename(&self.path, &whole)?;
             // Leave the blob marked as unverified, so that the first read hashes what is on disk.
-            index.put((id, Form::Whole), self.written, now_ms);
+            index.put((id, BlobFileState::Complete), self.written, now_ms);
         }
-        sync_name(&whole)?;
+        sync_parent_dir(&whole)?;
         self.blobs.changed.send_replace(());
         Ok(digest)
     }
 
-    fn demand(&self, length: u64, now_ms: u64) -> Demand<'_> {
+    fn demand(&self, length: u64, now_ms: u64) -> SpaceRequest<'_> {
         // Starting the upload charged the quota for an empty file, without evicting anything for it.
         let prepaid = if self.written == 0 { cost(0) } else { 0 };
         let charge = cost(self.written.saturating_add(length)) - cost(self.written) + prepaid;
-        Demand { charge, prepaid, ..Demand::of_file(self.place.namespace(), length, Claim::Since(now_ms)) }
+        SpaceRequest {
+            charge,
+            prepaid,
+            ..SpaceRequest::of_file(self.pending_id.namespace(), length, RetentionPriority::Since(now_ms))
+        }
     }
 }
 
@@ -107,7 +112,7 @@ impl Drop for Upload {
     fn drop(&mut self) {
         let mut index = self.blobs.index();
         index.incoming_bytes -= self.written;
-        index.refund(self.place.namespace(), self.written);
+        index.refund(self.pending_id.namespace(), self.written);
         drop(index);
         if let Err(error) = remove_file(&self.path) {
             tracing::warn!(%error, path = %self.path.display(), "cannot delete an unfinished upload");

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_image_has_one_full_name() {
+    fn references_normalise_to_one_full_name() {
         let digest = Digest::of(b"");
         for (short, full) in [
             ("redis", "docker.io/library/redis:latest"),

@@ -4,24 +4,24 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::BlobId;
-use crate::blobs::{BlobError, Blobs};
-use crate::oci::{Descriptor, MANIFEST_BYTES_MAX, Manifest, Platforms, RELEASE_MANIFEST_BYTES_MAX};
-use crate::release::Release;
+use crate::blobs::{BlobError, BlobStore};
+use crate::oci::{Descriptor, MANIFEST_BYTES_MAX, OciManifest, Platforms, RELEASE_MANIFEST_BYTES_MAX};
+use crate::release::ReleaseContent;
 
 /// Maximum number of blobs in one release. A chart with 50 images for 8 platforms has about 5,000.
 const BLOBS_MAX: usize = 65_536;
 
 /// Cache of the manifests parsed for one plan, including parse errors, which the next plan reuses.
 #[derive(Debug, Default)]
-pub(super) struct Manifests(BTreeMap<BlobId, Arc<Result<Manifest, String>>>);
+pub(super) struct ManifestCache(BTreeMap<BlobId, Arc<Result<OciManifest, String>>>);
 
-impl Manifests {
+impl ManifestCache {
     /// Returns the blobs of a release for the node's platforms and, if the release is invalid, the reason.
-    pub(super) fn cover(
+    pub(super) fn blobs_of(
         &mut self,
-        release: &Release,
+        release: &ReleaseContent,
         own: &Platforms,
-        known: (&Self, &Blobs),
+        known: (&Self, &BlobStore),
         now_ms: u64,
     ) -> Result<(Vec<Descriptor>, Option<String>), BlobError> {
         let platforms: Platforms = match (own.is_empty(), release.platforms.is_empty()) {
@@ -68,20 +68,20 @@ impl Manifests {
     }
 
     /// Returns whether a blob is a manifest that this plan could not read.
-    pub(super) fn lacks(&self, release: &Release, descriptor: &Descriptor) -> bool {
+    pub(super) fn lacks(&self, release: &ReleaseContent, descriptor: &Descriptor) -> bool {
         descriptor.is_manifest() && release.blob(descriptor.digest).is_none_or(|id| !self.0.contains_key(&id))
     }
 
     fn read(
         &mut self,
         id: &BlobId,
-        (earlier, blobs): (&Self, &Blobs),
+        (earlier, blobs): (&Self, &BlobStore),
         now_ms: u64,
-    ) -> Result<Option<Arc<Result<Manifest, String>>>, BlobError> {
+    ) -> Result<Option<Arc<Result<OciManifest, String>>>, BlobError> {
         let manifest = match self.0.get(id).or(earlier.0.get(id)) {
             Some(known) => Arc::clone(known),
             None => match blobs.read_manifest(id, now_ms) {
-                Ok(bytes) => Arc::new(Manifest::parse(&bytes)),
+                Ok(bytes) => Arc::new(OciManifest::parse(&bytes)),
                 Err(BlobError::Wrong(why)) => Arc::new(Err(why)),
                 Err(BlobError::Missing) => return Ok(None),
                 Err(error) => return Err(error),

@@ -15,9 +15,9 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use super::{Change, Repositories};
+use super::{Repositories, RepositoryChange};
 use crate::on_disk;
-use crate::transfer::{in_time, violation};
+use crate::transfer::{violation, with_timeout};
 
 /// First byte of a repository replication stream.
 pub const FOLLOW: u8 = 2;
@@ -30,7 +30,7 @@ const PAGE_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Position {
     /// Id of the sending hub's process, which changes at each restart.
-    run: [u8; 16],
+    process_id: [u8; 16],
     number: u64,
 }
 
@@ -41,8 +41,9 @@ pub async fn serve(
     run: [u8; 16],
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let asked = in_time(Position::read(&mut stream)).await?;
-    let mut sent = Position { run, number: if asked.run == run { asked.number } else { 0 } };
+    let requested = with_timeout(Position::read(&mut stream)).await?;
+    let mut sent =
+        Position { process_id: run, number: if requested.process_id == run { requested.number } else { 0 } };
     let mut last = repositories.last();
     while last.wait_for(|last| *last > sent.number).await.is_ok() {
         let mut count = PAGE_CHANGES;
@@ -67,7 +68,7 @@ pub async fn follow(
     position: &mut Position,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> io::Result<std::convert::Infallible> {
-    in_time(stream.write_all(&[&[FOLLOW], &position.encode()[..]].concat())).await?;
+    with_timeout(stream.write_all(&[&[FOLLOW], &position.encode()[..]].concat())).await?;
     loop {
         let next = Position::read(&mut stream).await?;
         let length = stream.read_u32().await? as usize;
@@ -77,19 +78,19 @@ pub async fn follow(
         let mut page = vec![0; length];
         stream.read_exact(&mut page).await?;
         let repositories = Arc::clone(repositories);
-        on_disk(move || repositories.merge(serde_json::from_slice::<Vec<Change>>(&page)?)).await?;
+        on_disk(move || repositories.merge(serde_json::from_slice::<Vec<RepositoryChange>>(&page)?)).await?;
         *position = next;
     }
 }
 
 impl Position {
     fn encode(&self) -> Vec<u8> {
-        [&self.run[..], &self.number.to_be_bytes()].concat()
+        [&self.process_id[..], &self.number.to_be_bytes()].concat()
     }
 
     async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let mut run = [0; 16];
         stream.read_exact(&mut run).await?;
-        Ok(Self { run, number: stream.read_u64().await? })
+        Ok(Self { process_id: run, number: stream.read_u64().await? })
     }
 }

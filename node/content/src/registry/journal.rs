@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::blobs::{create_dir, sync_name};
+use crate::blobs::{create_dir, sync_parent_dir};
 
 /// File name of the journal in the blob directory. It cannot collide with a namespace.
 const FILE: &str = "repositories.jsonl";
 
 /// Handle to the journal file of repository changes.
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(super) struct RepositoryJournal {
     dir: PathBuf,
     /// Whether a write failed, so that the file may end with a partial line.
     is_torn: bool,
@@ -26,22 +26,25 @@ pub(super) struct Journal {
 
 /// Result of replaying the journal: the number of corrupt lines.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct JournalReplayStats {
     pub(super) damaged: usize,
 }
 
-impl Journal {
+impl RepositoryJournal {
     pub(super) fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned(), is_torn: false }
     }
 
     /// Passes each complete, parseable line to `take`, which returns false if the entry is invalid.
-    pub(super) fn read<T: DeserializeOwned>(&self, mut take: impl FnMut(T) -> bool) -> io::Result<Found> {
+    pub(super) fn read<T: DeserializeOwned>(
+        &self,
+        mut take: impl FnMut(T) -> bool,
+    ) -> io::Result<JournalReplayStats> {
         let mut file = match File::open(self.dir.join(FILE)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found::default()),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(JournalReplayStats::default()),
             file => BufReader::new(file?),
         };
-        let (mut found, mut line) = (Found::default(), vec![]);
+        let (mut found, mut line) = (JournalReplayStats::default(), vec![]);
         while file.read_until(b'\n', &mut line)? > 0 {
             let is_taken = line.ends_with(b"\n") && serde_json::from_slice(&line).is_ok_and(&mut take);
             found.damaged += usize::from(!is_taken && line != b"\n");
@@ -56,11 +59,11 @@ impl Journal {
         let path = self.dir.join(FILE);
         let mut file = File::options().create(true).append(true).open(&path)?;
         if file.metadata()?.len() == 0 {
-            sync_name(&path)?;
+            sync_parent_dir(&path)?;
         }
         if std::mem::replace(&mut self.is_torn, true) {
             // A compaction that failed after its rename may have left the file's name unsynced.
-            sync_name(&path)?;
+            sync_parent_dir(&path)?;
             file.write_all(b"\n")?;
         }
         write_lines(&file, lines.iter())?;
@@ -74,7 +77,7 @@ impl Journal {
         let new = path.with_extension("new");
         write_lines(&File::create(&new)?, lines)?;
         fs::rename(&new, &path)?;
-        sync_name(&path)
+        sync_parent_dir(&path)
     }
 
     /// Marks the journal as possibly torn, so that the next append starts on a new line.

@@ -5,28 +5,28 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{AnyDigest, Key, Link};
+use super::{AnyDigest, RepositoryKey, RepositoryLink};
 use crate::oci::is_foreign;
 
 /// The parts of a manifest or an index that concern a registry.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Outline {
+pub struct RegistryManifest {
     /// The manifest's own `mediaType` field.
     pub media_type: Option<String>,
     /// The manifest's OCI `subject`, such as the image that it signs.
-    pub subject: Option<Child>,
+    pub subject: Option<ChildDescriptor>,
     artifact_type: Option<String>,
     annotations: Option<BTreeMap<String, String>>,
-    manifests: Option<Vec<Child>>,
-    config: Option<Child>,
-    layers: Option<Vec<Child>>,
+    manifests: Option<Vec<ChildDescriptor>>,
+    config: Option<ChildDescriptor>,
+    layers: Option<Vec<ChildDescriptor>>,
 }
 
 /// A descriptor in a manifest.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Child {
+pub struct ChildDescriptor {
     /// Media type of the referenced blob.
     #[serde(default)]
     pub media_type: String,
@@ -34,7 +34,7 @@ pub struct Child {
     pub digest: AnyDigest,
 }
 
-impl Outline {
+impl RegistryManifest {
     /// Parses an OCI manifest or index, or returns why the bytes are invalid.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let outline: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
@@ -46,12 +46,16 @@ impl Outline {
 
     /// Lists the manifests and blobs that this manifest references, each with its repository key. Foreign layers are
     /// excluded.
-    pub fn children(&self) -> impl Iterator<Item = (Key, &Child)> {
-        let manifests =
-            self.manifests.iter().flatten().map(|child| (Key::Manifest(child.digest.clone()), child));
+    pub fn children(&self) -> impl Iterator<Item = (RepositoryKey, &ChildDescriptor)> {
+        let manifests = self
+            .manifests
+            .iter()
+            .flatten()
+            .map(|child| (RepositoryKey::Manifest(child.digest.clone()), child));
         let layers = self.layers.iter().flatten().filter(|layer| !is_foreign(&layer.media_type));
-        manifests
-            .chain(self.config.iter().chain(layers).map(|child| (Key::Blob(child.digest.clone()), child)))
+        manifests.chain(
+            self.config.iter().chain(layers).map(|child| (RepositoryKey::Blob(child.digest.clone()), child)),
+        )
     }
 
     /// Returns the manifest's `artifactType`, falling back to the media type of its config.
@@ -61,7 +65,7 @@ impl Outline {
     }
 
     /// Returns the manifest's descriptor for a response of the OCI referrers API.
-    pub fn as_referrer(&self, link: &Link, size: usize) -> Value {
+    pub fn as_referrer(&self, link: &RepositoryLink, size: usize) -> Value {
         let mut entry = json!({"mediaType": link.media_type, "digest": link.digest, "size": size});
         if let Some(artifact_type) = self.artifact_type() {
             entry["artifactType"] = json!(artifact_type);

@@ -7,29 +7,29 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::{AnyDigest, Key, Link, Name, Outline, Repository};
+use super::{AnyDigest, RegistryManifest, Repository, RepositoryKey, RepositoryLink, RepositoryName};
 use crate::BlobId;
-use crate::blobs::{BlobError, Blobs};
+use crate::blobs::{BlobError, BlobStore};
 use crate::oci::{MANIFESTS, RELEASE_MANIFEST_BYTES_MAX, Reference};
-use crate::plan::{Holding, Trust};
+use crate::plan::{ReleaseContentStatus, Trust};
 
 /// Read-only repositories derived from the releases of one content plan.
 #[derive(Debug)]
-pub struct Released {
-    holdings: Arc<Vec<Holding>>,
+pub struct ReleaseRepositories {
+    holdings: Arc<Vec<ReleaseContentStatus>>,
     /// The images of each repository with their tags, in order of release priority.
-    images: BTreeMap<Name, Vec<(Option<String>, Link)>>,
+    images: BTreeMap<RepositoryName, Vec<(Option<String>, RepositoryLink)>>,
     /// Cache of the repositories that clients have requested.
-    walked: Mutex<BTreeMap<Name, Arc<Walked>>>,
+    walked: Mutex<BTreeMap<RepositoryName, Arc<ExpandedRepository>>>,
 }
 
 #[derive(Debug, Default)]
-struct Walked(BTreeMap<Key, Link>);
+struct ExpandedRepository(BTreeMap<RepositoryKey, RepositoryLink>);
 
-impl Released {
+impl ReleaseRepositories {
     /// Indexes the images of a content plan, without reading any manifests.
-    pub fn of(holdings: Arc<Vec<Holding>>) -> Self {
-        let mut images: BTreeMap<Name, Vec<_>> = BTreeMap::new();
+    pub fn of(holdings: Arc<Vec<ReleaseContentStatus>>) -> Self {
+        let mut images: BTreeMap<RepositoryName, Vec<_>> = BTreeMap::new();
         for release in
             holdings.iter().filter(|holding| holding.trust != Trust::Lacking).map(|holding| &holding.release)
         {
@@ -41,7 +41,7 @@ impl Released {
                 };
                 let (digest, media_type) =
                     (artifact.descriptor.digest, Some(artifact.descriptor.media_type.clone()));
-                let link = Link { media_type, ..Link::to_blob(digest.into(), digest) };
+                let link = RepositoryLink { media_type, ..RepositoryLink::to_blob(digest.into(), digest) };
                 for name in names_of(namespace, &reference) {
                     images.entry(name).or_default().push((reference.tag.clone(), link.clone()));
                 }
@@ -51,25 +51,30 @@ impl Released {
     }
 
     /// Returns whether these repositories were built from exactly this plan, by pointer identity.
-    pub fn is_of(&self, holdings: &Arc<Vec<Holding>>) -> bool {
+    pub fn is_of(&self, holdings: &Arc<Vec<ReleaseContentStatus>>) -> bool {
         Arc::ptr_eq(&self.holdings, holdings)
     }
 
     /// Returns whether any release references an image in the repository.
-    pub fn has(&self, name: &Name) -> bool {
+    pub fn has(&self, name: &RepositoryName) -> bool {
         self.images.contains_key(name)
     }
 
     /// Returns a repository. The first call for it reads its manifests from the disk.
-    pub fn find(&self, name: &Name, blobs: &Blobs, now_ms: u64) -> Result<Arc<dyn Repository>, BlobError> {
+    pub fn find(
+        &self,
+        name: &RepositoryName,
+        blobs: &BlobStore,
+        now_ms: u64,
+    ) -> Result<Arc<dyn Repository>, BlobError> {
         let mut all = self.walked.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(walked) = all.get(name) {
             return Ok(walked.clone());
         }
-        let mut walked = Walked::default();
+        let mut walked = ExpandedRepository::default();
         for (tag, link) in self.images.get(name).into_iter().flatten() {
             if let Some(tag) = tag {
-                walked.0.entry(Key::Tag(tag.clone())).or_insert_with(|| link.clone());
+                walked.0.entry(RepositoryKey::Tag(tag.clone())).or_insert_with(|| link.clone());
             }
             walked.walk(link.clone(), (&name.namespace, blobs), now_ms)?;
         }
@@ -83,10 +88,10 @@ impl Released {
 
 /// Returns the repositories that serve an image: its mirror repository and, if its path starts with the namespace, the
 /// one to which it was pushed.
-pub fn names_of(namespace: &str, image: &Reference) -> impl Iterator<Item = Name> {
+pub fn names_of(namespace: &str, image: &Reference) -> impl Iterator<Item = RepositoryName> {
     let mirrored = format!("{}/{}", folder_of(&image.registry), image.repository);
     let pushed = image.repository.strip_prefix(&format!("{namespace}/")).map(str::to_owned);
-    [mirrored].into_iter().chain(pushed).map(|path| Name { namespace: namespace.to_owned(), path })
+    [mirrored].into_iter().chain(pushed).map(|path| RepositoryName { namespace: namespace.to_owned(), path })
 }
 
 /// Returns the repository path prefix for images mirrored from `registry`. The colon before a port becomes `_`, because
@@ -95,33 +100,38 @@ pub fn folder_of(registry: &str) -> String {
     registry.to_lowercase().replace(['[', ']'], "").replace(':', "_")
 }
 
-impl Walked {
+impl ExpandedRepository {
     /// Adds a manifest and everything that it references, as far as the manifests are stored.
     ///
     /// Stops at the same size limit as the planner, which reports such a release as invalid.
-    fn walk(&mut self, top: Link, (namespace, blobs): (&str, &Blobs), now_ms: u64) -> Result<(), BlobError> {
+    fn walk(
+        &mut self,
+        top: RepositoryLink,
+        (namespace, blobs): (&str, &BlobStore),
+        now_ms: u64,
+    ) -> Result<(), BlobError> {
         let mut open = vec![top];
         let mut read_bytes = 0;
         while let Some(mut link) = open.pop().filter(|_| read_bytes <= RELEASE_MANIFEST_BYTES_MAX) {
-            let key = Key::Manifest(link.digest.clone());
+            let key = RepositoryKey::Manifest(link.digest.clone());
             let Some(id) = BlobId::new(namespace, link.stored).filter(|_| !self.0.contains_key(&key)) else {
                 continue;
             };
             let outline = match blobs.read_manifest(&id, now_ms) {
                 Ok(bytes) => {
                     read_bytes += bytes.len() as u64;
-                    Outline::parse(&bytes).ok()
+                    RegistryManifest::parse(&bytes).ok()
                 }
                 Err(BlobError::Missing | BlobError::Wrong(_)) => None,
                 Err(error) => return Err(error),
             };
-            for (key, child) in outline.iter().flat_map(Outline::children) {
+            for (key, child) in outline.iter().flat_map(RegistryManifest::children) {
                 let Some(stored) = child.digest.sha256() else { continue };
                 link.children.push(stored);
-                let below = Link::to_blob(child.digest.clone(), stored);
+                let below = RepositoryLink::to_blob(child.digest.clone(), stored);
                 if MANIFESTS.contains(&&*child.media_type) {
-                    open.push(Link { media_type: Some(child.media_type.clone()), ..below });
-                } else if matches!(key, Key::Blob(_)) {
+                    open.push(RepositoryLink { media_type: Some(child.media_type.clone()), ..below });
+                } else if matches!(key, RepositoryKey::Blob(_)) {
                     self.0.insert(key, below);
                 }
             }
@@ -132,19 +142,19 @@ impl Walked {
     }
 }
 
-impl Repository for Walked {
-    fn link(&self, key: &Key) -> Option<Link> {
+impl Repository for ExpandedRepository {
+    fn link(&self, key: &RepositoryKey) -> Option<RepositoryLink> {
         self.0.get(key).cloned()
     }
 
     fn tags(&self) -> Vec<String> {
         self.0
             .keys()
-            .map_while(|key| if let Key::Tag(tag) = key { Some(tag.clone()) } else { None })
+            .map_while(|key| if let RepositoryKey::Tag(tag) = key { Some(tag.clone()) } else { None })
             .collect()
     }
 
-    fn referrers(&self, subject: &AnyDigest) -> Vec<Link> {
+    fn referrers(&self, subject: &AnyDigest) -> Vec<RepositoryLink> {
         self.0.values().filter(|link| link.subject.as_ref() == Some(subject)).cloned().collect()
     }
 }

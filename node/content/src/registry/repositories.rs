@@ -12,10 +12,10 @@ use driftless_core::name::is_label;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::journal::Journal;
-use super::{AnyDigest, Key, Link, Repository};
+use super::journal::RepositoryJournal;
+use super::{AnyDigest, Repository, RepositoryKey, RepositoryLink};
 use crate::BlobId;
-use crate::blobs::{BlobError, Blobs};
+use crate::blobs::{BlobError, BlobStore};
 use crate::oci::{MANIFESTS, is_repository, is_tag};
 
 /// Maximum number of entries, across all repositories, that a hub accepts from clients, divided equally among
@@ -28,7 +28,7 @@ const OUTDATED_ENTRIES_MIN: usize = 1_000;
 
 /// The name of a repository.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Name {
+pub struct RepositoryName {
     /// The namespace.
     pub namespace: String,
     /// Repository path within the namespace.
@@ -37,12 +37,12 @@ pub struct Name {
 
 /// A write to one repository key, as stored in the journal and replicated between hubs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct RepositoryChange {
     #[serde(flatten)]
-    name: Name,
-    key: Key,
+    name: RepositoryName,
+    key: RepositoryKey,
     /// `None` deletes the key.
-    link: Option<Link>,
+    link: Option<RepositoryLink>,
     /// Time of the write, in milliseconds since 1970.
     time: u64,
     hub: String,
@@ -51,20 +51,20 @@ pub struct Change {
 /// All repositories of a hub.
 #[derive(Debug)]
 pub struct Repositories {
-    blobs: Arc<Blobs>,
+    blobs: Arc<BlobStore>,
     /// Also serialises writers, which hold this lock from reading the state until they have updated it.
-    journal: Mutex<Journal>,
-    state: RwLock<State>,
+    journal: Mutex<RepositoryJournal>,
+    state: RwLock<RepositoriesState>,
     /// Sequence number of the latest change.
     last: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct RepositoriesState {
     /// For each repository key, the sequence number of its winning change.
-    repositories: BTreeMap<Name, BTreeMap<Key, u64>>,
+    repositories: BTreeMap<RepositoryName, BTreeMap<RepositoryKey, u64>>,
     /// The winning changes, by sequence number. Numbering restarts with each process.
-    changes: BTreeMap<u64, Arc<Change>>,
+    changes: BTreeMap<u64, Arc<RepositoryChange>>,
     last: u64,
     /// Number of entries that `changes` counts against each namespace's limit.
     entries: BTreeMap<String, usize>,
@@ -73,19 +73,19 @@ struct State {
 }
 
 /// Read-only view of one repository to which clients have pushed.
-struct Pushed(Arc<Repositories>, Name);
+struct PushedRepository(Arc<Repositories>, RepositoryName);
 
 impl Repositories {
     /// Replays the journal in the blob directory, and registers the referenced blobs with the store so that they are
     /// retained.
-    pub(crate) fn open(blobs: Arc<Blobs>) -> io::Result<Self> {
-        let mut journal = Journal::new(blobs.dir());
-        let mut state = State::default();
-        let found = journal.read(|change: Change| {
+    pub(crate) fn open(blobs: Arc<BlobStore>) -> io::Result<Self> {
+        let mut journal = RepositoryJournal::new(blobs.dir());
+        let mut state = RepositoriesState::default();
+        let found = journal.read(|change: RepositoryChange| {
             let is_valid = change.is_valid();
             state.journal_entries += change.entries();
-            if is_valid && state.is_news(&change) {
-                state.take(change, &blobs);
+            if is_valid && state.supersedes_current(&change) {
+                state.apply(change, &blobs);
             }
             is_valid
         })?;
@@ -103,34 +103,36 @@ impl Repositories {
     }
 
     /// Returns a repository, if a client has ever written to it.
-    pub fn find(self: &Arc<Self>, name: &Name) -> Option<Arc<dyn Repository>> {
+    pub fn find(self: &Arc<Self>, name: &RepositoryName) -> Option<Arc<dyn Repository>> {
         let is_known = self.state().repositories.contains_key(name);
-        is_known.then(|| Arc::new(Pushed(Arc::clone(self), name.clone())) as Arc<dyn Repository>)
+        is_known.then(|| Arc::new(PushedRepository(Arc::clone(self), name.clone())) as Arc<dyn Repository>)
     }
 
     /// Looks up a key in a repository. A tag resolves only while its manifest exists.
-    pub fn link(&self, name: &Name, key: &Key) -> Option<Link> {
+    pub fn link(&self, name: &RepositoryName, key: &RepositoryKey) -> Option<RepositoryLink> {
         self.state().link(name, key).cloned()
     }
 
     /// Returns the link of a key in any repository of a namespace.
-    pub fn link_in(&self, namespace: &str, key: &Key) -> Option<Link> {
+    pub fn link_in(&self, namespace: &str, key: &RepositoryKey) -> Option<RepositoryLink> {
         let state = self.state();
-        let all = state.repositories.range(Name { namespace: namespace.to_owned(), path: String::new() }..);
+        let all = state
+            .repositories
+            .range(RepositoryName { namespace: namespace.to_owned(), path: String::new() }..);
         all.take_while(|(name, _)| name.namespace == namespace)
             .find_map(|(name, _)| state.link(name, key))
             .cloned()
     }
 
     /// Returns the tags of a repository whose current value was pushed to `hub`.
-    pub fn tags_taken_by(&self, name: &Name, hub: &str) -> Vec<(String, Link)> {
+    pub fn tags_taken_by(&self, name: &RepositoryName, hub: &str) -> Vec<(String, RepositoryLink)> {
         let state = self.state();
         let own = state
             .links(name)
             .filter(|(key, _)| state.change(name, key).is_some_and(|change| change.hub == hub));
-        own.map_while(
-            |(key, link)| if let Key::Tag(tag) = key { Some((tag.clone(), link.clone())) } else { None },
-        )
+        own.map_while(|(key, link)| {
+            if let RepositoryKey::Tag(tag) = key { Some((tag.clone(), link.clone())) } else { None }
+        })
         .collect()
     }
 
@@ -138,15 +140,15 @@ impl Repositories {
     /// write is durable on return.
     pub fn write(
         &self,
-        name: &Name,
-        mut links: Vec<(Key, Option<Link>)>,
+        name: &RepositoryName,
+        mut links: Vec<(RepositoryKey, Option<RepositoryLink>)>,
         (hub, now_ms): (&str, u64),
     ) -> Result<(), BlobError> {
         let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
         let state = self.state();
         let share = ENTRIES_MAX / self.blobs.tenant_count(&name.namespace);
-        let grows = |(key, link): &(Key, Option<Link>)| {
-            state.change(name, key).map_or(0, Change::entries) < entries_of(link.as_ref())
+        let grows = |(key, link): &(RepositoryKey, Option<RepositoryLink>)| {
+            state.change(name, key).map_or(0, RepositoryChange::entries) < entries_of(link.as_ref())
         };
         if state.entries.get(&name.namespace).is_some_and(|used| *used >= share) && links.iter().any(grows) {
             return Err(BlobError::NoRoom(format!(
@@ -154,39 +156,40 @@ impl Repositories {
                 name.namespace
             )));
         }
-        if let [(Key::Manifest(gone), None)] = &links[..] {
-            let tags =
-                state.links(name).filter(|(key, link)| matches!(key, Key::Tag(_)) && link.digest == *gone);
+        if let [(RepositoryKey::Manifest(gone), None)] = &links[..] {
+            let tags = state
+                .links(name)
+                .filter(|(key, link)| matches!(key, RepositoryKey::Tag(_)) && link.digest == *gone);
             let tags: Vec<_> = tags.map(|(key, _)| (key.clone(), None)).collect();
             links.extend(tags);
         }
         let change = |(key, link)| {
             let after = state.change(name, &key).map_or(0, |last| last.time.saturating_add(1));
-            Change { name: name.clone(), key, link, time: now_ms.max(after), hub: hub.to_owned() }
+            RepositoryChange { name: name.clone(), key, link, time: now_ms.max(after), hub: hub.to_owned() }
         };
-        let changes: Vec<Change> = links.into_iter().map(change).collect();
+        let changes: Vec<RepositoryChange> = links.into_iter().map(change).collect();
         drop(state);
-        if !changes.iter().all(Change::is_valid) {
+        if !changes.iter().all(RepositoryChange::is_valid) {
             return Err(BlobError::Wrong("invalid name or media type".to_owned()));
         }
         Ok(self.commit(&mut journal, changes)?)
     }
 
     /// Merges changes replicated from another hub. They are durable on return.
-    pub(super) fn merge(&self, mut changes: Vec<Change>) -> io::Result<()> {
-        if !changes.iter().all(Change::is_valid) {
+    pub(super) fn merge(&self, mut changes: Vec<RepositoryChange>) -> io::Result<()> {
+        if !changes.iter().all(RepositoryChange::is_valid) {
             return Err(crate::transfer::violation("change of a repository"));
         }
         let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
         let state = self.state();
-        changes.retain(|change| state.is_news(change));
+        changes.retain(|change| state.supersedes_current(change));
         drop(state);
         if changes.is_empty() { Ok(()) } else { self.commit(&mut journal, changes) }
     }
 
     /// Returns up to `count_max` changes after sequence number `after` that have not been superseded, and the sequence
     /// number of the last one.
-    pub(super) fn since(&self, after: u64, count_max: usize) -> (Vec<Arc<Change>>, u64) {
+    pub(super) fn since(&self, after: u64, count_max: usize) -> (Vec<Arc<RepositoryChange>>, u64) {
         let state = self.state();
         let next: Vec<_> = state.changes.range(after.saturating_add(1)..).take(count_max).collect();
         let last = next.last().map_or(after, |(number, _)| **number);
@@ -198,20 +201,20 @@ impl Repositories {
         self.last.subscribe()
     }
 
-    fn commit(&self, journal: &mut Journal, changes: Vec<Change>) -> io::Result<()> {
+    fn commit(&self, journal: &mut RepositoryJournal, changes: Vec<RepositoryChange>) -> io::Result<()> {
         journal.append(&changes)?;
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         for change in changes {
             state.journal_entries += change.entries();
-            if !state.is_news(&change) {
+            if !state.supersedes_current(&change) {
                 continue;
             }
-            if let (Key::Blob(_), None) = (&change.key, &change.link) {
+            if let (RepositoryKey::Blob(_), None) = (&change.key, &change.link) {
                 let deleted = state.link(&change.name, &change.key);
                 let deleted = deleted.and_then(|link| BlobId::new(&change.name.namespace, link.stored));
                 deleted.iter().for_each(|id| self.blobs.discard(id));
             }
-            state.take(change, &self.blobs);
+            state.apply(change, &self.blobs);
         }
         self.last.send_replace(state.last);
         // Otherwise a client that pushes one tag again and again would fill the disk of all namespaces.
@@ -223,55 +226,58 @@ impl Repositories {
         Ok(())
     }
 
-    fn state(&self) -> RwLockReadGuard<'_, State> {
+    fn state(&self) -> RwLockReadGuard<'_, RepositoriesState> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Rewrites the journal with the current changes. A full disk must neither stop the node nor fail a durable write.
-fn compact(journal: &mut Journal, current: Vec<Arc<Change>>) {
+fn compact(journal: &mut RepositoryJournal, current: Vec<Arc<RepositoryChange>>) {
     if let Err(error) = journal.rewrite(current.into_iter()) {
         tracing::warn!(%error, "the journal of repositories could not be compacted");
         journal.note_torn();
     }
 }
 
-fn entries_of(link: Option<&Link>) -> usize {
+fn entries_of(link: Option<&RepositoryLink>) -> usize {
     1 + link.map_or(0, |link| link.children.len() / CHILDREN_PER_ENTRY)
 }
 
-impl State {
+impl RepositoriesState {
     fn is_journal_outdated(&self) -> bool {
         self.journal_entries > 2 * self.entries.values().sum::<usize>() + OUTDATED_ENTRIES_MIN
     }
 
     /// Returns the current changes for a compaction, and starts the count towards the next one.
-    fn snapshot(&mut self) -> Vec<Arc<Change>> {
+    fn snapshot(&mut self) -> Vec<Arc<RepositoryChange>> {
         self.journal_entries = self.entries.values().sum();
         self.changes.values().cloned().collect()
     }
 
-    fn change(&self, name: &Name, key: &Key) -> Option<&Change> {
+    fn change(&self, name: &RepositoryName, key: &RepositoryKey) -> Option<&RepositoryChange> {
         self.changes.get(self.repositories.get(name)?.get(key)?).map(Arc::as_ref)
     }
 
-    fn link(&self, name: &Name, key: &Key) -> Option<&Link> {
+    fn link(&self, name: &RepositoryName, key: &RepositoryKey) -> Option<&RepositoryLink> {
         let link = self.change(name, key)?.link.as_ref()?;
-        let is_tag = matches!(key, Key::Tag(_));
-        (!is_tag || self.link(name, &Key::Manifest(link.digest.clone())).is_some()).then_some(link)
+        let is_tag = matches!(key, RepositoryKey::Tag(_));
+        (!is_tag || self.link(name, &RepositoryKey::Manifest(link.digest.clone())).is_some()).then_some(link)
     }
 
-    fn links<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = (&'a Key, &'a Link)> {
+    fn links<'a>(
+        &'a self,
+        name: &'a RepositoryName,
+    ) -> impl Iterator<Item = (&'a RepositoryKey, &'a RepositoryLink)> {
         let keys = self.repositories.get(name).into_iter().flat_map(BTreeMap::keys);
         keys.filter_map(|key| Some((key, self.link(name, key)?)))
     }
 
-    fn is_news(&self, change: &Change) -> bool {
+    fn supersedes_current(&self, change: &RepositoryChange) -> bool {
         self.change(&change.name, &change.key).is_none_or(|last| last.rank() < change.rank())
     }
 
-    fn take(&mut self, change: Change, blobs: &Blobs) {
-        change.held().for_each(|id| blobs.hold(id));
+    fn apply(&mut self, change: RepositoryChange, blobs: &BlobStore) {
+        change.referenced_blobs().for_each(|id| blobs.add_registry_ref(id));
         self.last += 1;
         let before =
             self.repositories.entry(change.name.clone()).or_default().insert(change.key.clone(), self.last);
@@ -280,12 +286,12 @@ impl State {
         self.changes.insert(self.last, Arc::new(change));
         if let Some(before) = before.and_then(|number| self.changes.remove(&number)) {
             *entries -= before.entries();
-            before.held().for_each(|id| blobs.release(id));
+            before.referenced_blobs().for_each(|id| blobs.remove_registry_ref(id));
         }
     }
 }
 
-impl Change {
+impl RepositoryChange {
     fn entries(&self) -> usize {
         entries_of(self.link.as_ref())
     }
@@ -297,21 +303,23 @@ impl Change {
     }
 
     /// Lists the blobs to retain for this change: for a manifest, itself and the blobs that it references.
-    fn held(&self) -> impl Iterator<Item = BlobId> {
-        let manifest = self.link.iter().filter(|_| matches!(self.key, Key::Manifest(_)));
+    fn referenced_blobs(&self) -> impl Iterator<Item = BlobId> {
+        let manifest = self.link.iter().filter(|_| matches!(self.key, RepositoryKey::Manifest(_)));
         let digests = manifest.flat_map(|link| link.children.iter().chain([&link.stored]));
         digests.filter_map(|digest| BlobId::new(&self.name.namespace, *digest))
     }
 
     fn is_valid(&self) -> bool {
-        let is_manifest =
-            |link: &Link| link.media_type.as_deref().is_some_and(|given| MANIFESTS.contains(&given));
-        let is_stored = |link: &Link| link.digest.sha256().is_none_or(|digest| digest == link.stored);
+        let is_manifest = |link: &RepositoryLink| {
+            link.media_type.as_deref().is_some_and(|given| MANIFESTS.contains(&given))
+        };
+        let is_stored =
+            |link: &RepositoryLink| link.digest.sha256().is_none_or(|digest| digest == link.stored);
         let fits = match (&self.key, &self.link) {
-            (Key::Tag(tag), link) => is_tag(tag) && link.as_ref().is_none_or(is_manifest),
-            (Key::Manifest(digest), Some(link)) => link.digest == *digest && is_manifest(link),
-            (Key::Blob(digest), Some(link)) => link.digest == *digest,
-            (Key::Manifest(_) | Key::Blob(_), None) => true,
+            (RepositoryKey::Tag(tag), link) => is_tag(tag) && link.as_ref().is_none_or(is_manifest),
+            (RepositoryKey::Manifest(digest), Some(link)) => link.digest == *digest && is_manifest(link),
+            (RepositoryKey::Blob(digest), Some(link)) => link.digest == *digest,
+            (RepositoryKey::Manifest(_) | RepositoryKey::Blob(_), None) => true,
         };
         fits && self.link.as_ref().is_none_or(is_stored)
             && is_label(&self.name.namespace)
@@ -319,18 +327,20 @@ impl Change {
     }
 }
 
-impl Repository for Pushed {
-    fn link(&self, key: &Key) -> Option<Link> {
+impl Repository for PushedRepository {
+    fn link(&self, key: &RepositoryKey) -> Option<RepositoryLink> {
         self.0.link(&self.1, key)
     }
 
     fn tags(&self) -> Vec<String> {
-        let tag = |(key, _): (&Key, _)| if let Key::Tag(tag) = key { Some(tag.clone()) } else { None };
+        let tag = |(key, _): (&RepositoryKey, _)| {
+            if let RepositoryKey::Tag(tag) = key { Some(tag.clone()) } else { None }
+        };
         self.0.state().links(&self.1).map_while(tag).collect()
     }
 
-    fn referrers(&self, subject: &AnyDigest) -> Vec<Link> {
-        let refers = |(_, link): &(&Key, &Link)| link.subject.as_ref() == Some(subject);
+    fn referrers(&self, subject: &AnyDigest) -> Vec<RepositoryLink> {
+        let refers = |(_, link): &(&RepositoryKey, &RepositoryLink)| link.subject.as_ref() == Some(subject);
         self.0.state().links(&self.1).filter(refers).map(|(_, link)| link.clone()).collect()
     }
 }

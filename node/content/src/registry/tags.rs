@@ -3,15 +3,18 @@
 use crate::Digest;
 use crate::oci::is_signature_tag;
 
+#[doc(hidden)]
+pub use crate::compat::registry_tags::*;
+
 /// Returns whether an image tag matches any of the comma-separated `patterns`, in which `*` matches any text. Cosign's
 /// tags never match.
-pub fn is_chosen(patterns: &str, tag: &str) -> bool {
+pub fn matches_any_pattern(patterns: &str, tag: &str) -> bool {
     !is_signature_tag(tag) && patterns.split(',').any(|pattern| matches(pattern.trim(), tag))
 }
 
 /// Returns the tags under which cosign stores an image's signatures, its attestations, and the fallback index of its
 /// referrers.
-pub fn beside(image: Digest) -> [String; 3] {
+pub fn cosign_tags(image: Digest) -> [String; 3] {
     [".sig", ".att", ""].map(|end| format!("sha256-{}{end}", image.hex()))
 }
 
@@ -43,13 +46,17 @@ mod tests {
     }
 
     #[test]
-    fn all_short_patterns_match_as_their_definition_says() {
+    fn short_patterns_agree_with_reference_matcher() {
         for pattern in all_words("1.*", 5) {
             for tag in all_words("1.", 5) {
-                assert_eq!(is_chosen(&pattern, &tag), by_definition(&pattern, &tag), "{pattern} {tag}");
+                assert_eq!(
+                    matches_any_pattern(&pattern, &tag),
+                    by_definition(&pattern, &tag),
+                    "{pattern} {tag}"
+                );
             }
         }
-        assert!(is_chosen("2.*, 1.*", "1.0"));
-        assert!(!beside(Digest::of(b"")).iter().any(|tag| is_chosen("*", tag)));
+        assert!(matches_any_pattern("2.*, 1.*", "1.0"));
+        assert!(!cosign_tags(Digest::of(b"")).iter().any(|tag| matches_any_pattern("*", tag)));
     }
 }

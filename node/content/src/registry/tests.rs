@@ -8,53 +8,55 @@ use driftless_core::testing::random::{Random, seeds};
 
 use super::*;
 use crate::BlobId;
-use crate::blobs::{BlobError, Blobs, Limits, UNNAMED_STAY_MS};
+use crate::blobs::{BlobError, BlobLimits, BlobStore, UNREFERENCED_GRACE_MS};
 use crate::oci::MANIFEST;
 
-fn open(dir: &Path) -> (Arc<Blobs>, Arc<Repositories>) {
-    let blobs = Arc::new(Blobs::open(dir, Limits { bytes_max: Some(1_000), free_percent: 0 }).unwrap());
+fn open(dir: &Path) -> (Arc<BlobStore>, Arc<Repositories>) {
+    let blobs =
+        Arc::new(BlobStore::open(dir, BlobLimits { bytes_max: Some(1_000), free_percent: 0 }).unwrap());
     (Arc::clone(&blobs), Arc::new(Repositories::open(blobs).unwrap()))
 }
 
-fn till() -> Name {
-    Name { namespace: "acme".into(), path: "shop/till".into() }
+fn till() -> RepositoryName {
+    RepositoryName { namespace: "acme".into(), path: "shop/till".into() }
 }
 
 fn layer(number: u64) -> Digest {
     Digest::of(format!("layer {number}").as_bytes())
 }
 
-fn manifest(number: u64) -> Link {
+fn manifest(number: u64) -> RepositoryLink {
     let digest = Digest::of(&number.to_be_bytes());
-    Link {
+    RepositoryLink {
         media_type: Some(MANIFEST.into()),
         children: vec![layer(number / 2)],
-        ..Link::to_blob(digest.into(), digest)
+        ..RepositoryLink::to_blob(digest.into(), digest)
     }
 }
 
-fn tagged(tag: &str, number: u64) -> Vec<(Key, Option<Link>)> {
+fn tagged(tag: &str, number: u64) -> Vec<(RepositoryKey, Option<RepositoryLink>)> {
     let link = manifest(number);
     vec![
-        (Key::Manifest(link.digest.clone()), Some(link.clone())),
-        (Key::Tag(tag.into()), Some(link.of_tag())),
+        (RepositoryKey::Manifest(link.digest.clone()), Some(link.clone())),
+        (RepositoryKey::Tag(tag.into()), Some(link.of_tag())),
     ]
 }
 
 fn tags(repositories: &Arc<Repositories>) -> BTreeMap<String, Digest> {
     let tags = repositories.find(&till()).map(|found| found.tags()).unwrap_or_default();
     tags.into_iter()
-        .map(|tag| (tag.clone(), repositories.link(&till(), &Key::Tag(tag)).unwrap().stored))
+        .map(|tag| (tag.clone(), repositories.link(&till(), &RepositoryKey::Tag(tag)).unwrap().stored))
         .collect()
 }
 
-fn carry(from: &Repositories, to: &Repositories) {
-    to.merge(from.since(0, usize::MAX).0.iter().map(|change| Change::clone(change)).collect()).unwrap();
+fn replicate(from: &Repositories, to: &Repositories) {
+    to.merge(from.since(0, usize::MAX).0.iter().map(|change| RepositoryChange::clone(change)).collect())
+        .unwrap();
 }
 
 /// On its own hub, each write behaves as on a plain map regardless of clock skew, and all hubs eventually converge.
 #[test]
-fn hubs_with_any_clocks_agree_through_writes_deletions_and_restarts() {
+fn hubs_converge_despite_clock_skew_deletions_and_restarts() {
     for seed in seeds(30) {
         let mut random = Random::new(seed);
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
@@ -66,13 +68,14 @@ fn hubs_with_any_clocks_agree_through_writes_deletions_and_restarts() {
             let mut model = tags(&hub);
             match random.below(6) {
                 0 => hubs[at] = open(dirs[at].path()),
-                1 => carry(&hub, &hubs[(at + 1) % 3].1),
+                1 => replicate(&hub, &hubs[(at + 1) % 3].1),
                 2 => {
-                    hub.write(&till(), vec![(Key::Tag(tag.clone()), None)], by).unwrap();
+                    hub.write(&till(), vec![(RepositoryKey::Tag(tag.clone()), None)], by).unwrap();
                     model.remove(&tag);
                 }
                 3 => {
-                    hub.write(&till(), vec![(Key::Manifest(manifest(number).digest), None)], by).unwrap();
+                    hub.write(&till(), vec![(RepositoryKey::Manifest(manifest(number).digest), None)], by)
+                        .unwrap();
                     model.retain(|_, digest| *digest != manifest(number).stored);
                 }
                 _ => {
@@ -86,10 +89,10 @@ fn hubs_with_any_clocks_agree_through_writes_deletions_and_restarts() {
             }
             assert_eq!(tags(&hubs[at].1), model, "seed {seed}");
         }
-        (0..4).for_each(|at| carry(&hubs[at % 3].1, &hubs[(at + 1) % 3].1));
+        (0..4).for_each(|at| replicate(&hubs[at % 3].1, &hubs[(at + 1) % 3].1));
         let live = (0..4)
             .map(manifest)
-            .filter(|link| hubs[0].1.link(&till(), &Key::Manifest(link.digest.clone())).is_some());
+            .filter(|link| hubs[0].1.link(&till(), &RepositoryKey::Manifest(link.digest.clone())).is_some());
         let needed: BTreeSet<Digest> = live.flat_map(|link| [link.stored, link.children[0]]).collect();
         for (blobs, hub) in &hubs {
             assert_eq!(tags(hub), tags(&hubs[0].1), "seed {seed}");
@@ -103,7 +106,7 @@ fn hubs_with_any_clocks_agree_through_writes_deletions_and_restarts() {
 }
 
 #[test]
-fn a_journal_that_ends_anywhere_keeps_its_whole_lines_and_takes_more() {
+fn truncated_journal_keeps_complete_lines_and_accepts_appends() {
     let dir = tempfile::tempdir().unwrap();
     let (_, hub) = open(dir.path());
     hub.write(&till(), tagged("first", 1), ("a", 1)).unwrap();
@@ -119,7 +122,7 @@ fn a_journal_that_ends_anywhere_keeps_its_whole_lines_and_takes_more() {
 }
 
 #[test]
-fn an_upload_keeps_to_the_limit_and_its_blob_stays_while_a_manifest_names_it() {
+fn upload_respects_limit_and_blob_is_retained_while_referenced() {
     let dir = tempfile::tempdir().unwrap();
     let (blobs, hub) = open(dir.path());
     let upload = |bytes: &[u8], named: Digest| {
@@ -136,18 +139,18 @@ fn an_upload_keeps_to_the_limit_and_its_blob_stays_while_a_manifest_names_it() {
     upload(b"layer 0", layer(0)).unwrap();
     hub.write(&till(), tagged("v1", 1), ("a", 1)).unwrap();
     let stays = |from_ms: u64| {
-        [from_ms, from_ms + UNNAMED_STAY_MS]
+        [from_ms, from_ms + UNREFERENCED_GRACE_MS]
             .into_iter()
             .for_each(|now_ms| blobs.keep(BTreeMap::new(), now_ms).unwrap());
         blobs.size(&BlobId::new("acme", layer(0)).unwrap()).is_some()
     };
     assert!(stays(0));
-    hub.write(&till(), vec![(Key::Manifest(manifest(1).digest), None)], ("a", 1)).unwrap();
-    assert!(!stays(UNNAMED_STAY_MS));
+    hub.write(&till(), vec![(RepositoryKey::Manifest(manifest(1).digest), None)], ("a", 1)).unwrap();
+    assert!(!stays(UNREFERENCED_GRACE_MS));
 }
 
 #[tokio::test]
-async fn a_follower_goes_on_where_it_was_unless_the_sender_has_restarted() {
+async fn follower_resumes_unless_sender_restarted() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [from, to] = [0, 1].map(|hub| open(dirs[hub].path()).1);
     let mut position = copying::Position::default();

@@ -10,13 +10,13 @@ use crate::Digest;
 /// A manifest whose layers are signatures, or an index of such manifests.
 #[derive(Deserialize)]
 pub(super) struct SignatureManifest {
-    pub(super) manifests: Option<Vec<Layer>>,
-    pub(super) layers: Option<Vec<Layer>>,
+    pub(super) manifests: Option<Vec<SignatureLayer>>,
+    pub(super) layers: Option<Vec<SignatureLayer>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Layer {
+pub(super) struct SignatureLayer {
     #[serde(default)]
     pub(super) media_type: String,
     pub(super) digest: Digest,
@@ -50,7 +50,7 @@ pub(super) struct SignedImage {
 /// A Sigstore bundle.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Bundle {
+pub(super) struct SigstoreBundle {
     pub(super) dsse_envelope: Envelope,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct EnvelopeSignature {
 /// An in-toto statement.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Statement {
+pub(super) struct InTotoStatement {
     pub(super) subject: Vec<StatementSubject>,
     pub(super) predicate_type: String,
 }

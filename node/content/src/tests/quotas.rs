@@ -6,20 +6,20 @@ use driftless_core::testing::random::seeds;
 
 use super::*;
 use crate::blobs::{Quotas, Upload};
-use crate::registry::{Key, Link, Name};
+use crate::registry::{RepositoryKey, RepositoryLink, RepositoryName};
 
 const LIMIT: u64 = 200_000;
 
 /// The oracle is a second store in which the other namespace is idle. The only permitted difference is that deleted
 /// blobs may be evicted earlier.
 #[test]
-fn a_neighbour_changes_neither_what_a_namespace_stores_nor_which_pushes_succeed() {
+fn other_namespace_does_not_affect_stored_blobs_or_pushes() {
     let mut refusals = [0; 2];
     for seed in seeds(48) {
         let mut random = Random::new(seed);
         let assigned = random.chance(500).then(|| random.within(20_000..150_000));
         let quotas = Quotas::from([("lab".to_owned(), assigned), ("shop".to_owned(), None)]);
-        let [mut shared, mut quiet] = [(); 2].map(|()| Hub::new(&quotas));
+        let [mut shared, mut quiet] = [(); 2].map(|()| QuotaTestHub::new(&quotas));
         for step in 0..120 {
             let now_ms = NOW_MS + step * 60_000;
             // Both namespaces draw from the same blobs.
@@ -50,7 +50,7 @@ fn a_neighbour_changes_neither_what_a_namespace_stores_nor_which_pushes_succeed(
 
 #[test]
 fn a_sole_namespace_gets_the_whole_limit_and_keeps_it_when_another_appears() {
-    let mut hub = Hub::new(&Quotas::from([("lab".to_owned(), None)]));
+    let mut hub = QuotaTestHub::new(&Quotas::from([("lab".to_owned(), None)]));
     let blobs = [1, 2].map(|byte| vec![byte; LIMIT as usize / 2]);
     assert!(blobs.iter().all(|bytes| hub.act("lab", RELEASE, bytes, NOW_MS)));
     let newcomer = BlobId::new("shop", Digest::of(b"s")).unwrap();
@@ -67,7 +67,7 @@ fn a_sole_namespace_gets_the_whole_limit_and_keeps_it_when_another_appears() {
 
 #[test]
 fn a_shrunken_default_share_evicts_only_as_much_as_a_push_adds() {
-    let mut hub = Hub::new(&Quotas::from([("lab".to_owned(), None)]));
+    let mut hub = QuotaTestHub::new(&Quotas::from([("lab".to_owned(), None)]));
     (0..8).for_each(|number| assert!(hub.act("lab", RELEASE, &[number; 20_000], NOW_MS + u64::from(number))));
     hub.restart(&["lab", "shop", "depot", "plant"].map(|name| (name.to_owned(), None)).into(), NOW_MS + 8);
     assert!(hub.act("lab", RELEASE, &[8; 20_000], NOW_MS + 9));
@@ -77,7 +77,7 @@ fn a_shrunken_default_share_evicts_only_as_much_as_a_push_adds() {
 #[test]
 fn a_lower_limit_evicts_nothing_of_a_namespace_within_its_quota() {
     let quotas = Quotas::from([("lab".to_owned(), None), ("shop".to_owned(), None)]);
-    let mut hub = Hub::new(&quotas);
+    let mut hub = QuotaTestHub::new(&quotas);
     assert!(hub.act("lab", IMAGE, &[1; 90_000], NOW_MS) && hub.act("shop", RELEASE, &[2; 40_000], NOW_MS));
     for (limit, kept) in [(100_000, 1), (70_000, 0)] {
         hub.limit = limit;
@@ -88,21 +88,24 @@ fn a_lower_limit_evicts_nothing_of_a_namespace_within_its_quota() {
 
 #[test]
 fn pushing_one_manifest_again_and_again_does_not_grow_the_journal() {
-    let hub = Hub::new(&Quotas::new());
+    let hub = QuotaTestHub::new(&Quotas::new());
     let digest = Digest::of(b"manifest");
     let children = (0..2_000_u32).map(|number| Digest::of(&number.to_be_bytes())).collect();
-    let link =
-        Link { media_type: Some(MANIFEST.to_owned()), children, ..Link::to_blob(digest.into(), digest) };
-    let name = Name { namespace: "lab".to_owned(), path: "tool".to_owned() };
+    let link = RepositoryLink {
+        media_type: Some(MANIFEST.to_owned()),
+        children,
+        ..RepositoryLink::to_blob(digest.into(), digest)
+    };
+    let name = RepositoryName { namespace: "lab".to_owned(), path: "tool".to_owned() };
     let journal_bytes = (0..40).map(|_| {
-        let links = vec![(Key::Manifest(digest.into()), Some(link.clone()))];
+        let links = vec![(RepositoryKey::Manifest(digest.into()), Some(link.clone()))];
         hub.content.repositories.write(&name, links, ("hub", NOW_MS)).unwrap();
         hub.dir.path().join("repositories.jsonl").metadata().unwrap().len()
     });
     let journal_bytes: Vec<u64> = journal_bytes.collect();
     assert!(journal_bytes.iter().all(|bytes| *bytes <= 15 * journal_bytes[0]), "{journal_bytes:?}");
     assert_eq!(
-        open(hub.dir.path(), LIMIT).repositories.link(&name, &Key::Manifest(digest.into())),
+        open(hub.dir.path(), LIMIT).repositories.link(&name, &RepositoryKey::Manifest(digest.into())),
         Some(link)
     );
 }
@@ -114,17 +117,17 @@ const COPY: u64 = 7;
 const PIN: u64 = 8;
 const DELETE: u64 = 9;
 
-struct Hub {
+struct QuotaTestHub {
     dir: tempfile::TempDir,
     limit: u64,
-    content: Arc<Content>,
-    claims: BTreeMap<BlobId, Claim>,
+    content: Arc<ContentStore>,
+    claims: BTreeMap<BlobId, RetentionPriority>,
     uploads: Vec<Upload>,
     /// Blobs that were deleted and not stored again.
     deleted: BTreeSet<BlobId>,
 }
 
-impl Hub {
+impl QuotaTestHub {
     fn new(quotas: &Quotas) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let content = open(dir.path(), LIMIT);
@@ -157,17 +160,17 @@ impl Hub {
 
     fn try_act(&mut self, id: &BlobId, action: u64, bytes: &[u8], now_ms: u64) -> Result<(), BlobError> {
         let (blobs, size) = (&self.content.blobs, bytes.len() as u64);
-        let name = Name { namespace: id.namespace().to_owned(), path: "tool".to_owned() };
+        let name = RepositoryName { namespace: id.namespace().to_owned(), path: "tool".to_owned() };
         let manifest = |link| {
             self.content.repositories.write(
                 &name,
-                vec![(Key::Manifest(id.digest.into()), link)],
+                vec![(RepositoryKey::Manifest(id.digest.into()), link)],
                 ("hub", now_ms),
             )
         };
         match action {
             RELEASE..IMAGE | COPY => {
-                let claim = Claim::Since(now_ms);
+                let claim = RetentionPriority::Since(now_ms);
                 let mut incoming = if action == COPY {
                     blobs.fetch(id, size, claim, now_ms)
                 } else {
@@ -186,12 +189,15 @@ impl Hub {
                 } else {
                     let stored = upload.finish(&id.digest.into(), now_ms)?;
                     let media_type = Some(MANIFEST.to_owned());
-                    manifest(Some(Link { media_type, ..Link::to_blob(stored.into(), stored) }))?;
+                    manifest(Some(RepositoryLink {
+                        media_type,
+                        ..RepositoryLink::to_blob(stored.into(), stored)
+                    }))?;
                     self.deleted.remove(id);
                 }
             }
             PIN if self.deleted.contains(id) => {}
-            PIN => _ = self.claims.insert(id.clone(), Claim::Pinned),
+            PIN => _ = self.claims.insert(id.clone(), RetentionPriority::Pinned),
             DELETE.. => {
                 self.claims.remove(id);
                 self.deleted.insert(id.clone());

@@ -8,7 +8,7 @@ use super::*;
 use crate::transfer::refuse;
 
 #[tokio::test]
-async fn a_peer_gets_only_what_a_release_of_its_namespace_names() {
+async fn peer_gets_only_blobs_referenced_in_its_namespace() {
     let dirs = [0; 2].map(|_| tempfile::tempdir().unwrap());
     let [named, unnamed] = [b"named".to_vec(), b"only pushed".to_vec()];
     let hub = holding(dirs[0].path(), [&named].into_iter());
@@ -16,10 +16,12 @@ async fn a_peer_gets_only_what_a_release_of_its_namespace_names() {
     let foreign = BlobId::new("umbrella", Digest::of(&named)).unwrap();
     let mut incoming = hub.blobs.push(&foreign, 5, NOW_MS).unwrap();
     incoming.write(&named).and_then(|()| incoming.finish(NOW_MS)).unwrap();
-    hub.blobs.keep([id(&named), foreign.clone()].map(|id| (id, Claim::Pinned)).into(), NOW_MS).unwrap();
+    hub.blobs
+        .keep([id(&named), foreign.clone()].map(|id| (id, RetentionPriority::Pinned)).into(), NOW_MS)
+        .unwrap();
 
     let edge = open(dirs[1].path(), 100);
-    let mut source = link(&hub, Peer(None));
+    let mut source = link(&hub, TestBlobPeer(None));
     for refused in [id(&unnamed), foreign, id(b"unknown")] {
         assert!(matches!(fetch(&mut source, &edge, &refused).await, Err(FetchError::Missing)), "{refused:?}");
     }
@@ -28,13 +30,13 @@ async fn a_peer_gets_only_what_a_release_of_its_namespace_names() {
 }
 
 #[tokio::test]
-async fn a_sender_whose_disk_changed_a_blob_learns_it_from_the_receiver() {
+async fn receiver_reports_corrupt_blob_to_sender() {
     let dirs = [0; 2].map(|_| tempfile::tempdir().unwrap());
     let right = b"right".to_vec();
     let hub = holding(dirs[0].path(), [&right].into_iter());
     std::fs::write(file(dirs[0].path(), Digest::of(&right)), b"wrong").unwrap();
     let edge = open(dirs[1].path(), 100);
-    let mut source = link(&hub, Peer(None));
+    let mut source = link(&hub, TestBlobPeer(None));
     assert!(matches!(
         fetch(&mut source, &edge, &id(&right)).await,
         Err(FetchError::Store(BlobError::Wrong(_)))
@@ -51,18 +53,21 @@ async fn a_sender_keeps_to_its_rate_limit_and_sends_each_byte_once() {
     let begun = Instant::now();
     for _ in 0..3 {
         let edge = open(dirs[1].path(), 1 << 20);
-        let incoming = edge.blobs.fetch(&id(&bytes), 100_000, Claim::Pinned, NOW_MS).unwrap();
-        link(&hub, Peer(Some(200_000))).fill(incoming, (Duration::ZERO, begun), &edge.traffic).await.unwrap();
+        let incoming = edge.blobs.fetch(&id(&bytes), 100_000, RetentionPriority::Pinned, NOW_MS).unwrap();
+        link(&hub, TestBlobPeer(Some(200_000)))
+            .fill(incoming, (Duration::ZERO, begun), &edge.traffic)
+            .await
+            .unwrap();
     }
     let edge = open(dirs[1].path(), 1 << 20);
     assert!(edge.blobs.part_bytes(&id(&bytes)) > 0);
-    fetch(&mut link(&hub, Peer(Some(200_000))), &edge, &id(&bytes)).await.unwrap();
+    fetch(&mut link(&hub, TestBlobPeer(Some(200_000))), &edge, &id(&bytes)).await.unwrap();
     assert!(begun.elapsed() >= Duration::from_millis(500), "{:?}", begun.elapsed());
     assert_eq!(sent(&hub), 100_000);
 }
 
 #[tokio::test]
-async fn requests_and_answers_keep_their_encodings() {
+async fn requests_and_responses_keep_their_encodings() {
     let dir = tempfile::tempdir().unwrap();
     let abc = b"abc".to_vec();
     let hub = holding(dir.path(), [&abc].into_iter());
@@ -82,7 +87,7 @@ async fn requests_and_answers_keep_their_encodings() {
 }
 
 #[tokio::test]
-async fn changed_requests_get_a_part_of_a_blob_or_end_the_stream() {
+async fn mutated_requests_get_valid_data_or_close_the_stream() {
     let dir = tempfile::tempdir().unwrap();
     let bytes = noise(300, &mut Random::new(1));
     let hub = holding(dir.path(), [&bytes].into_iter());
@@ -106,13 +111,14 @@ async fn changed_requests_get_a_part_of_a_blob_or_end_the_stream() {
 /// Returns the encoded request for a blob's size.
 async fn request_for(id: &BlobId, doubts: bool) -> Vec<u8> {
     let mut request = vec![];
-    let unanswered = Source::new(tokio::io::join(tokio::io::empty(), &mut request)).size(id, doubts).await;
+    let unanswered =
+        BlobFetcher::new(tokio::io::join(tokio::io::empty(), &mut request)).size(id, doubts).await;
     assert!(matches!(unanswered, Err(FetchError::Link(_))));
     request
 }
 
 /// Feeds raw requests to a sender, and returns whether it accepted them and its responses.
-async fn answers(hub: &Content, requests: &[u8]) -> (bool, Vec<u8>) {
+async fn answers(hub: &ContentStore, requests: &[u8]) -> (bool, Vec<u8>) {
     let mut answers = vec![];
-    (serve(hub, &Peer(None), tokio::io::join(requests, &mut answers)).await.is_ok(), answers)
+    (serve(hub, &TestBlobPeer(None), tokio::io::join(requests, &mut answers)).await.is_ok(), answers)
 }

@@ -10,19 +10,19 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::time::{Instant, sleep_until};
 
-use super::{BUSY, DISK_BYTES, HELD, MISSING, Request, in_time, violation};
-use crate::blobs::{BlobError, Blobs};
-use crate::{BlobId, Content};
+use super::{BUSY, ChunkRequest, DISK_BYTES, FOUND, MISSING, violation, with_timeout};
+use crate::blobs::{BlobError, BlobStore};
+use crate::{BlobId, ContentStore};
 
 /// Minimum interval between two peer-requested verifications of the same blob, in milliseconds.
-const DOUBT_AGAIN_MS: u64 = 60_000;
+const REVERIFY_INTERVAL_MS: u64 = 60_000;
 /// Size of the sender's read buffer for requests, in bytes.
 const REQUESTS_BYTES: usize = 512;
 /// Burst allowance of the rate limiter: the maximum idle time for which a stream can catch up.
 const BURST: Duration = Duration::from_millis(100);
 
 /// The receiving peer of a blob stream: its permissions, rate limit and connection statistics.
-pub trait Client: Sync {
+pub trait BlobPeer: Sync {
     /// Returns whether the peer may download a namespace's releases.
     fn may_hold(&self, namespace: &str) -> bool;
     /// Returns whether the peer is a hub, which may also download the blobs of repositories.
@@ -38,7 +38,7 @@ pub trait Client: Sync {
 }
 
 /// The open file and read-ahead buffer of the blob that a stream requested last.
-struct Open {
+struct OpenBlob {
     id: BlobId,
     file: File,
     size: u64,
@@ -49,18 +49,18 @@ struct Open {
 
 /// Serves blob requests until the stream ends. An edge gets only blobs that a release in its namespace references.
 pub async fn serve(
-    content: &Content,
-    client: &impl Client,
+    content: &ContentStore,
+    client: &impl BlobPeer,
     stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> io::Result<()> {
     let mut stream = BufReader::with_capacity(REQUESTS_BYTES, stream);
-    let mut open: Option<Open> = None;
-    let mut pace = Pace { due: Instant::now(), charged_bytes: client.sent_bytes() };
-    while let Some(request) = in_time(Request::read(&mut stream)).await? {
+    let mut open: Option<OpenBlob> = None;
+    let mut pace = BlobPacer { due: Instant::now(), charged_bytes: client.sent_bytes() };
+    while let Some(request) = with_timeout(ChunkRequest::read(&mut stream)).await? {
         let is_offered = content.blobs.is_named(&request.id)
             || (client.is_hub() && content.blobs.is_held_for_registry(&request.id));
         if !client.may_hold(request.id.namespace()) || !is_offered {
-            in_time(stream.write_u8(MISSING)).await?;
+            with_timeout(stream.write_u8(MISSING)).await?;
             continue;
         }
         let read = match open.take() {
@@ -72,9 +72,9 @@ pub async fn serve(
         };
         match read {
             Ok(blob) => {
-                let answer = open.insert(blob).answer(&request);
+                let answer = open.insert(blob).encode_response(&request);
                 pace.wait(client, answer.len() as u64).await;
-                in_time(stream.write_all(&answer)).await?;
+                with_timeout(stream.write_all(&answer)).await?;
                 content.traffic.sent.fetch_add(request.length.into(), Ordering::Relaxed);
             }
             Err(BlobError::Wrong(what)) => return Err(violation(&what)),
@@ -82,7 +82,7 @@ pub async fn serve(
                 if !matches!(error, BlobError::Missing) {
                     tracing::warn!(%error, "cannot read a blob for a peer");
                 }
-                in_time(stream.write_u8(MISSING)).await?;
+                with_timeout(stream.write_u8(MISSING)).await?;
             }
         }
     }
@@ -91,14 +91,19 @@ pub async fn serve(
 
 /// Reads one request and responds that this node is busy, so that the peer retries later.
 pub async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
-    in_time(Request::read(&mut stream)).await?;
-    in_time(stream.write_u8(BUSY)).await
+    with_timeout(ChunkRequest::read(&mut stream)).await?;
+    with_timeout(stream.write_u8(BUSY)).await
 }
 
 /// Reads the requested chunk from disk, with read-ahead for subsequent requests.
-fn read(blobs: &Blobs, request: &Request, last: Option<Open>, now_ms: u64) -> Result<Open, BlobError> {
-    let Request { id, offset, length, doubts } = request;
-    let doubt = || blobs.doubt(id, now_ms.saturating_sub(DOUBT_AGAIN_MS), now_ms);
+fn read(
+    blobs: &BlobStore,
+    request: &ChunkRequest,
+    last: Option<OpenBlob>,
+    now_ms: u64,
+) -> Result<OpenBlob, BlobError> {
+    let ChunkRequest { id, offset, length, reverify: doubts } = request;
+    let doubt = || blobs.reverify(id, now_ms.saturating_sub(REVERIFY_INTERVAL_MS), now_ms);
     if *doubts {
         doubt()?;
     }
@@ -114,31 +119,31 @@ fn read(blobs: &Blobs, request: &Request, last: Option<Open>, now_ms: u64) -> Re
         doubt()?;
         return Err(error.into());
     }
-    Ok(Open { id: id.clone(), file, size, offset: *offset, bytes })
+    Ok(OpenBlob { id: id.clone(), file, size, offset: *offset, bytes })
 }
 
-impl Open {
-    fn has(&self, request: &Request) -> bool {
+impl OpenBlob {
+    fn has(&self, request: &ChunkRequest) -> bool {
         let end = request.offset.saturating_add(request.length.into());
         let is_read = request.offset >= self.offset && end <= self.offset + self.bytes.len() as u64;
         self.id == request.id && request.length > 0 && is_read
     }
 
-    fn answer(&self, request: &Request) -> Vec<u8> {
+    fn encode_response(&self, request: &ChunkRequest) -> Vec<u8> {
         let piece = &self.bytes[(request.offset - self.offset) as usize..][..request.length as usize];
-        [&[HELD][..], &self.size.to_be_bytes(), piece].concat()
+        [&[FOUND][..], &self.size.to_be_bytes(), piece].concat()
     }
 }
 
 /// Rate limiter for blob responses, which get the bandwidth that events and headers leave on the connection.
-struct Pace {
+struct BlobPacer {
     due: Instant,
     /// Bytes already charged against the rate limit: those that the connection has sent, plus queued responses.
     charged_bytes: u64,
 }
 
-impl Pace {
-    async fn wait(&mut self, client: &impl Client, bytes: u64) {
+impl BlobPacer {
+    async fn wait(&mut self, client: &impl BlobPeer, bytes: u64) {
         let Some(rate) = client.rate_limit() else { return };
         let charged_bytes = self.charged_bytes.max(client.sent_bytes()) + bytes;
         let cost = Duration::from_secs_f64((charged_bytes - self.charged_bytes) as f64 / rate.max(1) as f64);

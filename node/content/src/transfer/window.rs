@@ -6,57 +6,57 @@
 
 use std::time::Duration;
 
-use super::PIECE_BYTES_MAX;
+use super::CHUNK_BYTES_MAX;
 
 /// Maximum queueing delay that blobs may cause. Of a 100 ms budget, it leaves a fifth for headers and jitter.
 const QUEUE: Duration = Duration::from_millis(80);
 /// Minimum chunk size, in bytes: about one packet.
-const PIECE_BYTES_MIN: u32 = 1 << 10;
+const CHUNK_BYTES_MIN: u32 = 1 << 10;
 /// Maximum window size, in bytes. It leaves a quarter of the connection's send window for events.
 const BYTES_MAX: u32 = 192 << 10;
 
 #[derive(Debug)]
-pub(super) struct Window {
+pub(super) struct FetchWindow {
     bytes: u32,
-    under_way: u32,
+    in_flight: u32,
     /// Number of chunks per window, chosen so that each takes a quarter of [`QUEUE`] on a saturated link.
-    pieces: u32,
+    chunks: u32,
 }
 
 /// A chunk that has been requested but not yet received.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Piece {
+pub(super) struct PendingChunk {
     pub(super) length: u32,
     /// Bytes in flight when the chunk was requested, including its own.
-    behind: u32,
+    in_flight_at_request: u32,
 }
 
-impl Window {
+impl FetchWindow {
     pub(super) fn new() -> Self {
-        Self { bytes: PIECE_BYTES_MIN, under_way: 0, pieces: 4 }
+        Self { bytes: CHUNK_BYTES_MIN, in_flight: 0, chunks: 4 }
     }
 
     /// Reserves the next chunk of the `remaining` bytes, or returns `None` if the window is full.
-    pub(super) fn ask(&mut self, remaining: u64) -> Option<Piece> {
-        let usual = (self.bytes / self.pieces).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
-        let room = self.bytes.saturating_sub(self.under_way);
+    pub(super) fn next_chunk(&mut self, remaining: u64) -> Option<PendingChunk> {
+        let usual = (self.bytes / self.chunks).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX);
+        let room = self.bytes.saturating_sub(self.in_flight);
         // The last chunk fills the rest of the window, because the window can grow only if it is fully used.
-        let length = if room < usual + usual / 2 { room.min(PIECE_BYTES_MAX) } else { usual };
+        let length = if room < usual + usual / 2 { room.min(CHUNK_BYTES_MAX) } else { usual };
         let length = length.min(u32::try_from(remaining).unwrap_or(u32::MAX));
         if length == 0 || room < usual / 2 {
             return None;
         }
-        self.under_way += length;
-        Some(Piece { length, behind: self.under_way })
+        self.in_flight += length;
+        Some(PendingChunk { length, in_flight_at_request: self.in_flight })
     }
 
     /// Adjusts the window for a chunk that arrived `delay` after its request. `round_trip` is the round-trip time of
     /// the idle link.
-    pub(super) fn arrived(&mut self, piece: Piece, delay: Duration, round_trip: Duration) {
-        self.under_way -= piece.length;
+    pub(super) fn arrived(&mut self, piece: PendingChunk, delay: Duration, round_trip: Duration) {
+        self.in_flight -= piece.length;
         let allowed = round_trip + QUEUE;
-        self.pieces = u32::try_from(4 * allowed.as_micros() / QUEUE.as_micros()).unwrap_or(u32::MAX);
-        let fitting = u128::from(piece.behind) * allowed.as_micros() / delay.as_micros().max(1);
+        self.chunks = u32::try_from(4 * allowed.as_micros() / QUEUE.as_micros()).unwrap_or(u32::MAX);
+        let fitting = u128::from(piece.in_flight_at_request) * allowed.as_micros() / delay.as_micros().max(1);
         let fitting = u32::try_from(fitting).unwrap_or(u32::MAX);
         self.bytes = if delay > allowed {
             // One lost packet delays a whole window, and should only halve it.
@@ -64,7 +64,7 @@ impl Window {
         } else {
             fitting.clamp(self.bytes, self.bytes + piece.length)
         }
-        .clamp(PIECE_BYTES_MIN, BYTES_MAX);
+        .clamp(CHUNK_BYTES_MIN, BYTES_MAX);
     }
 }
 
@@ -78,13 +78,13 @@ mod tests {
     /// Returns the maximum queueing delay and the link utilisation during the last 20 seconds.
     fn over_a_link(kbit: [u64; 2], round_trip_ms: u64) -> (Duration, f64) {
         let round_trip = Duration::from_millis(round_trip_ms);
-        let mut window = Window::new();
+        let mut window = FetchWindow::new();
         let mut under_way = VecDeque::new();
         let [mut now, mut free_at, mut longest] = [Duration::ZERO; 3];
         let mut counted = 0;
         while now.as_secs() < 60 {
             let rate = kbit[usize::from(now.as_secs() >= 20)];
-            while let Some(piece) = window.ask(u64::MAX) {
+            while let Some(piece) = window.next_chunk(u64::MAX) {
                 free_at = free_at.max(now) + Duration::from_micros(u64::from(piece.length) * 8_000 / rate);
                 under_way.push_back((piece, now, free_at + round_trip));
             }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn blobs_fill_a_link_and_no_more_than_100_ms_of_its_queue() {
+    fn window_saturates_link_with_at_most_100_ms_of_queueing() {
         for kbit in [[500; 2], [2_000; 2], [10_000, 500], [500, 2_000]] {
             for round_trip_ms in [1, 40, 200, 600] {
                 let (queue, share) = over_a_link(kbit, round_trip_ms);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_very_thin_link_carries_one_packet_at_a_time() {
+    fn very_slow_link_carries_one_packet_at_a_time() {
         let (queue, share) = over_a_link([50; 2], 40);
         assert!(queue.as_millis() <= 170 && share > 0.7, "{queue:?} {share}");
     }

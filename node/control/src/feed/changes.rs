@@ -11,7 +11,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::object::{Name, State};
+use super::object::{FeedKey, FeedObjectState};
 
 /// Maximum number of changes that a feed retains.
 const CHANGES_MAX: usize = 16_384;
@@ -20,9 +20,9 @@ const EARLIER_BYTES_MAX: usize = 32 << 20;
 
 /// Counter from which the changes of all kinds get their numbers.
 #[derive(Debug, Default)]
-pub struct Numbers(AtomicU64);
+pub struct ChangeCounter(AtomicU64);
 
-impl Numbers {
+impl ChangeCounter {
     fn next(&self) -> u64 {
         self.0.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -34,26 +34,26 @@ impl Numbers {
 
 /// One version of an object in a feed.
 #[derive(Debug)]
-pub struct Object {
+pub struct FeedObject {
     /// Namespace and name of the object.
-    pub name: Name,
+    pub name: FeedKey,
     /// Number of the change that led to this state.
     pub number: u64,
     /// Number of the last change to the document itself. Later changes affected only the computed status.
     written_at: u64,
     /// The content of the object.
-    pub state: State,
+    pub state: FeedObjectState,
 }
 
 /// Change of one object in a feed, with its states before and after.
 #[derive(Debug, Clone)]
-pub struct Change {
+pub struct ObjectChange {
     /// Sequence number of the change in its feed.
     pub number: u64,
     /// Log position that the feed reflects as of this change.
     position: u64,
-    before: Option<Arc<Object>>,
-    after: Option<Arc<Object>>,
+    before: Option<Arc<FeedObject>>,
+    after: Option<Arc<FeedObject>>,
 }
 
 /// Type of a Kubernetes watch event.
@@ -69,14 +69,14 @@ pub enum EventType {
 
 /// Error for changes that are no longer retained. The client must relist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Expired;
+pub struct VersionExpired;
 
 /// Current objects of one kind, and the retained window of their recent changes.
 #[derive(Debug)]
-pub struct Changes {
-    objects: BTreeMap<Name, Arc<Object>>,
+pub struct FeedState {
+    objects: BTreeMap<FeedKey, Arc<FeedObject>>,
     /// Retained changes, oldest first.
-    kept: VecDeque<Change>,
+    retained: VecDeque<ObjectChange>,
     earlier_bytes: usize,
     /// Number of the last change.
     last: u64,
@@ -86,13 +86,13 @@ pub struct Changes {
     began_at: u64,
 }
 
-impl Changes {
+impl FeedState {
     /// Starts a feed without objects, at a log position.
-    pub fn new(numbers: &Numbers, position: u64) -> Self {
+    pub fn new(numbers: &ChangeCounter, position: u64) -> Self {
         let last = numbers.last();
         Self {
             objects: BTreeMap::new(),
-            kept: VecDeque::new(),
+            retained: VecDeque::new(),
             earlier_bytes: 0,
             last,
             dropped_to: last,
@@ -102,12 +102,18 @@ impl Changes {
 
     /// Sets the current state of an object, or deletes it for `None`, and records a change if clients would see a
     /// difference. `position` is the log position that the state reflects.
-    pub fn set(&mut self, numbers: &Numbers, position: u64, name: Name, state: Option<State>) {
+    pub fn set(
+        &mut self,
+        numbers: &ChangeCounter,
+        position: u64,
+        name: FeedKey,
+        state: Option<FeedObjectState>,
+    ) {
         let before = self.objects.get(&name).cloned();
         let Some(state) = state else {
             if let Some(before) = before {
                 self.objects.remove(&name);
-                self.note(numbers.next(), position, Some(before), None);
+                self.record(numbers.next(), position, Some(before), None);
             }
             return;
         };
@@ -116,9 +122,9 @@ impl Changes {
                 self.set(numbers, position, name.clone(), None);
                 return self.set(numbers, position, name, Some(state));
             }
-            Some(known) if known.state.looks_like(&state) => {
-                let Object { number, written_at, .. } = **known;
-                self.objects.insert(name.clone(), Arc::new(Object { name, number, written_at, state }));
+            Some(known) if known.state.is_visibly_equal(&state) => {
+                let FeedObject { number, written_at, .. } = **known;
+                self.objects.insert(name.clone(), Arc::new(FeedObject { name, number, written_at, state }));
                 return;
             }
             _ => {}
@@ -126,27 +132,39 @@ impl Changes {
         let number = numbers.next();
         let same = before.as_ref().filter(|known| known.state.is_written_like(&state));
         let written_at = same.map_or(number, |known| known.written_at);
-        let after = Arc::new(Object { name: name.clone(), number, written_at, state });
+        let after = Arc::new(FeedObject { name: name.clone(), number, written_at, state });
         self.objects.insert(name, Arc::clone(&after));
-        self.note(number, position, before, Some(after));
+        self.record(number, position, before, Some(after));
     }
 
     /// Sets the computed status of an object, if the object exists.
-    pub(crate) fn set_status(&mut self, numbers: &Numbers, position: u64, name: Name, status: Arc<str>) {
+    pub(crate) fn set_status(
+        &mut self,
+        numbers: &ChangeCounter,
+        position: u64,
+        name: FeedKey,
+        status: Arc<str>,
+    ) {
         let known = self.objects.get(&name).filter(|known| known.state.status.as_ref() != Some(&status));
         if let Some(known) = known {
-            let state = State { status: Some(status), ..known.state.clone() };
+            let state = FeedObjectState { status: Some(status), ..known.state.clone() };
             self.set(numbers, position, name, Some(state));
         }
     }
 
-    fn note(&mut self, number: u64, position: u64, before: Option<Arc<Object>>, after: Option<Arc<Object>>) {
-        let change = Change { number, position: position.max(self.began_at), before, after };
+    fn record(
+        &mut self,
+        number: u64,
+        position: u64,
+        before: Option<Arc<FeedObject>>,
+        after: Option<Arc<FeedObject>>,
+    ) {
+        let change = ObjectChange { number, position: position.max(self.began_at), before, after };
         self.earlier_bytes += change.earlier_bytes();
         self.last = number;
-        self.kept.push_back(change);
-        while self.kept.len() > CHANGES_MAX || self.earlier_bytes > EARLIER_BYTES_MAX {
-            let Some(oldest) = self.kept.pop_front() else { return };
+        self.retained.push_back(change);
+        while self.retained.len() > CHANGES_MAX || self.earlier_bytes > EARLIER_BYTES_MAX {
+            let Some(oldest) = self.retained.pop_front() else { return };
             self.earlier_bytes -= oldest.earlier_bytes();
             self.dropped_to = oldest.number;
         }
@@ -158,28 +176,28 @@ impl Changes {
     }
 
     /// Returns the current state of one object.
-    pub fn object(&self, name: &Name) -> Option<&Arc<Object>> {
+    pub fn object(&self, name: &FeedKey) -> Option<&Arc<FeedObject>> {
         self.objects.get(name)
     }
 
     /// Returns the objects that sort after `after`, ordered by namespace and name.
-    pub fn objects(&self, after: Option<&Name>) -> impl Iterator<Item = &Arc<Object>> {
+    pub fn objects(&self, after: Option<&FeedKey>) -> impl Iterator<Item = &Arc<FeedObject>> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.objects.range((start, Bound::Unbounded)).map(|(_, object)| object)
     }
 
     /// Returns the changes after a number, oldest first.
-    pub fn after(&self, number: u64) -> Result<impl Iterator<Item = &Change>, Expired> {
+    pub fn after(&self, number: u64) -> Result<impl Iterator<Item = &ObjectChange>, VersionExpired> {
         if number < self.dropped_to {
-            return Err(Expired);
+            return Err(VersionExpired);
         }
-        let start = self.kept.partition_point(|change| change.number <= number);
-        Ok(self.kept.range(start..))
+        let start = self.retained.partition_point(|change| change.number <= number);
+        Ok(self.retained.range(start..))
     }
 
     /// Returns the log position of the document state that a client read at version `number`; `None` if the document
     /// has since changed or been deleted.
-    pub(crate) fn read_at(&self, name: &Name, number: u64) -> Option<u64> {
+    pub(crate) fn read_at(&self, name: &FeedKey, number: u64) -> Option<u64> {
         let object = self.objects.get(name).filter(|object| object.written_at <= number)?;
         Some(object.state.position)
     }
@@ -187,20 +205,20 @@ impl Changes {
     /// Returns the log position that the feed reflected at change `number`; `None` if this feed did not assign that
     /// number or no longer retains it.
     pub fn position_of(&self, number: u64) -> Option<u64> {
-        if let Ok(at) = self.kept.binary_search_by_key(&number, |change| change.number) {
-            return Some(self.kept[at].position);
+        if let Ok(at) = self.retained.binary_search_by_key(&number, |change| change.number) {
+            return Some(self.retained[at].position);
         }
-        (self.kept.is_empty() && number == self.last).then_some(self.began_at)
+        (self.retained.is_empty() && number == self.last).then_some(self.began_at)
     }
 }
 
-impl Change {
+impl ObjectChange {
     /// Returns the watch event for a client with the selector `selects`, and the object state to send.
     ///
     /// An object that enters the selection is added, and one that leaves it is deleted. A deleted object is shown in
     /// its last selected state.
-    pub fn event(&self, selects: impl Fn(&Object) -> bool) -> Option<(EventType, &Arc<Object>)> {
-        let selected = |object: &'_ &Arc<Object>| selects(object);
+    pub fn event(&self, selects: impl Fn(&FeedObject) -> bool) -> Option<(EventType, &Arc<FeedObject>)> {
+        let selected = |object: &'_ &Arc<FeedObject>| selects(object);
         let before = self.before.as_ref().filter(selected);
         let after = self.after.as_ref().filter(selected);
         match (before, after) {

@@ -10,7 +10,7 @@ use driftless_core::replica::View;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::kinds::Served;
+use crate::kinds::ServedKind;
 use crate::metadata;
 use crate::ownership::Ownership;
 use crate::{Control, GROUP_VERSION, resource_version};
@@ -20,14 +20,14 @@ const TEXT_BYTES: usize = 4 << 10;
 
 /// Namespace and name, which are unique among the objects of a feed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Name {
+pub struct FeedKey {
     /// The namespace; empty for fleet-wide kinds.
     pub namespace: String,
     /// The name within the namespace.
     pub name: String,
 }
 
-impl Name {
+impl FeedKey {
     /// Creates the key of an object.
     pub fn new(namespace: &str, name: &str) -> Self {
         Self { namespace: namespace.to_owned(), name: name.to_owned() }
@@ -41,18 +41,18 @@ impl Name {
 
 /// State of an object in a feed: its stored content, and the status that this node computed.
 #[derive(Debug, Clone)]
-pub struct State {
+pub struct FeedObjectState {
     /// Log position of the last event of the document.
     pub position: u64,
     /// The stored part of the resource, encoded once.
-    pub written: Arc<Written>,
+    pub written: Arc<EncodedResource>,
     /// Computed status as JSON; `None` for kinds without one.
     pub status: Option<Arc<str>>,
 }
 
 /// Serialised part of a resource that comes from its stored document.
 #[derive(Debug)]
-pub struct Written {
+pub struct EncodedResource {
     /// The resource reduced to the metadata that selectors read.
     pub selectable: Value,
     /// Distinguishes an object from a later one of the same name.
@@ -61,7 +61,7 @@ pub struct Written {
     text: Box<str>,
 }
 
-impl Written {
+impl EncodedResource {
     /// Serialises a resource without its version, and without its status if the node computes that.
     pub fn new(resource: &Value, is_status_computed: bool) -> Self {
         Self::with(resource["metadata"].clone(), &Ownership::default(), resource, is_status_computed)
@@ -69,7 +69,7 @@ impl Written {
 
     /// Encodes a document as clients see it.
     pub fn of(view: &View, is_status_computed: bool) -> Self {
-        let (mut metadata, owners) = metadata::shown_alone(&view.resource);
+        let (mut metadata, owners) = metadata::served_metadata(&view.resource);
         metadata["selfLink"] = self_link(view).into();
         Self::with(metadata, &owners, &view.resource, is_status_computed)
     }
@@ -111,9 +111,9 @@ impl Written {
     }
 }
 
-impl State {
+impl FeedObjectState {
     /// Returns whether the two states are indistinguishable to clients.
-    pub(super) fn looks_like(&self, other: &Self) -> bool {
+    pub(super) fn is_visibly_equal(&self, other: &Self) -> bool {
         self.is_written_like(other) && self.status == other.status
     }
 
@@ -154,8 +154,8 @@ pub fn opening(api_version: &str, kind: &str) -> String {
 }
 
 /// Renders a current or past resource as stored, without a computed status.
-pub fn as_it_was(control: &Control, view: &View) -> Value {
-    let mut resource = metadata::shown(&view.resource);
+pub fn render_stored(control: &Control, view: &View) -> Value {
+    let mut resource = metadata::to_served(&view.resource);
     resource["metadata"]["resourceVersion"] = json!(control.versions().format(view.version));
     resource["metadata"]["selfLink"] = json!(self_link(view));
     resource
@@ -164,7 +164,7 @@ pub fn as_it_was(control: &Control, view: &View) -> Value {
 /// Returns a resource's `selfLink`: its path, with a hash of its content as the fragment.
 pub(super) fn self_link(view: &View) -> String {
     let document = &view.document;
-    let plural = Served::by_kind(view.document.kind()).plural;
+    let plural = ServedKind::by_kind(view.document.kind()).plural;
     let namespace = match document.namespace() {
         "" => String::new(),
         namespace => format!("namespaces/{namespace}/"),
@@ -172,7 +172,7 @@ pub(super) fn self_link(view: &View) -> String {
     format!(
         "/apis/{GROUP_VERSION}/{namespace}{plural}/{}#{}",
         document.name(),
-        resource_version::content(&view.resource)
+        resource_version::content_hash(&view.resource)
     )
 }
 
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_resource_comes_back_with_another_version_and_the_computed_status() {
+    fn encoded_resource_round_trips_with_new_version_and_status() {
         let resource = |version: &str, status: Value| {
             json!({
                 "apiVersion": "driftless.dev/v1",
@@ -193,9 +193,9 @@ mod tests {
             })
         };
         for (is_computed, shown) in [(true, json!({"phase": "Fresh"})), (false, json!({"old": true}))] {
-            let state = State {
+            let state = FeedObjectState {
                 position: 1,
-                written: Arc::new(Written::new(&resource("7", json!({"old": true})), is_computed)),
+                written: Arc::new(EncodedResource::new(&resource("7", json!({"old": true})), is_computed)),
                 status: is_computed.then(|| shown.to_string().into()),
             };
             let mut text = String::new();

@@ -5,20 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{Change, View};
+use driftless_core::replica::{DocumentChange, View};
 use driftless_core::store::StoreError;
-use driftless_fleet::follower::Follower;
-use driftless_fleet::held::Held;
+use driftless_fleet::follower::ChangeCursor;
+use driftless_fleet::node_replica::NodeReplica;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::object::{Name, State, Written, text_of};
-use super::{Feed, Need, Reached};
+use super::object::{EncodedResource, FeedKey, FeedObjectState, text_of};
+use super::{Feed, FeedProgress, ReadConsistency};
 use crate::Control;
 use crate::documents::DOCUMENTS_PER_READ;
 use crate::error::StatusError;
-use crate::feed::Subject;
-use crate::read_model::statuses::{Found, Statuses, can_move, is_computed};
+use crate::feed::ResourceType;
+use crate::read_model::statuses::{ComputedStatuses, StatusTracker, affects_status, is_computed};
 
 /// Minimum interval between refreshes of computed statuses that are triggered only by watches.
 const STATUSES_EVERY: Duration = Duration::from_secs(1);
@@ -27,20 +27,20 @@ const NAMESPACED: [Kind; 4] = [Kind::Profile, Kind::Override, Kind::Site, Kind::
 
 /// A feed's position in the log and the inputs of its statuses. The default has read nothing yet.
 #[derive(Default)]
-pub(super) struct Source {
-    follower: Follower,
-    statuses: Statuses,
+pub(super) struct FeedSource {
+    follower: ChangeCursor,
+    statuses: StatusTracker,
     has_begun: bool,
     /// Namespaces in which a status input has changed since statuses were last computed.
-    moved: BTreeSet<String>,
+    dirty_namespaces: BTreeSet<String>,
     /// Log position up to which statuses were last computed.
     statuses_to: Option<u64>,
     /// Time at which statuses are next due for a refresh.
-    next_look: Option<Instant>,
+    next_poll: Option<Instant>,
 }
 
 /// Changes for a feed, from one read of the replica.
-enum News {
+enum FeedDelta {
     /// Changed documents with their current state (`None` if deleted).
     Changed(Vec<(Document, Option<View>)>),
     /// Names of all documents, which must be compared in full because the replica no longer retains the changes.
@@ -49,41 +49,46 @@ enum News {
     Namespaces(BTreeSet<String>),
 }
 
-impl Source {
+impl FeedSource {
     /// Applies durable document changes to the feed, and recomputes statuses if the reader needs them or a second has
     /// passed.
     pub(super) async fn catch_up(
         &mut self,
         control: &Control,
         feed: &Arc<Feed>,
-        need: Need,
+        need: ReadConsistency,
         durable: u64,
-    ) -> Result<Reached, StatusError> {
+    ) -> Result<FeedProgress, StatusError> {
         if !self.has_begun || self.follower.position() < durable {
-            self.take_documents(control, feed, durable).await?;
+            self.apply_changes(control, feed, durable).await?;
             self.has_begun = true;
         }
         let documents = Some(self.follower.position());
         if !feed.has_statuses() {
-            return Ok(Reached { documents, statuses: documents, next_look: None });
+            return Ok(FeedProgress { documents, statuses: documents, next_poll: None });
         }
-        let is_answered = need == Need::Written;
+        let is_write_response = need == ReadConsistency::Written;
         let now = Instant::now();
-        let looks = now >= *self.next_look.get_or_insert(now) && !is_answered;
-        if looks || (need != Need::Documents && !is_answered && !self.moved.is_empty()) {
-            let found = self.statuses.news(control, &std::mem::take(&mut self.moved), looks).await?;
-            self.show_statuses(control, feed, found);
+        let is_poll_due = now >= *self.next_poll.get_or_insert(now) && !is_write_response;
+        if is_poll_due
+            || (need != ReadConsistency::Documents && !is_write_response && !self.dirty_namespaces.is_empty())
+        {
+            let found = self
+                .statuses
+                .changed_statuses(control, &std::mem::take(&mut self.dirty_namespaces), is_poll_due)
+                .await?;
+            self.publish_statuses(control, feed, found);
             self.statuses_to = documents;
         }
-        if looks {
-            self.next_look = Some(Instant::now() + STATUSES_EVERY);
+        if is_poll_due {
+            self.next_poll = Some(Instant::now() + STATUSES_EVERY);
         }
-        if let Need::Site(site) = need {
-            let found = self.statuses.look_at(control, &site).map(|status| (site, status));
-            self.show_statuses(control, feed, found.into_iter().collect());
+        if let ReadConsistency::Site(site) = need {
+            let found = self.statuses.refresh_presence(control, &site).map(|status| (site, status));
+            self.publish_statuses(control, feed, found.into_iter().collect());
         }
-        let statuses = if self.moved.is_empty() { documents } else { self.statuses_to };
-        Ok(Reached { documents, statuses, next_look: self.next_look })
+        let statuses = if self.dirty_namespaces.is_empty() { documents } else { self.statuses_to };
+        Ok(FeedProgress { documents, statuses, next_poll: self.next_poll })
     }
 
     /// Updates one object to the position `durable`, ahead of other pending changes. Returns false if its status
@@ -99,22 +104,22 @@ impl Source {
         durable: u64,
     ) -> Result<bool, StatusError> {
         // Another reader may have advanced the feed in the meantime.
-        let is_news = |(view, read_at): &(View, u64)| {
-            self.follower.position() < *read_at && !shows(feed, document, view.version)
+        let is_new = |(view, read_at): &(View, u64)| {
+            self.follower.position() < *read_at && !is_reflected(feed, document, view.version)
         };
-        if let Some((view, _)) = newer.filter(is_news) {
-            self.show(control, feed, vec![(document.clone(), Some(view))], durable).await?;
+        if let Some((view, _)) = newer.filter(is_new) {
+            self.publish(control, feed, vec![(document.clone(), Some(view))], durable).await?;
         } else if feed.has_statuses() {
             let Some(found) = self.statuses.of_small(control, document, durable).await? else {
                 return Ok(false);
             };
-            self.show_statuses(control, feed, found);
+            self.publish_statuses(control, feed, found);
         }
         Ok(true)
     }
 
     /// Applies document changes up to the position `durable`, reading them in batches of a few hundred.
-    async fn take_documents(
+    async fn apply_changes(
         &mut self,
         control: &Control,
         feed: &Arc<Feed>,
@@ -127,24 +132,32 @@ impl Source {
             let read = control.read_briefly(move |held| {
                 let changes = follower.changes(held, DOCUMENTS_PER_READ).ok();
                 let is_last = changes.as_ref().is_none_or(|changes| changes.len() < DOCUMENTS_PER_READ);
-                let moved = moved(shown.subject, changes.as_deref().unwrap_or_default());
-                Ok::<_, StoreError>((news(&own, held, &shown, changes)?, moved, follower, is_last))
+                let dirty_namespaces =
+                    affected_namespaces(shown.subject, changes.as_deref().unwrap_or_default());
+                Ok::<_, StoreError>((
+                    read_delta(&own, held, &shown, changes)?,
+                    dirty_namespaces,
+                    follower,
+                    is_last,
+                ))
             });
-            let (news, moved, follower, is_last) = read.await?.map_err(StatusError::internal)?;
+            let (news, dirty_namespaces, follower, is_last) = read.await?.map_err(StatusError::internal)?;
             self.follower = follower;
-            self.moved.extend(moved);
+            self.dirty_namespaces.extend(dirty_namespaces);
             match news {
-                News::Namespaces(names) => self.show_namespaces(control, feed, names),
-                News::Changed(documents) => self.show(control, feed, documents, follower.position()).await?,
-                News::Every(names) => {
-                    let mut documents: BTreeMap<Document, Option<View>> = known(feed);
+                FeedDelta::Namespaces(names) => self.publish_namespaces(control, feed, names),
+                FeedDelta::Changed(documents) => {
+                    self.publish(control, feed, documents, follower.position()).await?
+                }
+                FeedDelta::Every(names) => {
+                    let mut documents: BTreeMap<Document, Option<View>> = all_as_deleted(feed);
                     for names in names.chunks(DOCUMENTS_PER_READ).map(<[Document]>::to_vec) {
                         names.iter().for_each(|name| drop(documents.remove(name)));
                         let own = control.clone();
                         let found = control.read(move |held| own.damaged().read(held, names)).await?;
                         documents.extend(found.map_err(StatusError::internal)?);
                     }
-                    self.show(control, feed, documents.into_iter().collect(), follower.position()).await?;
+                    self.publish(control, feed, documents.into_iter().collect(), follower.position()).await?;
                 }
             }
             if is_last || follower.position() >= durable {
@@ -154,7 +167,7 @@ impl Source {
     }
 
     /// Writes the current state of documents to the feed, with their statuses computed as of log position `position`.
-    async fn show(
+    async fn publish(
         &mut self,
         control: &Control,
         feed: &Feed,
@@ -171,44 +184,49 @@ impl Source {
             if view.is_none() {
                 self.statuses.forget(&document);
             }
-            let state = view.map(|view| State {
+            let state = view.map(|view| FeedObjectState {
                 position: view.version,
-                written: Arc::new(Written::of(&view, is_computed(document.kind()))),
+                written: Arc::new(EncodedResource::of(&view, is_computed(document.kind()))),
                 status: statuses.remove(&document).map(|status| text_of(&status).into()),
             });
-            states.push((Name::of(&document), state));
+            states.push((FeedKey::of(&document), state));
         }
         self.set(control, feed, states);
         Ok(())
     }
 
-    fn show_namespaces(&self, control: &Control, feed: &Feed, names: BTreeSet<String>) {
-        let mut states: BTreeMap<Name, Option<State>> =
+    fn publish_namespaces(&self, control: &Control, feed: &Feed, names: BTreeSet<String>) {
+        let mut states: BTreeMap<FeedKey, Option<FeedObjectState>> =
             feed.changes().objects(None).map(|object| (object.name.clone(), None)).collect();
         for name in names {
-            let state = State {
+            let state = FeedObjectState {
                 position: self.follower.position(),
-                written: Arc::new(Written::new(&namespace(&name), false)),
+                written: Arc::new(EncodedResource::new(&namespace(&name), false)),
                 status: None,
             };
-            states.insert(Name::new("", &name), Some(state));
+            states.insert(FeedKey::new("", &name), Some(state));
         }
         self.set(control, feed, states);
     }
 
-    fn set(&self, control: &Control, feed: &Feed, states: impl IntoIterator<Item = (Name, Option<State>)>) {
+    fn set(
+        &self,
+        control: &Control,
+        feed: &Feed,
+        states: impl IntoIterator<Item = (FeedKey, Option<FeedObjectState>)>,
+    ) {
         let mut changes = feed.changes_mut();
         for (name, state) in states {
             changes.set(&control.feeds().numbers, self.follower.position(), name, state);
         }
     }
 
-    fn show_statuses(&self, control: &Control, feed: &Feed, found: Found) {
+    fn publish_statuses(&self, control: &Control, feed: &Feed, found: ComputedStatuses) {
         if found.is_empty() {
             return;
         }
-        let found: Vec<(Name, Arc<str>)> =
-            found.iter().map(|(document, status)| (Name::of(document), text_of(status).into())).collect();
+        let found: Vec<(FeedKey, Arc<str>)> =
+            found.iter().map(|(document, status)| (FeedKey::of(document), text_of(status).into())).collect();
         let mut changes = feed.changes_mut();
         for (name, status) in found {
             changes.set_status(&control.feeds().numbers, self.follower.position(), name, status);
@@ -228,51 +246,52 @@ pub fn namespace(name: &str) -> Value {
 }
 
 /// Returns the namespaces in which `changes` can affect a computed status of this feed.
-fn moved(subject: Subject, changes: &[Change]) -> BTreeSet<String> {
-    let Subject::Documents(kind) = subject else { return BTreeSet::new() };
+fn affected_namespaces(subject: ResourceType, changes: &[DocumentChange]) -> BTreeSet<String> {
+    let ResourceType::Documents(kind) = subject else { return BTreeSet::new() };
     let documents = changes.iter().map(|change| &change.document);
-    let moving = documents.filter(|document| can_move(document.kind(), kind));
+    let moving = documents.filter(|document| affects_status(document.kind(), kind));
     moving.map(|document| document.namespace().to_owned()).collect()
 }
 
 /// Reads the changed documents, or all names if the replica no longer retains the changes. A damaged document keeps its
 /// last state.
-fn news(
+fn read_delta(
     control: &Control,
-    held: &Held,
+    held: &NodeReplica,
     feed: &Feed,
-    changes: Option<Vec<Change>>,
-) -> Result<News, StoreError> {
+    changes: Option<Vec<DocumentChange>>,
+) -> Result<FeedDelta, StoreError> {
     let names = |kind| held.names(kind, None, &BTreeMap::new());
     let kind = match feed.subject {
-        Subject::Documents(kind) => kind,
-        Subject::Namespaces => {
-            let matters = |change: &Change| change.created || change.deleted;
+        ResourceType::Documents(kind) => kind,
+        ResourceType::Namespaces => {
+            let matters = |change: &DocumentChange| change.created || change.deleted;
             if changes.is_some_and(|changes| !changes.iter().any(matters)) {
-                return Ok(News::Changed(Vec::new()));
+                return Ok(FeedDelta::Changed(Vec::new()));
             }
             let found = NAMESPACED.into_iter().flat_map(names);
             let found = found.map(|document| document.namespace().to_owned());
-            return Ok(News::Namespaces(found.chain([control.local().namespace.clone()]).collect()));
+            return Ok(FeedDelta::Namespaces(found.chain([control.local().namespace.clone()]).collect()));
         }
     };
-    let Some(changes) = changes else { return Ok(News::Every(names(kind))) };
-    let is_news =
-        |change: &Change| change.document.kind() == kind && !shows(feed, &change.document, change.position);
+    let Some(changes) = changes else { return Ok(FeedDelta::Every(names(kind))) };
+    let is_new = |change: &DocumentChange| {
+        change.document.kind() == kind && !is_reflected(feed, &change.document, change.position)
+    };
     let changed: BTreeSet<Document> =
-        changes.into_iter().filter(is_news).map(|change| change.document).collect();
-    control.damaged().read(held, changed).map(News::Changed)
+        changes.into_iter().filter(is_new).map(|change| change.document).collect();
+    control.damaged().read(held, changed).map(FeedDelta::Changed)
 }
 
 /// Returns whether the feed already reflects a document's change at `position`. The feed reads current states, so it is
 /// often ahead of its follower.
-fn shows(feed: &Feed, document: &Document, position: u64) -> bool {
-    feed.changes().object(&Name::of(document)).is_some_and(|object| object.state.position >= position)
+fn is_reflected(feed: &Feed, document: &Document, position: u64) -> bool {
+    feed.changes().object(&FeedKey::of(document)).is_some_and(|object| object.state.position >= position)
 }
 
 /// Returns every document in the feed mapped to `None` (deleted), as the starting point of a full comparison.
-fn known(feed: &Feed) -> BTreeMap<Document, Option<View>> {
-    let Subject::Documents(kind) = feed.subject else { return BTreeMap::new() };
+fn all_as_deleted(feed: &Feed) -> BTreeMap<Document, Option<View>> {
+    let ResourceType::Documents(kind) = feed.subject else { return BTreeMap::new() };
     let changes = feed.changes();
     let names = changes.objects(None).map(|object| &object.name);
     names.filter_map(|at| Some((Document::new(kind, &at.namespace, &at.name).ok()?, None))).collect()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::Document;
-use driftless_core::resolve::{Impact, Masked, PathChange, Standing};
+use driftless_core::resolve::{Impact, MaskedPath, PathChange, ResolutionStatus};
 use serde_json::{Value, json};
 
 use crate::write::site_limits::SITES_NAMED_MAX;
@@ -21,7 +21,7 @@ const VALUE_CHARS_MAX: usize = 200;
 
 /// Effect of a change on a site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Effect {
+pub enum SiteEffect {
     /// The site gets another desired configuration.
     Changes,
     /// The site resolves now, and would not.
@@ -41,15 +41,15 @@ pub enum Effect {
 pub struct Tally {
     changed: usize,
     offline: usize,
-    effects: BTreeMap<Effect, usize>,
+    effects: BTreeMap<SiteEffect, usize>,
     listed: Vec<Value>,
-    paths: BTreeMap<(String, &'static str), Group>,
-    masking: BTreeMap<String, Mask>,
+    paths: BTreeMap<(String, &'static str), PathChangeGroup>,
+    masking: BTreeMap<String, OverrideMasking>,
 }
 
 /// Aggregate over the sites at which one path is added, changed or removed.
 #[derive(Debug)]
-struct Group {
+struct PathChangeGroup {
     sites: usize,
     before: Option<Value>,
     after: Option<Value>,
@@ -58,13 +58,13 @@ struct Group {
 
 /// Changed paths that one override masks.
 #[derive(Debug, Default)]
-struct Mask {
+struct OverrideMasking {
     sites: usize,
     paths: BTreeSet<String>,
     left_out: bool,
 }
 
-impl Effect {
+impl SiteEffect {
     const ALL: [Self; 6] =
         [Self::Changes, Self::Fails, Self::Recovers, Self::LosesProfiles, Self::Created, Self::Deleted];
 
@@ -83,13 +83,13 @@ impl Effect {
     /// fails for a different reason keeps its active configuration, so that is no effect.
     pub(super) fn of(impact: &Impact) -> Option<Self> {
         match (&impact.before, &impact.after) {
-            (Standing::Failed(_), Standing::Failed(_)) => None,
-            (_, Standing::Failed(_)) => Some(Self::Fails),
-            (Standing::Failed(_), _) => Some(Self::Recovers),
-            (Standing::NoProfile, Standing::NoProfile) => None,
-            (Standing::Resolved, Standing::Resolved) if impact.paths.is_empty() => None,
-            (_, Standing::NoProfile) => Some(Self::LosesProfiles),
-            (_, Standing::Resolved) => Some(Self::Changes),
+            (ResolutionStatus::Failed(_), ResolutionStatus::Failed(_)) => None,
+            (_, ResolutionStatus::Failed(_)) => Some(Self::Fails),
+            (ResolutionStatus::Failed(_), _) => Some(Self::Recovers),
+            (ResolutionStatus::NoProfile, ResolutionStatus::NoProfile) => None,
+            (ResolutionStatus::Resolved, ResolutionStatus::Resolved) if impact.paths.is_empty() => None,
+            (_, ResolutionStatus::NoProfile) => Some(Self::LosesProfiles),
+            (_, ResolutionStatus::Resolved) => Some(Self::Changes),
         }
     }
 }
@@ -97,16 +97,16 @@ impl Effect {
 impl Tally {
     /// Adds a site that exists before and after.
     pub(super) fn add(&mut self, site: &Document, is_offline: bool, impact: Impact) {
-        let effect = Effect::of(&impact);
-        for Masked { path, overrides } in impact.masked {
+        let effect = SiteEffect::of(&impact);
+        for MaskedPath { path, overrides } in impact.masked {
             for name in overrides {
                 self.masking.entry(name).or_default().add(&path);
             }
         }
         let Some(effect) = effect else { return };
         let why = match &impact.after {
-            Standing::Failed(failure) => Some(failure.to_string()),
-            Standing::Resolved | Standing::NoProfile => None,
+            ResolutionStatus::Failed(failure) => Some(failure.to_string()),
+            ResolutionStatus::Resolved | ResolutionStatus::NoProfile => None,
         };
         self.note(site, is_offline, effect, impact.paths.len(), why);
         impact.paths.into_iter().for_each(|change| self.add_path(change));
@@ -117,13 +117,13 @@ impl Tally {
         &mut self,
         site: &Document,
         is_offline: bool,
-        effect: Effect,
+        effect: SiteEffect,
         paths: usize,
         why: Option<String>,
     ) {
         *self.effects.entry(effect).or_default() += 1;
         // A new site has no active configuration that could change.
-        if effect != Effect::Created {
+        if effect != SiteEffect::Created {
             self.changed += 1;
             self.offline += usize::from(is_offline);
         }
@@ -146,8 +146,8 @@ impl Tally {
         for (effect, sites) in later.effects {
             *self.effects.entry(effect).or_default() += sites;
         }
-        let room = SITES_LISTED_MAX.saturating_sub(self.listed.len());
-        self.listed.extend(later.listed.into_iter().take(room));
+        let capacity = SITES_LISTED_MAX.saturating_sub(self.listed.len());
+        self.listed.extend(later.listed.into_iter().take(capacity));
         for (key, group) in later.paths {
             match self.paths.get_mut(&key) {
                 Some(known) => known.append(&group),
@@ -166,7 +166,7 @@ impl Tally {
 
     /// Returns the names of the first few changed sites.
     pub fn first(&self) -> Vec<String> {
-        let changing = self.listed.iter().filter(|site| site["effect"] != Effect::Created.name());
+        let changing = self.listed.iter().filter(|site| site["effect"] != SiteEffect::Created.name());
         let names = changing.filter_map(|site| site["name"].as_str().map(str::to_owned));
         names.take(SITES_NAMED_MAX).collect()
     }
@@ -178,7 +178,7 @@ impl Tally {
             (_, None) => "Removed",
             (Some(_), Some(_)) => "Changed",
         };
-        let group = Group { sites: 1, before, after, varies: false };
+        let group = PathChangeGroup { sites: 1, before, after, varies: false };
         match self.paths.get_mut(&(path.clone(), kind)) {
             Some(known) => known.append(&group),
             None => drop(self.paths.insert((path, kind), group)),
@@ -187,7 +187,7 @@ impl Tally {
 
     /// Renders the impact response. `sites` is the total number of sites.
     pub fn to_json(&self, sites: usize) -> Value {
-        let effects: BTreeMap<&str, usize> = Effect::ALL
+        let effects: BTreeMap<&str, usize> = SiteEffect::ALL
             .into_iter()
             .map(|effect| (effect.name(), self.effects.get(&effect).copied().unwrap_or_default()))
             .collect();
@@ -224,7 +224,7 @@ fn most<K: Ord, V>(all: &BTreeMap<K, V>, limit: usize, sites: fn(&V) -> usize) -
     sorted
 }
 
-impl Group {
+impl PathChangeGroup {
     fn append(&mut self, later: &Self) {
         self.sites += later.sites;
         self.varies |= later.varies || self.before != later.before || self.after != later.after;
@@ -244,7 +244,7 @@ impl Group {
     }
 }
 
-impl Mask {
+impl OverrideMasking {
     fn add(&mut self, path: &str) {
         self.sites += 1;
         if !self.paths.contains(path) {
@@ -294,11 +294,16 @@ mod tests {
 
     fn changes(path: &str, before: Value, after: Value) -> Impact {
         let paths = vec![PathChange { path: path.into(), before: Some(before), after: Some(after) }];
-        Impact { before: Standing::Resolved, after: Standing::Resolved, paths, masked: vec![] }
+        Impact {
+            before: ResolutionStatus::Resolved,
+            after: ResolutionStatus::Resolved,
+            paths,
+            masked: vec![],
+        }
     }
 
     #[test]
-    fn counts_are_exact_where_lists_end() {
+    fn counts_stay_exact_when_lists_are_truncated() {
         let mut tally = Tally::default();
         for number in 0..SITES_LISTED_MAX + 5 {
             let path = format!("p{}", number % (PATHS_LISTED_MAX + 1));
@@ -317,11 +322,11 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_were_counted_apart_come_to_what_all_together_come_to() {
+    fn merged_partial_tallies_equal_single_tally() {
         let impact = |number: usize| {
             let mut impact = changes(&format!("p{}", number % 700), json!(1), json!(number % 3));
             let overrides = vec![format!("exception-{}", number % 50)];
-            impact.masked.push(Masked { path: format!("m{}", number % 97), overrides });
+            impact.masked.push(MaskedPath { path: format!("m{}", number % 97), overrides });
             impact
         };
         let count = |numbers: std::ops::Range<usize>| {
@@ -336,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_differ_between_sites_are_not_shown_as_one() {
+    fn values_that_vary_between_sites_are_omitted() {
         let mut tally = Tally::default();
         tally.add(&site(1), false, changes("a", json!(1), json!(2)));
         assert_eq!(tally.to_json(2)["paths"]["listed"][0]["after"], 2);
@@ -348,20 +353,24 @@ mod tests {
     }
 
     #[test]
-    fn a_site_that_failed_and_fails_is_as_it_was() {
+    fn site_failing_before_and_after_is_unchanged() {
         let mut tally = Tally::default();
         let failed = |reason| {
-            let failure =
-                driftless_core::resolve::Failure { reason, message: "x".into(), path: None, object: None };
-            Standing::Failed(failure)
+            let failure = driftless_core::resolve::ResolutionFailure {
+                reason,
+                message: "x".into(),
+                path: None,
+                object: None,
+            };
+            ResolutionStatus::Failed(failure)
         };
         let standing = |before, after| Impact { before, after, paths: vec![], masked: vec![] };
         tally.add(&site(1), false, standing(failed("A"), failed("B")));
         assert_eq!(tally.changed(), 0);
-        tally.add(&site(2), false, standing(Standing::Resolved, failed("B")));
-        tally.add(&site(3), false, standing(failed("A"), Standing::Resolved));
-        tally.add(&site(4), false, standing(Standing::Resolved, Standing::NoProfile));
-        tally.note(&site(5), false, Effect::Created, 0, None);
+        tally.add(&site(2), false, standing(ResolutionStatus::Resolved, failed("B")));
+        tally.add(&site(3), false, standing(failed("A"), ResolutionStatus::Resolved));
+        tally.add(&site(4), false, standing(ResolutionStatus::Resolved, ResolutionStatus::NoProfile));
+        tally.note(&site(5), false, SiteEffect::Created, 0, None);
         let sum = tally.to_json(4);
         assert_eq!(
             sum["effects"],

@@ -14,7 +14,7 @@ fn annotations(stored: &Value) -> &Map<String, Value> {
 }
 
 #[test]
-fn metadata_of_controllers_comes_back_from_annotations() {
+fn controller_metadata_round_trips_through_annotations() {
     let whole = resource(json!({
         "name": "a",
         "annotations": {"note": "n"},
@@ -37,29 +37,29 @@ fn metadata_of_controllers_comes_back_from_annotations() {
     fields.sort_unstable();
     assert_eq!(fields, ["annotations", "name"], "older nodes keep these fields");
     assert!(annotations(&stored).values().all(Value::is_string));
-    assert_eq!(shown(&stored), whole);
+    assert_eq!(to_served(&stored), whole);
 }
 
 #[test]
-fn a_finalizer_that_goes_changes_no_other_annotation() {
+fn removing_finalizer_changes_no_other_annotation() {
     let of = |finalizers: Value| resource(json!({"finalizers": finalizers}));
     let before = stored(of(json!(["a", "b", "c"])), None);
     let after = stored(of(json!(["b", "c", "d"])), Some(&before));
     let kept = annotations(&after).iter().filter(|(key, text)| annotations(&before).get(*key) == Some(text));
     assert_eq!(kept.count(), 2);
-    assert_eq!(shown(&after)["metadata"]["finalizers"], json!(["b", "c", "d"]));
+    assert_eq!(to_served(&after)["metadata"]["finalizers"], json!(["b", "c", "d"]));
     let turned = stored(of(json!(["c", "b"])), Some(&before));
-    assert_eq!(shown(&turned)["metadata"]["finalizers"], json!(["c", "b"]));
+    assert_eq!(to_served(&turned)["metadata"]["finalizers"], json!(["c", "b"]));
 }
 
 #[test]
-fn two_hubs_add_finalizers_and_both_stay() {
+fn concurrently_added_finalizers_both_survive() {
     let before = stored(resource(json!({"finalizers": ["a"]})), None);
     let here = stored(resource(json!({"finalizers": ["a", "b"]})), Some(&before));
     let there = stored(resource(json!({"finalizers": ["a", "c"]})), Some(&before));
     let mut merged = here.clone();
     merged["metadata"]["annotations"].as_object_mut().unwrap().extend(annotations(&there).clone());
-    let finalizers = shown(&merged)["metadata"]["finalizers"].clone();
+    let finalizers = to_served(&merged)["metadata"]["finalizers"].clone();
     assert_eq!(finalizers.as_array().unwrap().len(), 3, "{finalizers}");
 }
 
@@ -71,16 +71,16 @@ fn long_annotations_are_stored_in_parts() {
     let stored = stored(whole.clone(), None);
     assert!(annotations(&stored).len() > 2);
     assert!(annotations(&stored).values().all(|text| text.to_string().len() <= VALUE_BYTES_MAX));
-    assert_eq!(shown(&stored), whole);
+    assert_eq!(to_served(&stored), whole);
     // While a chunk is missing, the whole annotation is hidden.
     let mut partial = stored.clone();
     let part = annotations(&stored).keys().find(|key| is_reserved(key)).unwrap();
     partial["metadata"]["annotations"].as_object_mut().unwrap().remove(part);
-    assert_eq!(shown(&partial)["metadata"]["annotations"], json!({"short": "x"}));
+    assert_eq!(to_served(&partial)["metadata"]["annotations"], json!({"short": "x"}));
 }
 
 /// Converts a resource to its stored form, with the ownership in its `managedFields`.
 fn stored(resource: Value, before: Option<&Value>) -> Value {
     let owners = Ownership::from_json(&resource["metadata"]["managedFields"]).unwrap_or_default();
-    super::stored(resource, &owners, before)
+    to_stored(resource, &owners, before)
 }

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_come_back_as_they_were() {
+    fn field_set_round_trips_through_fields_v1() {
         let fields = json!({
             "f:metadata": {"f:finalizers": {".": {}, "v:\"a.com/b\"": {}}, "f:ownerReferences": {"k:{\"uid\":\"7\"}": {}}},
             "f:spec": {"f:priority": {}, "f:values": {".": {}, "f:pos": {}}},
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_and_the_fields_below_it_are_different_members() {
+    fn field_and_its_children_are_distinct_members() {
         let set = |fields: Value| FieldSet::from_json(&fields).unwrap();
         let both = set(json!({"f:a": {".": {}, "f:b": {}}}));
         let parent = set(json!({"f:a": {}}));

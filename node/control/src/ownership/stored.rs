@@ -8,8 +8,8 @@ use std::cell::OnceCell;
 use serde_json::{Value, json};
 
 use super::field_set::FieldSet;
-use super::structure::{Shape, every_field, field, fields_below};
-use super::{Manager, Operation, Owned, Ownership, unowned};
+use super::structure::{MergeShape, every_field, field, fields_below};
+use super::{FieldManager, ManagerOperation, OwnedFields, Ownership, unowned};
 
 /// Encoding of the set of all fields of the resource.
 const ALL: &str = "all";
@@ -22,8 +22,8 @@ impl Ownership {
         let largest = self.0.iter().max_by_key(|(_, owned)| owned.fields.len());
         let largest = largest.map(|(manager, _)| manager);
         let [applied, updated] = [const { OnceCell::new() }; 2];
-        let text = |(manager, owned): (&Manager, &Owned)| {
-            let all = if manager.operation == Operation::Apply { &applied } else { &updated };
+        let text = |(manager, owned): (&FieldManager, &OwnedFields)| {
+            let all = if manager.operation == ManagerOperation::Apply { &applied } else { &updated };
             let all: &FieldSet =
                 all.get_or_init(|| all_fields(resource, &resource["metadata"], manager.operation));
             let is_rest = || match self.0.len() {
@@ -63,28 +63,28 @@ impl Ownership {
                 }
                 _ => FieldSet::from_json(&fields).unwrap_or_default(),
             };
-            owners.0.insert(manager, Owned { fields, time });
+            owners.0.insert(manager, OwnedFields { fields, time });
         }
         if let Some((manager, time)) = rest {
             let mut fields = all_fields(resource, metadata, manager.operation);
             fields.remove(&owners.fields_of_others(&manager));
-            owners.0.insert(manager, Owned { fields, time });
+            owners.0.insert(manager, OwnedFields { fields, time });
         }
         owners.0.retain(|_, owned| !owned.fields.is_empty());
         owners
     }
 
-    fn fields_of_others(&self, manager: &Manager) -> FieldSet {
+    fn fields_of_others(&self, manager: &FieldManager) -> FieldSet {
         let others = self.0.iter().filter(|(other, _)| *other != manager);
         others.fold(FieldSet::default(), |all, (_, owned)| all.union(&owned.fields))
     }
 }
 
-fn parsed(text: &str) -> Option<(Manager, Option<String>, Value)> {
+fn parsed(text: &str) -> Option<(FieldManager, Option<String>, Value)> {
     let entry: Value = serde_json::from_str(text).ok()?;
-    let name = |place: usize| entry[0][place].as_str();
-    let manager = Manager {
-        operation: Operation::parse(name(0)?)?,
+    let name = |index: usize| entry[0][index].as_str();
+    let manager = FieldManager {
+        operation: ManagerOperation::parse(name(0)?)?,
         name: name(1)?.to_owned(),
         subresource: name(2)?.to_owned(),
     };
@@ -92,7 +92,7 @@ fn parsed(text: &str) -> Option<(Manager, Option<String>, Value)> {
 }
 
 /// Returns the fields that a manager owns if it wrote the whole resource.
-fn all_fields(resource: &Value, metadata: &Value, operation: Operation) -> FieldSet {
+fn all_fields(resource: &Value, metadata: &Value, operation: ManagerOperation) -> FieldSet {
     // Hubs write the status of these kinds for rollouts.
     let is_of_hubs = matches!(resource["kind"].as_str(), Some("Profile" | "App" | "Rollout"));
     let mut fields = FieldSet::default();
@@ -104,8 +104,8 @@ fn all_fields(resource: &Value, metadata: &Value, operation: Operation) -> Field
         };
         let element = field(key);
         let below = match operation {
-            Operation::Apply => fields_below(&element, value, Shape::Resource),
-            Operation::Update => every_field(value, Shape::Resource.below(&element).0),
+            ManagerOperation::Apply => fields_below(&element, value, MergeShape::Resource),
+            ManagerOperation::Update => every_field(value, MergeShape::Resource.below(&element).0),
         };
         fields.put(element, below);
     }

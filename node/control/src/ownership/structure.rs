@@ -12,7 +12,7 @@ use super::field_set::FieldSet;
 
 /// Merge strategy of a value, determined by its position in a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum MergeShape {
     /// The whole resource.
     Resource,
     /// The metadata of the resource.
@@ -31,7 +31,7 @@ pub(super) enum Shape {
     Whole,
 }
 
-impl Shape {
+impl MergeShape {
     /// Returns the merge strategy of a child element, and whether the schema declares that element.
     pub(super) fn below(self, element: &str) -> (Self, bool) {
         match (self, element) {
@@ -49,7 +49,7 @@ impl Shape {
 
 /// Differences between two resources.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Comparison {
+pub(super) struct FieldDiff {
     /// Fields that only the first resource has.
     pub(super) removed: FieldSet,
     /// Fields that only the second resource has, or that have another value there.
@@ -57,16 +57,16 @@ pub(super) struct Comparison {
 }
 
 /// Compares two values that have the merge strategy `shape`. `None` is an absent value.
-pub(super) fn compare(before: Option<&Value>, after: Option<&Value>, shape: Shape) -> Comparison {
+pub(super) fn compare(before: Option<&Value>, after: Option<&Value>, shape: MergeShape) -> FieldDiff {
     let is_changed = match (before, after) {
-        (Some(before), Some(after)) if before == after => return Comparison::default(),
+        (Some(before), Some(after)) if before == after => return FieldDiff::default(),
         (Some(before), Some(after)) => !merges(before, after, shape) && !same_value(before, after),
         (None, Some(_)) => true,
         (_, None) => false,
     };
     let is_removed = before.is_some() && after.is_none();
     let mut found =
-        Comparison { removed: FieldSet::at_root(is_removed), changed: FieldSet::at_root(is_changed) };
+        FieldDiff { removed: FieldSet::at_root(is_removed), changed: FieldSet::at_root(is_changed) };
     if let (Some(Value::Object(before)), Some(Value::Object(after))) =
         (before, after.filter(|after| is_container(after, shape)))
     {
@@ -86,9 +86,9 @@ pub(super) fn compare(before: Option<&Value>, after: Option<&Value>, shape: Shap
     found
 }
 
-impl Comparison {
+impl FieldDiff {
     /// Adds the differences in the child `element` of a value with the merge strategy `shape`.
-    fn take(&mut self, element: String, before: Option<&Value>, after: Option<&Value>, shape: Shape) {
+    fn take(&mut self, element: String, before: Option<&Value>, after: Option<&Value>, shape: MergeShape) {
         let below = compare(before, after, shape.below(&element).0);
         self.removed.put(element.clone(), below.removed);
         self.changed.put(element, below.changed);
@@ -96,7 +96,7 @@ impl Comparison {
 }
 
 /// Returns the fields that a manager owns after creating a value: the value and all its descendants.
-pub(super) fn every_field(value: &Value, shape: Shape) -> FieldSet {
+pub(super) fn every_field(value: &Value, shape: MergeShape) -> FieldSet {
     let branch = |element: String, part| {
         let fields = every_field(part, shape.below(&element).0);
         (element, fields)
@@ -118,7 +118,7 @@ pub(super) fn field(key: &str) -> String {
 /// Returns the fields that a manager owns after applying a value.
 ///
 /// A map that the schema declares has no owner unless it is empty, so two managers can apply different labels.
-pub(super) fn fields_of(value: &Value, shape: Shape) -> FieldSet {
+pub(super) fn fields_of(value: &Value, shape: MergeShape) -> FieldSet {
     let mut fields = FieldSet::default();
     for (element, value) in parts(value, shape) {
         let below = fields_below(&element, value, shape);
@@ -128,7 +128,7 @@ pub(super) fn fields_of(value: &Value, shape: Shape) -> FieldSet {
 }
 
 /// Returns the part of [`fields_of`] at and below one child element.
-pub(super) fn fields_below(element: &str, value: &Value, shape: Shape) -> FieldSet {
+pub(super) fn fields_below(element: &str, value: &Value, shape: MergeShape) -> FieldSet {
     let (below, is_named) = shape.below(element);
     let mut fields = fields_of(value, below);
     let is_empty_map = value.as_object().is_some_and(Map::is_empty);
@@ -137,7 +137,7 @@ pub(super) fn fields_below(element: &str, value: &Value, shape: Shape) -> FieldS
 }
 
 /// Adds the maps that the schema declares to a set that has members below them.
-pub(super) fn with_named(fields: &FieldSet, shape: Shape) -> FieldSet {
+pub(super) fn with_named(fields: &FieldSet, shape: MergeShape) -> FieldSet {
     let mut named = FieldSet::at_root(fields.has_root());
     for (element, fields) in fields.branches() {
         let (below, is_named) = shape.below(element);
@@ -147,7 +147,7 @@ pub(super) fn with_named(fields: &FieldSet, shape: Shape) -> FieldSet {
 }
 
 /// Merges an applied configuration into a live resource.
-pub(super) fn merged(live: &Value, config: &Value, shape: Shape) -> Value {
+pub(super) fn merged(live: &Value, config: &Value, shape: MergeShape) -> Value {
     if !merges(live, config, shape) {
         return config.clone();
     }
@@ -170,7 +170,7 @@ pub(super) fn merged(live: &Value, config: &Value, shape: Shape) -> Value {
 }
 
 /// Removes fields from a value.
-pub(super) fn without(value: &Value, fields: &FieldSet, shape: Shape) -> Value {
+pub(super) fn without(value: &Value, fields: &FieldSet, shape: MergeShape) -> Value {
     let left = |element: &str, value: &Value| match fields.below(element) {
         Some(fields) if fields.has_root() => None,
         Some(fields) => Some(without(value, fields, shape.below(element).0)),
@@ -189,20 +189,24 @@ pub(super) fn without(value: &Value, fields: &FieldSet, shape: Shape) -> Value {
 }
 
 /// Returns whether both values are maps or lists whose parts merge.
-fn merges(one: &Value, other: &Value, shape: Shape) -> bool {
+fn merges(one: &Value, other: &Value, shape: MergeShape) -> bool {
     is_container(one, shape) && is_container(other, shape) && one.is_object() == other.is_object()
 }
 
-fn is_container(value: &Value, shape: Shape) -> bool {
+fn is_container(value: &Value, shape: MergeShape) -> bool {
     match shape {
-        Shape::Resource | Shape::Metadata | Shape::Spec | Shape::Selector | Shape::Free => value.is_object(),
-        Shape::Texts | Shape::Owners => value.is_array(),
-        Shape::Whole => false,
+        MergeShape::Resource
+        | MergeShape::Metadata
+        | MergeShape::Spec
+        | MergeShape::Selector
+        | MergeShape::Free => value.is_object(),
+        MergeShape::Texts | MergeShape::Owners => value.is_array(),
+        MergeShape::Whole => false,
     }
 }
 
 /// Returns the parts of a map or list that merge, by element.
-fn parts(value: &Value, shape: Shape) -> BTreeMap<String, &Value> {
+fn parts(value: &Value, shape: MergeShape) -> BTreeMap<String, &Value> {
     match value {
         Value::Object(map) if is_container(value, shape) => {
             map.iter().map(|(key, value)| (field(key), value)).collect()
@@ -219,9 +223,9 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Returns the path element of a list's item.
-fn element(item: &Value, shape: Shape) -> String {
+fn element(item: &Value, shape: MergeShape) -> String {
     match shape {
-        Shape::Owners => format!("k:{}", json!({"uid": item["uid"]})),
+        MergeShape::Owners => format!("k:{}", json!({"uid": item["uid"]})),
         _ => format!("v:{item}"),
     }
 }

@@ -21,7 +21,7 @@ fn apply(
     manager: &str,
     is_forced: bool,
 ) -> Result<Value, Vec<String>> {
-    let applied = owners.apply(Some(live), Applied { config, manager, is_forced, now: NOW });
+    let applied = owners.apply(Some(live), ApplyParams { config, manager, is_forced, now: NOW });
     applied.map_err(|conflicts| {
         conflicts.into_iter().map(|conflict| format!("{} {}", conflict.manager, conflict.field)).collect()
     })
@@ -34,11 +34,11 @@ fn fields(owners: &Ownership, manager: &str) -> Value {
 }
 
 #[test]
-fn two_managers_share_equal_values_and_conflict_over_others() {
+fn managers_share_equal_values_and_conflict_on_different_ones() {
     let mut owners = Ownership::default();
     let one = profile(json!({"port": 1, "list": [1]}));
     let live =
-        owners.apply(None, Applied { config: &one, manager: "one", is_forced: false, now: NOW }).unwrap();
+        owners.apply(None, ApplyParams { config: &one, manager: "one", is_forced: false, now: NOW }).unwrap();
     assert_eq!(live, one);
     let of_one = json!({"f:spec": {"f:values": {"f:port": {}, "f:list": {}}}});
     assert_eq!(fields(&owners, "one"), of_one);
@@ -61,7 +61,7 @@ fn two_managers_share_equal_values_and_conflict_over_others() {
 }
 
 #[test]
-fn another_write_takes_what_it_changes() {
+fn update_takes_ownership_of_changed_fields() {
     let mut owners = Ownership::default();
     let live = profile(json!({"port": 1, "host": "x"}));
     owners.update(None, &live, "kubectl-create", NOW);
@@ -75,7 +75,7 @@ fn another_write_takes_what_it_changes() {
 }
 
 #[test]
-fn a_client_side_apply_moves_to_the_server_without_conflicts() {
+fn client_side_apply_migrates_to_server_side_without_conflicts() {
     let mut owners = Ownership::default();
     let mut live = profile(json!({"port": 1}));
     live["metadata"]["annotations"] = json!({LAST_APPLIED: profile(json!({"port": 1})).to_string()});
@@ -102,7 +102,7 @@ fn finalizers_merge_as_a_set_and_owners_by_uid() {
 }
 
 #[test]
-fn few_managers_of_updates_are_kept() {
+fn oldest_update_managers_are_merged() {
     let mut owners = Ownership::default();
     let mut live = profile(json!({}));
     owners.update(None, &live, "create", NOW);
@@ -127,12 +127,12 @@ const MAP: u8 = 9;
 /// Reference model of ownership: the owners and the value of each path. A map is a path like any other, and removing it
 /// removes its contents.
 #[derive(Debug, Default, Clone)]
-struct Naive {
+struct OwnershipModel {
     values: BTreeMap<String, u8>,
     owners: BTreeMap<String, BTreeSet<(bool, u8)>>,
 }
 
-impl Naive {
+impl OwnershipModel {
     fn set(&mut self, path: &str, value: u8, owner: (bool, u8)) {
         let owners = self.owners.entry(path.to_owned()).or_default();
         if self.values.insert(path.to_owned(), value) != Some(value) {
@@ -217,10 +217,10 @@ fn some_values() -> impl Strategy<Value = BTreeMap<String, u8>> {
 
 proptest! {
     #[test]
-    fn random_writes_lead_where_the_naive_model_says(
+    fn random_writes_match_reference_model(
         steps in proptest::collection::vec((some_values(), 0_u8..3, 0_u8..3), 1..16),
     ) {
-        let mut model = Naive::default();
+        let mut model = OwnershipModel::default();
         let mut owners = Ownership::default();
         let mut live = profile(json!({}));
         owners.update(None, &live, "create", NOW);

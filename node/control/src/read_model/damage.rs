@@ -14,8 +14,8 @@ use std::time::Duration;
 use driftless_core::name::Document;
 use driftless_core::replica::View;
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
 use driftless_fleet::inputs::ReadModel;
+use driftless_fleet::node_replica::NodeReplica;
 use tokio::time::Instant;
 
 use crate::Control;
@@ -29,10 +29,10 @@ const RETRY_PAUSE_FACTOR: u32 = 50;
 
 /// The documents that reads have found damaged.
 #[derive(Default)]
-pub struct DamagedDocuments(Mutex<State>);
+pub struct DamagedDocuments(Mutex<DamageState>);
 
 #[derive(Default)]
-struct State {
+struct DamageState {
     documents: BTreeSet<Document>,
     retry_at: Option<Instant>,
     /// Number of retries that found a document readable again.
@@ -45,7 +45,7 @@ impl DamagedDocuments {
         self.state().documents.clone()
     }
 
-    pub(super) fn note(&self, document: &Document) {
+    pub(super) fn record(&self, document: &Document) {
         if self.state().documents.insert(document.clone()) {
             tracing::error!(%document, "a document is damaged; reads skip it until it is repaired");
         }
@@ -57,7 +57,7 @@ impl DamagedDocuments {
     pub fn skip<T>(&self, document: &Document, read: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
         match read {
             Err(StoreError::Damaged { key: Some(_), .. }) => {
-                self.note(document);
+                self.record(document);
                 Ok(None)
             }
             read => read.map(Some),
@@ -67,7 +67,7 @@ impl DamagedDocuments {
     /// Reads documents, and skips the damaged ones. A document that does not exist has no view.
     pub fn read(
         &self,
-        held: &Held,
+        held: &NodeReplica,
         documents: impl IntoIterator<Item = Document>,
     ) -> Result<Vec<(Document, Option<View>)>, StoreError> {
         let mut found = Vec::new();
@@ -77,7 +77,7 @@ impl DamagedDocuments {
         Ok(found)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, DamageState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -89,7 +89,7 @@ impl Control {
     }
 
     /// Fails if any of the documents is damaged, so that a response does not wrongly report it as absent.
-    pub async fn refuse_damaged(&self, documents: Vec<Document>) -> Result<(), StatusError> {
+    pub async fn fail_if_damaged(&self, documents: Vec<Document>) -> Result<(), StatusError> {
         let read = self.read(move |held| {
             documents.iter().try_for_each(|document| {
                 held.get(document).map(drop).map_err(|error| format!("{document} cannot be read: {error}"))
@@ -122,7 +122,7 @@ impl Control {
         let began = Instant::now();
         for document in documents {
             let control = self.clone();
-            let retry = move |held: &Held| {
+            let retry = move |held: &NodeReplica| {
                 let mut model = control.model();
                 if model.is_readable(held, &document)? {
                     *model = ReadModel::default();

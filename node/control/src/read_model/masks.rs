@@ -6,8 +6,8 @@
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::{Inputs, PathChange, explain, impact_unmasked};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
 use driftless_fleet::inputs::SiteFacts;
+use driftless_fleet::node_replica::NodeReplica;
 use serde_json::Value;
 
 use crate::Control;
@@ -21,7 +21,7 @@ const VALUE_CHARS_MAX: usize = 40;
 
 /// Path at which a site's local override masks the centrally configured value.
 #[derive(Debug)]
-pub struct Mask {
+pub struct MaskedValue {
     /// The masked path.
     pub path: String,
     /// The value of the local override; `None` if it removes the path.
@@ -32,7 +32,7 @@ pub struct Mask {
     pub object: String,
 }
 
-impl Mask {
+impl MaskedValue {
     /// Returns the values that the site's local override masks. Skips resolution if the site has no local override.
     pub fn all(inputs: &Inputs<'_>) -> Vec<Self> {
         let is_local = |name: &str| name.strip_suffix(".local") == Some(inputs.site.name);
@@ -53,15 +53,15 @@ impl Mask {
         impact_unmasked(&without, inputs).paths.into_iter().filter_map(mask).take(MASKS_MAX).collect()
     }
 
-    fn said(&self) -> String {
+    fn describe(&self) -> String {
         let hidden: String = self.hidden.to_string().chars().take(VALUE_CHARS_MAX).collect();
         format!("{}={hidden} of {}", self.path, self.object)
     }
 }
 
 /// Returns a message that lists the masked values, or `None` if there are none.
-pub fn message(masks: &[Mask]) -> Option<String> {
-    let all: Vec<String> = masks.iter().map(Mask::said).collect();
+pub fn message(masks: &[MaskedValue]) -> Option<String> {
+    let all: Vec<String> = masks.iter().map(MaskedValue::describe).collect();
     (!all.is_empty()).then(|| format!("the local override hides {}", all.join(", ")))
 }
 
@@ -69,7 +69,7 @@ pub fn message(masks: &[Mask]) -> Option<String> {
 /// site's local override.
 pub fn warning(
     control: &Control,
-    held: &Held,
+    held: &NodeReplica,
     document: &Document,
     resource: &Value,
 ) -> Result<Option<String>, StoreError> {
@@ -86,7 +86,7 @@ pub fn warning(
     let Some(facts) = SiteFacts::collect(held, &site)? else { return Ok(None) };
     let present = control.inputs(held, document.namespace())?;
     let planned = control.inputs_with(held, &present, [(document.clone(), Some(resource.clone()))])?;
-    let mut masks = Mask::all(&planned.inputs(&facts));
+    let mut masks = MaskedValue::all(&planned.inputs(&facts));
     masks.retain(|mask| *document == local || mask.object.strip_prefix("override/") == Some(document.name()));
     Ok(message(&masks))
 }

@@ -11,7 +11,7 @@ use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
 use crate::error::StatusError;
-use crate::{Control, Presence};
+use crate::{Control, SitePresence};
 
 /// Time since last contact at which a site stops being `Fresh`. Until then, a site without a session is assumed to be
 /// failing over to another hub.
@@ -29,35 +29,35 @@ const DRIFT_MS_MAX: u64 = 1_500;
 
 /// Presence of a site at the time when its status was computed.
 #[derive(Debug, Clone)]
-pub struct ShownPresence {
-    pub(super) presence: Presence,
+pub struct PresenceSnapshot {
+    pub(super) presence: SitePresence,
     pub(super) phase: &'static str,
     /// Whether the status includes timestamps, which it does if the site or the hub that reports it is not `Fresh`.
-    names_times: bool,
+    includes_times: bool,
 }
 
-impl ShownPresence {
+impl PresenceSnapshot {
     /// Captures a site's current presence.
     pub fn now(control: &Control, site: &Document) -> Self {
         let presence = control.node().presence(site.namespace(), site.name());
         let now_ms = control.now_ms();
         let phase = presence.phase(now_ms);
         let is_old = presence.as_of_ms.is_some_and(|as_of_ms| now_ms.saturating_sub(as_of_ms) >= FRESH_MS);
-        Self { phase, names_times: phase != "Fresh" || is_old, presence }
+        Self { phase, includes_times: phase != "Fresh" || is_old, presence }
     }
 
     /// Returns whether two snapshots are equivalent, ignoring changes that are due only to the passage of time, such as
     /// `asOf`.
-    pub(super) fn is_like(&self, other: &Self) -> bool {
+    pub(super) fn is_equivalent(&self, other: &Self) -> bool {
         let facts = |shown: &Self| {
-            let Presence { hub, synced, why, cut_by_operator, .. } = shown.presence.clone();
-            (shown.phase, shown.names_times, hub, synced, why, cut_by_operator)
+            let SitePresence { hub, synced, why, cut_by_operator, .. } = shown.presence.clone();
+            (shown.phase, shown.includes_times, hub, synced, why, cut_by_operator)
         };
-        let is_heard_alike = match (self.presence.last_seen_ms, other.presence.last_seen_ms) {
-            (Some(one), Some(two)) => !self.names_times || one.abs_diff(two) <= DRIFT_MS_MAX,
+        let same_last_seen = match (self.presence.last_seen_ms, other.presence.last_seen_ms) {
+            (Some(one), Some(two)) => !self.includes_times || one.abs_diff(two) <= DRIFT_MS_MAX,
             (one, two) => one == two,
         };
-        is_heard_alike && facts(self) == facts(other)
+        same_last_seen && facts(self) == facts(other)
     }
 
     pub(super) fn to_json(&self, control: &Control) -> Value {
@@ -66,7 +66,7 @@ impl ShownPresence {
             let local = control.local();
             shown["hub"] = json!(self.presence.hub.as_ref().or(local.site.is_none().then_some(&local.node)));
         }
-        if self.names_times {
+        if self.includes_times {
             add_times(&self.presence, &mut shown);
         }
         if self.presence.cut_by_operator {
@@ -86,7 +86,7 @@ pub fn with_times(control: &Control, mut site: Value) -> Value {
     site
 }
 
-fn add_times(presence: &Presence, shown: &mut Value) {
+fn add_times(presence: &SitePresence, shown: &mut Value) {
     for (key, time_ms) in [("lastSeen", presence.last_seen_ms), ("asOf", presence.as_of_ms)] {
         if let Some(time_ms) = time_ms {
             shown[key] = json!(rfc3339(time_ms));
@@ -105,7 +105,7 @@ pub async fn phases(control: &Control) -> Result<BTreeMap<&'static str, usize>, 
     Ok(phases)
 }
 
-impl Presence {
+impl SitePresence {
     /// Returns the phase of the site. It is `Fresh` as long as a hub has a session with the site.
     pub fn phase(&self, now_ms: u64) -> &'static str {
         if self.is_connected { "Fresh" } else { phase(self.last_seen_ms, now_ms) }
@@ -127,28 +127,34 @@ pub fn phase(last_seen_ms: Option<u64>, now_ms: u64) -> &'static str {
 mod tests {
     use super::*;
 
-    fn shown(last_seen_ms: u64, names_times: bool) -> ShownPresence {
-        let presence =
-            Presence { last_seen_ms: Some(last_seen_ms), as_of_ms: Some(last_seen_ms), ..Default::default() };
-        ShownPresence { presence, phase: "Stale", names_times }
+    fn shown(last_seen_ms: u64, names_times: bool) -> PresenceSnapshot {
+        let presence = SitePresence {
+            last_seen_ms: Some(last_seen_ms),
+            as_of_ms: Some(last_seen_ms),
+            ..Default::default()
+        };
+        PresenceSnapshot { presence, phase: "Stale", includes_times: names_times }
     }
 
     #[test]
-    fn time_alone_is_no_news() {
-        assert!(shown(10_000, false).is_like(&shown(90_000, false)), "a connected site is heard again");
-        assert!(shown(10_000, true).is_like(&shown(10_002, true)), "clocks drift");
-        assert!(!shown(10_000, true).is_like(&shown(15_000, true)), "the site was back, and is away again");
-        assert!(!shown(10_000, false).is_like(&shown(10_000, true)));
+    fn elapsed_time_alone_does_not_change_presence() {
+        assert!(shown(10_000, false).is_equivalent(&shown(90_000, false)), "a connected site is heard again");
+        assert!(shown(10_000, true).is_equivalent(&shown(10_002, true)), "clocks drift");
+        assert!(
+            !shown(10_000, true).is_equivalent(&shown(15_000, true)),
+            "the site was back, and is away again"
+        );
+        assert!(!shown(10_000, false).is_equivalent(&shown(10_000, true)));
     }
 
     #[test]
-    fn phases_follow_the_session_and_then_the_time_since_a_site_was_heard() {
+    fn phase_depends_on_session_then_last_seen() {
         for (ago_ms, expected) in
             [(0, "Fresh"), (4_999, "Fresh"), (5_000, "Stale"), (10_000, "Unreachable"), (86_400_000, "Lost")]
         {
             let last_seen_ms = Some(100_000_000 - ago_ms);
             assert_eq!(phase(last_seen_ms, 100_000_000), expected);
-            let connected = Presence { last_seen_ms, is_connected: true, ..Presence::default() };
+            let connected = SitePresence { last_seen_ms, is_connected: true, ..SitePresence::default() };
             assert_eq!(connected.phase(100_000_000), "Fresh");
         }
         // Another node's clock may be ahead of this one's.

@@ -11,27 +11,27 @@ use driftless_core::resolve::{revision, short};
 use serde_json::{Value, json};
 
 use super::masks::MASKED;
-use super::resolved_site::{DOCUMENT_DAMAGED, Resolved, condition};
+use super::resolved_site::{DOCUMENT_DAMAGED, ResolvedSite, condition};
 use crate::Control;
 
 /// Maximum number of paths or sites that a condition names.
 const NAMED_MAX: usize = 5;
 
 /// Site counts of each profile, by profile name.
-pub type Reaches = BTreeMap<String, Reach>;
+pub type ProfileReaches = BTreeMap<String, ProfileReach>;
 
 /// The fields of a profile that its status depends on, and the site counts last published.
 #[derive(Debug)]
-pub struct Published {
+pub struct ProfileStatusSource {
     revision: String,
     lifecycle: Option<String>,
     /// The stored `status`, in which hubs record rollout steps.
     stored: Value,
     /// Site counts in the last published status.
-    shown: Option<Reach>,
+    last_reach: Option<ProfileReach>,
 }
 
-impl Published {
+impl ProfileStatusSource {
     /// Extracts the relevant fields from a `Profile` resource.
     pub fn of(profile: &Value) -> Self {
         let spec = &profile["spec"];
@@ -40,21 +40,21 @@ impl Published {
             revision: short(&revision(spec)).to_owned(),
             lifecycle,
             stored: profile["status"].clone(),
-            shown: None,
+            last_reach: None,
         }
     }
 
     /// Records `reach` and returns the new status, or `None` if the counts are unchanged.
-    pub fn news(&mut self, reach: Reach) -> Option<Value> {
-        let status = (self.shown.as_ref() != Some(&reach)).then(|| reach.status(self));
-        self.shown = Some(reach);
+    pub fn status_if_changed(&mut self, reach: ProfileReach) -> Option<Value> {
+        let status = (self.last_reach.as_ref() != Some(&reach)).then(|| reach.status(self));
+        self.last_reach = Some(reach);
         status
     }
 }
 
 /// Counts of the sites that a profile applies to, by state, with sample details for its conditions.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct ProfileReach {
     matched: u64,
     applied: u64,
     /// Sites at which another object of equal priority sets other values at a path of this profile.
@@ -77,9 +77,10 @@ pub struct Reach {
 }
 
 /// Counts, for each of `profiles`, the sites that it applies to.
-pub fn reaches(control: &Control, sites: &[Arc<Resolved>], profiles: Vec<String>) -> Reaches {
+pub fn reaches(control: &Control, sites: &[Arc<ResolvedSite>], profiles: Vec<String>) -> ProfileReaches {
     let now_ms = control.now_ms();
-    let mut reaches: Reaches = profiles.into_iter().map(|name| (name, Reach::default())).collect();
+    let mut reaches: ProfileReaches =
+        profiles.into_iter().map(|name| (name, ProfileReach::default())).collect();
     for site in sites {
         let is_stale = || {
             let document = &site.facts.document;
@@ -91,7 +92,7 @@ pub fn reaches(control: &Control, sites: &[Arc<Resolved>], profiles: Vec<String>
     reaches
 }
 
-fn count(reaches: &mut Reaches, site: &Resolved, is_stale: impl FnOnce() -> bool) {
+fn count(reaches: &mut ProfileReaches, site: &ResolvedSite, is_stale: impl FnOnce() -> bool) {
     let outcome = &site.outcome;
     let name = site.facts.document.name();
     if let Some(first) = outcome.damaged.first() {
@@ -163,9 +164,9 @@ fn note(notes: &mut BTreeSet<String>, what: impl FnOnce() -> String) {
     }
 }
 
-impl Reach {
+impl ProfileReach {
     /// Returns the status of a profile.
-    pub fn status(&self, profile: &Published) -> Value {
+    pub fn status(&self, profile: &ProfileStatusSource) -> Value {
         let mut status = json!({
             "revision": profile.revision,
             "matched": self.matched,
@@ -178,11 +179,12 @@ impl Reach {
         let conditions = [
             self.matches(profile.lifecycle.as_deref()),
             self.is_applied(),
-            noted("Ambiguous", self.ambiguous, &self.ambiguities, "EqualPriority"),
-            noted("Denied", self.denied, &self.denials, "WriteDenied"),
-            noted("Failed", self.failed, &self.failures, "SitesFailed"),
+            count_condition("Ambiguous", self.ambiguous, &self.ambiguities, "EqualPriority"),
+            count_condition("Denied", self.denied, &self.denials, "WriteDenied"),
+            count_condition("Failed", self.failed, &self.failures, "SitesFailed"),
         ];
-        let masked = (self.masked > 0).then(|| noted(MASKED, self.masked, &self.masks, "LocalOverride"));
+        let masked =
+            (self.masked > 0).then(|| count_condition(MASKED, self.masked, &self.masks, "LocalOverride"));
         status["conditions"] = conditions.into_iter().chain(masked).collect();
         for field in ["moves", "since"].into_iter().filter(|field| !profile.stored[field].is_null()) {
             status[field] = profile.stored[field].clone();
@@ -221,7 +223,7 @@ impl Reach {
 }
 
 /// Builds a condition that is true if `sites` is non-zero, with `notes` in its message.
-fn noted(kind: &str, sites: u64, notes: &BTreeSet<String>, reason: &str) -> Value {
+fn count_condition(kind: &str, sites: u64, notes: &BTreeSet<String>, reason: &str) -> Value {
     let listed: Vec<&str> = notes.iter().map(String::as_str).collect();
     match sites {
         0 => condition(kind, "False", "None", ""),

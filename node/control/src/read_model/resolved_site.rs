@@ -4,18 +4,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind, ScopeKind};
-use driftless_core::resolve::{Ambiguity, Denied, Inputs, resolve_with_cluster};
+use driftless_core::resolve::{Ambiguity, DeniedOverrideWrite, Inputs, resolve_with_cluster};
 use driftless_fleet::inputs::SiteFacts;
 use driftless_fleet::site_reports::{
-    CATCHING_UP, COMPLIANT, CONTENT, HEALTHY, OUTSIDE_WINDOW, PREFETCHING, Report, cluster_of, reports,
+    CATCHING_UP, COMPLIANT, CONTENT, HEALTHY, OUTSIDE_WINDOW, PREFETCHING, SiteNodeReport, cluster_of,
+    reports,
 };
 use serde_json::{Value, json};
 
-use super::masks::Mask;
+use super::masks::MaskedValue;
 
 /// Summary of the result of resolving a site's desired configuration.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct ResolutionSummary {
     /// Hash of the desired configuration.
     pub config_hash: String,
     /// Names of the profiles that apply.
@@ -39,22 +40,22 @@ pub struct Outcome {
     /// Paths that layers of equal priority set to different values.
     pub ambiguous: Vec<Ambiguity>,
     /// Writes of overrides that an enforced path or the bounds of a local override rule out.
-    pub denied: Vec<Denied>,
+    pub denied: Vec<DeniedOverrideWrite>,
     /// Central values that the local override hides.
-    pub masks: Vec<Mask>,
+    pub masks: Vec<MaskedValue>,
     /// The damaged documents that the site may depend on. If there are any, its configuration is unknown.
     pub damaged: Vec<Document>,
 }
 
 /// A site's documents together with the summary of its desired configuration.
-pub struct Resolved {
+pub struct ResolvedSite {
     /// The `Site` resource and the report of its nodes.
     pub facts: Arc<SiteFacts>,
     /// The result of resolution, shared by sites with equal inputs.
-    pub outcome: Arc<Outcome>,
+    pub outcome: Arc<ResolutionSummary>,
 }
 
-impl Outcome {
+impl ResolutionSummary {
     /// Resolves a site.
     pub fn of(inputs: &Inputs<'_>) -> Self {
         let (resolution, cluster) = resolve_with_cluster(inputs);
@@ -78,7 +79,7 @@ impl Outcome {
             apps: resolution.apps.as_object().into_iter().flatten().map(|(app, _)| app.clone()).collect(),
             ambiguous: resolution.ambiguous,
             denied: resolution.denied,
-            masks: Mask::all(inputs),
+            masks: MaskedValue::all(inputs),
             profiles: resolution.profiles.into_iter().map(|profile| profile.name).collect(),
             config_hash: resolution.config_hash,
             damaged: Vec::new(),
@@ -120,19 +121,19 @@ impl Outcome {
     }
 }
 
-impl Resolved {
+impl ResolvedSite {
     fn active_hash(&self) -> Option<&str> {
         active_hash(&self.facts)
     }
 
     /// Returns the report of each node of the site.
-    fn reports(&self) -> impl Iterator<Item = Report<'_>> + Clone {
+    fn reports(&self) -> impl Iterator<Item = SiteNodeReport<'_>> + Clone {
         reports(self.facts.report.as_deref().map_or(&Value::Null, |report| &report["status"]))
     }
 
     /// Returns the reports of nodes that do not run the desired configuration.
-    fn behind(&self) -> impl Iterator<Item = Report<'_>> {
-        let runs = |report: &Report<'_>| {
+    fn lagging_reports(&self) -> impl Iterator<Item = SiteNodeReport<'_>> {
+        let runs = |report: &SiteNodeReport<'_>| {
             report.active_hash() == Some(&self.outcome.config_hash)
                 && report.is_taken_up()
                 && !report.waits_for_cluster()
@@ -149,14 +150,14 @@ impl Resolved {
     /// Returns whether every node of the site runs the desired configuration; `None` if that is not known.
     pub fn is_applied(&self) -> Option<bool> {
         self.reports().find_map(|report| report.active_hash())?;
-        self.outcome.failed.is_none().then(|| self.behind().next().is_none())
+        self.outcome.failed.is_none().then(|| self.lagging_reports().next().is_none())
     }
 
     /// Returns the condition of type `kind` from the nodes' reports, preferring one whose status is `False`.
     pub(crate) fn reported(&self, kind: &str) -> Option<Value> {
         let found = self.reports().filter_map(|report| Some((report, report.condition(kind)?)));
         let (report, condition) = found.min_by_key(|(_, condition)| condition["status"] != "False")?;
-        Some(self.by(&report, condition.clone()))
+        Some(self.with_node_name(&report, condition.clone()))
     }
 
     /// Returns the worst `Healthy` condition among the site's nodes; `None` if none has a health check.
@@ -166,10 +167,10 @@ impl Resolved {
 
     /// Returns the site's `Compliant` (no drift) condition; `None` if no node observes drift. `True` becomes `Unknown`
     /// if the site is not connected or a node does not report drift.
-    pub fn compliant(&self, is_heard: bool) -> Option<Value> {
+    pub fn compliant(&self, is_connected: bool) -> Option<Value> {
         let found = self.worst(COMPLIANT, "NothingObserved")?;
         let unknown = |reason, message| Some(condition(COMPLIANT, "Unknown", reason, message));
-        if found["status"] == "True" && !is_heard {
+        if found["status"] == "True" && !is_connected {
             return unknown("NotConnected", "the site had no drift when it was last heard");
         }
         if found["status"] == "True" && self.reports().any(|report| report.condition(COMPLIANT).is_none()) {
@@ -218,23 +219,24 @@ impl Resolved {
         let (report, worst) = found.min_by_key(|(_, found)| {
             (found["status"] != "False", found["status"] == "True", found["message"] == "")
         })?;
-        Some(self.by(&report, worst.clone()))
+        Some(self.with_node_name(&report, worst.clone()))
     }
 
     /// Returns the false `Applied` condition of a node that has received the current desired configuration but does not
     /// run it.
-    fn refusal(&self) -> Option<Value> {
+    fn reported_not_applied(&self) -> Option<Value> {
         let is_current =
-            |report: &Report<'_>| report.field("desired")["configHash"] == *self.outcome.config_hash;
-        let mut behind = self.behind().filter(|report| self.outcome.failed.is_none() && is_current(report));
+            |report: &SiteNodeReport<'_>| report.field("desired")["configHash"] == *self.outcome.config_hash;
+        let mut behind =
+            self.lagging_reports().filter(|report| self.outcome.failed.is_none() && is_current(report));
         behind.find_map(|report| {
             let applied = report.condition("Applied").filter(|applied| applied["status"] == "False")?;
-            Some(self.by(&report, applied.clone()))
+            Some(self.with_node_name(&report, applied.clone()))
         })
     }
 
     /// Adds the name of the reporting node to a condition if the site has several nodes.
-    fn by(&self, report: &Report<'_>, mut condition: Value) -> Value {
+    fn with_node_name(&self, report: &SiteNodeReport<'_>, mut condition: Value) -> Value {
         if self.reports().nth(1).is_some() {
             let message = condition["message"].as_str().unwrap_or_default();
             condition["message"] = json!(format!("{}: {message}", report.node));
@@ -244,10 +246,10 @@ impl Resolved {
 
     /// Returns the condition of a site that does not run its desired configuration and gave no reason.
     fn pending(&self) -> Value {
-        let Some(report) = self.behind().next() else { return Value::Null };
+        let Some(report) = self.lagging_reports().next() else { return Value::Null };
         if let Some(catching_up) = report.condition(CATCHING_UP) {
             let message = catching_up["message"].as_str().unwrap_or_default();
-            return self.by(&report, condition("Applied", "False", CATCHING_UP, message));
+            return self.with_node_name(&report, condition("Applied", "False", CATCHING_UP, message));
         }
         let message = match report.active_hash() {
             Some(active) if active == self.outcome.config_hash && report.waits_for_cluster() => {
@@ -259,7 +261,7 @@ impl Resolved {
             Some(_) => "the site last reported another configuration",
             None => "it has not reported its configuration",
         };
-        self.by(&report, condition("Applied", "False", "Pending", message))
+        self.with_node_name(&report, condition("Applied", "False", "Pending", message))
     }
 
     /// Returns why the site does not resolve, or could not apply its desired configuration. A site that is on
@@ -268,8 +270,8 @@ impl Resolved {
         if let Some((_, message)) = &self.outcome.failed {
             return Some(message.clone());
         }
-        let refusal = self.refusal().filter(|_| self.is_applied() != Some(true))?;
-        let reason = refusal["reason"].as_str().filter(|reason| !WAITS.contains(reason))?;
+        let refusal = self.reported_not_applied().filter(|_| self.is_applied() != Some(true))?;
+        let reason = refusal["reason"].as_str().filter(|reason| !WAITING_REASONS.contains(reason))?;
         Some(format!("{reason} {}", refusal["message"].as_str().unwrap_or_default()).trim().to_owned())
     }
 
@@ -279,7 +281,7 @@ impl Resolved {
         if let Some(unknown) = self.unknown_by_damage("Applied") {
             return unknown;
         }
-        if let (Some(false) | None, Some(refusal)) = (self.is_applied(), self.refusal()) {
+        if let (Some(false) | None, Some(refusal)) = (self.is_applied(), self.reported_not_applied()) {
             return refusal;
         }
         let hold = self.facts.resource.pointer("/spec/hold");
@@ -320,7 +322,7 @@ pub(crate) const DOCUMENT_DAMAGED: &str = "DocumentDamaged";
 pub const CONTENT_STATES: [&str; 5] = ["Invalid", "NoRoom", "Waiting", PREFETCHING, "Complete"];
 
 /// Reasons of a false `Applied` condition that mean waiting rather than failure.
-pub(crate) const WAITS: [&str; 5] = ["Held", OUTSIDE_WINDOW, PREFETCHING, "Pending", "NoProfile"];
+pub(crate) const WAITING_REASONS: [&str; 5] = ["Held", OUTSIDE_WINDOW, PREFETCHING, "Pending", "NoProfile"];
 
 /// Returns the hash of the active configuration, as the site reports it.
 pub fn active_hash(site: &SiteFacts) -> Option<&str> {

@@ -12,14 +12,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use driftless_core::name::{Document, Kind, ScopeKind};
 use driftless_core::store::StoreError;
-use driftless_fleet::follower::Follower;
-use driftless_fleet::held::Held;
+use driftless_fleet::follower::ChangeCursor;
 use driftless_fleet::inputs::{NamespaceInputs, site_of};
+use driftless_fleet::node_replica::NodeReplica;
 use tokio::sync::Mutex as Turn;
 
-use self::update::Update;
+use self::update::SitesUpdate;
 use super::damage::DamagedDocuments;
-use super::resolved_site::Resolved;
+use super::resolved_site::ResolvedSite;
 use crate::Control;
 use crate::documents::DOCUMENTS_PER_READ;
 use crate::error::StatusError;
@@ -32,25 +32,25 @@ pub(crate) const FEW_SITES: usize = 64;
 const NAMESPACES_MAX: usize = 4_096;
 
 /// All resolved sites of a namespace, by `Site` document.
-pub type EverySite = Arc<BTreeMap<Document, Arc<Resolved>>>;
+pub type ResolvedSiteMap = Arc<BTreeMap<Document, Arc<ResolvedSite>>>;
 
 /// Cache of resolved sites, by namespace.
 #[derive(Default)]
-pub struct Sites {
-    by_namespace: Mutex<BTreeMap<String, Arc<Turn<Known>>>>,
+pub struct ResolvedSitesCache {
+    by_namespace: Mutex<BTreeMap<String, Arc<Turn<NamespaceSites>>>>,
     pub(super) damaged: DamagedDocuments,
 }
 
 /// Cached resolved sites of one namespace, with indexes over them.
 #[derive(Default)]
-struct Known {
-    follower: Follower,
+struct NamespaceSites {
+    follower: ChangeCursor,
     /// Log position up to which the cache reflects all changes; `None` before the first resolution.
     position: Option<u64>,
     /// Resolution inputs (profiles, overrides, catalog) last used; `None` before the first resolution, and always on an
     /// edge.
     desired: Option<Arc<NamespaceInputs>>,
-    sites: EverySite,
+    sites: ResolvedSiteMap,
     /// Index from profile name to the sites that it applies to or causes to fail resolution.
     by_profile: BTreeMap<String, BTreeSet<Document>>,
     /// Sites that fail to resolve. Their list of matching profiles may be incomplete.
@@ -62,16 +62,16 @@ struct Known {
 }
 
 /// Returns all resolved sites of a namespace. The cost is proportional to the changes since the last call.
-pub async fn every_site(control: &Control, namespace: &str) -> Result<EverySite, StatusError> {
+pub async fn every_site(control: &Control, namespace: &str) -> Result<ResolvedSiteMap, StatusError> {
     let durable = *control.node().positions().borrow();
-    read_known(control, namespace, durable, |known| Arc::clone(&known.sites)).await
+    with_namespace_sites(control, namespace, durable, |known| Arc::clone(&known.sites)).await
 }
 
 /// Returns the resolution inputs for the existing sites of a namespace, excluding damaged documents, and the names of
 /// the documents excluded.
 pub(crate) fn readable_inputs(
     control: &Control,
-    held: &Held,
+    held: &NodeReplica,
     namespace: &str,
 ) -> Result<(Arc<NamespaceInputs>, BTreeSet<Document>), StoreError> {
     if control.local().site.is_some() {
@@ -90,19 +90,19 @@ pub(crate) async fn sites_of(
     namespace: &str,
     position: u64,
     profiles: &[String],
-) -> Result<Vec<Arc<Resolved>>, StatusError> {
-    let read = |known: &Known| {
+) -> Result<Vec<Arc<ResolvedSite>>, StatusError> {
+    let read = |known: &NamespaceSites| {
         let unknown = known.failed.iter().filter(|_| !known.damaged.is_empty());
         let sites: BTreeSet<&Document> =
             known.reached_by(profiles.iter().map(String::as_str)).chain(unknown).collect();
         sites.into_iter().filter_map(|site| known.sites.get(site).cloned()).collect()
     };
-    read_known(control, namespace, position, read).await
+    with_namespace_sites(control, namespace, position, read).await
 }
 
 /// Number of sites that use a document or fail to resolve, as of a log position.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Users {
+pub(crate) struct SiteUsage {
     pub sites: usize,
     /// Total number of sites in the namespace.
     pub total: usize,
@@ -110,41 +110,44 @@ pub(crate) struct Users {
 }
 
 /// Counts the sites that use a profile, an app or a release. Returns `None` for other kinds.
-pub(crate) async fn users(control: &Control, document: &Document) -> Result<Option<Users>, StatusError> {
+pub(crate) async fn site_usage(
+    control: &Control,
+    document: &Document,
+) -> Result<Option<SiteUsage>, StatusError> {
     let scope = document.scope();
     let app = match scope.kind() {
         ScopeKind::Catalog { app, .. } => Some(app),
         _ if document.kind() == Kind::Profile => None,
         _ => return Ok(None),
     };
-    let count = |known: &Known| {
-        let runs = |site: &&Arc<Resolved>| site.outcome.apps.iter().any(|own| Some(&**own) == app);
+    let count = |known: &NamespaceSites| {
+        let runs = |site: &&Arc<ResolvedSite>| site.outcome.apps.iter().any(|own| Some(&**own) == app);
         let sites = match app {
             Some(_) => known.sites.values().filter(runs).count(),
             None => known.by_profile.get(document.name()).map_or(0, BTreeSet::len),
         };
-        Users {
+        SiteUsage {
             sites: sites + known.failed.len(),
             total: known.sites.len(),
             position: known.position.unwrap_or(0),
         }
     };
     let durable = *control.node().positions().borrow();
-    read_known(control, document.namespace(), durable, count).await.map(Some)
+    with_namespace_sites(control, document.namespace(), durable, count).await.map(Some)
 }
 
 /// Updates a namespace's cache to at least log position `position`, and calls `read` on it.
-async fn read_known<T>(
+async fn with_namespace_sites<T>(
     control: &Control,
     namespace: &str,
     position: u64,
-    read: impl FnOnce(&Known) -> T,
+    read: impl FnOnce(&NamespaceSites) -> T,
 ) -> Result<T, StatusError> {
-    let turn = control.0.sites.every.of(namespace);
+    let cache = control.0.sites.every.of(namespace);
     let repairs = control.count_repairs().await?;
-    let mut known = turn.lock().await;
+    let mut known = cache.lock().await;
     if known.repairs < repairs {
-        *known = Known { repairs, ..Known::default() };
+        *known = NamespaceSites { repairs, ..NamespaceSites::default() };
     }
     if known.position < Some(position) {
         match control.local().site {
@@ -155,8 +158,8 @@ async fn read_known<T>(
     Ok(read(&known))
 }
 
-impl Sites {
-    fn of(&self, namespace: &str) -> Arc<Turn<Known>> {
+impl ResolvedSitesCache {
+    fn of(&self, namespace: &str) -> Arc<Turn<NamespaceSites>> {
         let mut all = self.by_namespace.lock().unwrap_or_else(PoisonError::into_inner);
         if all.len() >= NAMESPACES_MAX && !all.contains_key(namespace) {
             all.clear();
@@ -165,14 +168,14 @@ impl Sites {
     }
 }
 
-impl Known {
+impl NamespaceSites {
     /// Updates the cache on an edge, which has one site and little memory: it keeps no resolution inputs, and rebuilds
     /// from scratch after each relevant change.
     async fn catch_up_at_edge(&mut self, control: &Control, namespace: &str) -> Result<(), StatusError> {
         if self.position.take().is_some() && control.local().namespace == namespace {
             let own = control.clone();
             self.position = control
-                .read_briefly(move |held| own.passes_over_changes(held).then(|| held.position()))
+                .read_briefly(move |held| own.is_own_site_unaffected(held).then(|| held.position()))
                 .await?;
         }
         if self.position.is_none() {
@@ -196,8 +199,8 @@ impl Known {
                 .await?
                 .map_err(StatusError::internal)?;
         }
-        let read = move |held: &Held| {
-            let changed = follower.look(held).documents.map(|changed| {
+        let read = move |held: &NodeReplica| {
+            let changed = follower.poll(held).documents.map(|changed| {
                 let changed = changed.filter(|document| document.namespace() == of);
                 changed.filter_map(site_of).collect::<BTreeSet<Document>>()
             });
@@ -223,18 +226,18 @@ impl Known {
             sites = read.await?.map_err(StatusError::internal)?;
         };
         if damaged != self.damaged {
-            damaged.iter().for_each(|document| control.damaged().note(document));
+            damaged.iter().for_each(|document| control.damaged().record(document));
             *self = Self { damaged, repairs: self.repairs, ..Self::default() };
             changed = None;
         }
-        let update = Update::new(self, Arc::clone(&desired), facts, changed);
+        let update = SitesUpdate::new(self, Arc::clone(&desired), facts, changed);
         let own = control.clone();
-        let news = match update.sites() {
+        let updated = match update.sites() {
             0 => vec![],
             1..=FEW_SITES => update.run(own.threads()),
             _ => blocking(move || update.run(own.threads())).await?,
         };
-        news.into_iter().for_each(|(site, resolved)| self.set(site, resolved));
+        updated.into_iter().for_each(|(site, resolved)| self.set(site, resolved));
         (self.follower, self.position) = (follower, Some(follower.position()));
         self.desired = Some(desired);
         Ok(())
@@ -246,7 +249,7 @@ impl Known {
     }
 
     /// Stores a site's resolution, or removes the site for `None`, and updates the indexes.
-    fn set(&mut self, site: Document, now: Option<Arc<Resolved>>) {
+    fn set(&mut self, site: Document, now: Option<Arc<ResolvedSite>>) {
         let sites = Arc::make_mut(&mut self.sites);
         let before = match &now {
             Some(now) => sites.insert(site.clone(), Arc::clone(now)),

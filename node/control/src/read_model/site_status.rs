@@ -9,44 +9,44 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
-use driftless_core::resolve::Likeness;
+use driftless_core::resolve::ResolutionKey;
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
 use driftless_fleet::hubs::capabilities::NodeVersion;
-use driftless_fleet::inputs::{NamespaceInputs, ReadModel, Relevant, SiteFacts};
+use driftless_fleet::inputs::{NamespaceInputs, ReadModel, RelevantObjects, SiteFacts};
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::site_reports::{CATCHING_UP, CLUSTER};
 use serde_json::{Map, Value, json};
 
 use super::masks::{self, MASKED};
-use super::presence::ShownPresence;
-use super::resolved_site::{Outcome, Resolved, condition};
-use super::resolved_sites::{Sites, every_site};
+use super::presence::PresenceSnapshot;
+use super::resolved_site::{ResolutionSummary, ResolvedSite, condition};
+use super::resolved_sites::{ResolvedSitesCache, every_site};
 use crate::error::StatusError;
 use crate::threads::{Threads, blocking};
-use crate::{Control, Presence};
+use crate::{Control, SitePresence};
 
 /// Conditions that only the site itself can report.
-const SITE_SAYS: [&str; 3] = ["Held", "Inventory", CATCHING_UP];
+const SITE_REPORTED_CONDITIONS: [&str; 3] = ["Held", "Inventory", CATCHING_UP];
 
 /// Number of sites from which a request uses the namespace-wide cache instead of resolving sites individually.
 const MANY_SITES: usize = 64;
 /// Maximum number of cached resolutions. A hub is designed for 10,000 sites.
-const REMEMBERED_MAX: usize = 20_000;
+const CACHED_RESOLUTIONS_MAX: usize = 20_000;
 
 /// Caches that the node derives from its replica to serve requests about sites. A cached resolution is valid until one
 /// of its inputs changes.
 #[derive(Default)]
-pub(crate) struct Cache {
-    outcomes: Mutex<BTreeMap<Document, Remembered>>,
+pub(crate) struct SiteCaches {
+    outcomes: Mutex<BTreeMap<Document, CachedResolution>>,
     model: Mutex<ReadModel>,
     /// On an edge, the objects that can affect its own site.
-    relevant: Mutex<Relevant>,
+    relevant: Mutex<RelevantObjects>,
     threads: Threads,
-    pub every: Sites,
+    pub every: ResolvedSitesCache,
 }
 
 /// Hash of a resolution's inputs, and the resulting summary.
-type Remembered = ([u8; 32], Arc<Outcome>);
+type CachedResolution = ([u8; 32], Arc<ResolutionSummary>);
 
 impl Control {
     /// Locks the fleet's read model. Requests use it inside their reads of the replica.
@@ -57,7 +57,7 @@ impl Control {
     /// Returns the resolution inputs of a namespace. Must be called inside a read of the replica.
     ///
     /// A hub caches them. An edge has little memory and few requests, so it reads them each time.
-    pub fn inputs(&self, held: &Held, namespace: &str) -> Result<Arc<NamespaceInputs>, StoreError> {
+    pub fn inputs(&self, held: &NodeReplica, namespace: &str) -> Result<Arc<NamespaceInputs>, StoreError> {
         let mut model = self.model();
         match self.local().site {
             None => model.of(held, namespace),
@@ -69,7 +69,7 @@ impl Control {
     /// needs.
     pub(crate) fn inputs_of_sites(
         &self,
-        held: &Held,
+        held: &NodeReplica,
         namespace: &str,
     ) -> Result<Arc<NamespaceInputs>, StoreError> {
         let sites =
@@ -82,14 +82,14 @@ impl Control {
 
     /// Returns whether no change since the last call of [`Control::inputs_of_sites`] affects the resolution of this edge's
     /// site.
-    pub(crate) fn passes_over_changes(&self, held: &Held) -> bool {
+    pub(crate) fn is_own_site_unaffected(&self, held: &NodeReplica) -> bool {
         self.0.sites.relevant.lock().unwrap_or_else(PoisonError::into_inner).passes_over(held)
     }
 
     /// Returns a copy of `inputs` with the `changed` resources replaced, or removed for `None`.
     pub(crate) fn inputs_with(
         &self,
-        held: &Held,
+        held: &NodeReplica,
         inputs: &NamespaceInputs,
         changed: impl IntoIterator<Item = (Document, Option<Value>)>,
     ) -> Result<NamespaceInputs, StoreError> {
@@ -133,7 +133,7 @@ pub async fn resolved(
     control: &Control,
     namespace: &str,
     sites: Vec<View>,
-) -> Result<Vec<Arc<Resolved>>, StatusError> {
+) -> Result<Vec<Arc<ResolvedSite>>, StatusError> {
     if sites.len() >= MANY_SITES {
         let every = every_site(control, namespace).await?;
         return Ok(sites.iter().filter_map(|site| every.get(&site.document).cloned()).collect());
@@ -148,7 +148,10 @@ pub async fn resolved(
     let control = control.clone();
     blocking(move || {
         let outcome = |facts: SiteFacts| {
-            Arc::new(Resolved { outcome: control.0.sites.outcome(&desired, &facts), facts: Arc::new(facts) })
+            Arc::new(ResolvedSite {
+                outcome: control.0.sites.outcome(&desired, &facts),
+                facts: Arc::new(facts),
+            })
         };
         facts.into_iter().map(outcome).collect()
     })
@@ -157,7 +160,7 @@ pub async fn resolved(
 
 /// Computes the status of each `Site` in `views` (`None` for other kinds), without caching and without resolving other
 /// sites.
-pub(crate) async fn statuses_once(
+pub(crate) async fn statuses_uncached(
     control: &Control,
     views: &[View],
 ) -> Result<Vec<Option<Value>>, StatusError> {
@@ -181,13 +184,13 @@ pub(crate) async fn statuses_once(
                 let mut alike = BTreeMap::new();
                 let statuses = sites.iter().map(|facts| {
                     let inputs = many.inputs(facts);
-                    let resolve = || Arc::new(Outcome::of(&inputs));
+                    let resolve = || Arc::new(ResolutionSummary::of(&inputs));
                     let shared = |likeness| Arc::clone(alike.entry(likeness).or_insert_with(resolve));
-                    let resolved = Resolved {
+                    let resolved = ResolvedSite {
                         facts: Arc::clone(facts),
-                        outcome: Likeness::of(&inputs).map_or_else(resolve, shared),
+                        outcome: ResolutionKey::of(&inputs).map_or_else(resolve, shared),
                     };
-                    Some(status(&control, &resolved, &ShownPresence::now(&control, &facts.document)))
+                    Some(status(&control, &resolved, &PresenceSnapshot::now(&control, &facts.document)))
                 });
                 statuses.collect::<Vec<_>>()
             });
@@ -198,9 +201,9 @@ pub(crate) async fn statuses_once(
     Ok(statuses)
 }
 
-impl Cache {
+impl SiteCaches {
     /// Returns the resolution of a site, from the cache if none of its inputs changed.
-    pub(crate) fn outcome(&self, desired: &NamespaceInputs, site: &SiteFacts) -> Arc<Outcome> {
+    pub(crate) fn outcome(&self, desired: &NamespaceInputs, site: &SiteFacts) -> Arc<ResolutionSummary> {
         let stamp = desired.stamp(site);
         let outcomes = || self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((known, outcome)) = outcomes().get(&site.document)
@@ -208,9 +211,9 @@ impl Cache {
         {
             return Arc::clone(outcome);
         }
-        let outcome = Arc::new(Outcome::of(&desired.inputs(site)));
+        let outcome = Arc::new(ResolutionSummary::of(&desired.inputs(site)));
         let mut outcomes = outcomes();
-        if outcomes.len() >= REMEMBERED_MAX {
+        if outcomes.len() >= CACHED_RESOLUTIONS_MAX {
             outcomes.clear();
         }
         outcomes.insert(site.document.clone(), (stamp, Arc::clone(&outcome)));
@@ -219,7 +222,7 @@ impl Cache {
 }
 
 /// Builds a site's status from its own report and the fields that this node computes.
-pub fn status(control: &Control, resolved: &Resolved, shown: &ShownPresence) -> Value {
+pub fn status(control: &Control, resolved: &ResolvedSite, shown: &PresenceSnapshot) -> Value {
     let mut status = match resolved.facts.report.as_deref().and_then(|report| report.get("status")) {
         Some(Value::Object(fields)) => fields.clone(),
         _ => Map::new(),
@@ -245,7 +248,7 @@ pub fn status(control: &Control, resolved: &Resolved, shown: &ShownPresence) -> 
     conditions.extend(resolved.outcome.conditions.iter().cloned());
     let masked = masks::message(&resolved.outcome.masks);
     conditions.extend(masked.map(|message| condition(MASKED, "True", "LocalOverride", &message)));
-    conditions.extend(SITE_SAYS.iter().filter_map(|kind| resolved.reported(kind)));
+    conditions.extend(SITE_REPORTED_CONDITIONS.iter().filter_map(|kind| resolved.reported(kind)));
     conditions.extend(resolved.healthy().into_iter().chain(resolved.compliant(shown.phase == "Fresh")));
     conditions.extend(resolved.cluster_condition());
     if let Some(cluster) = resolved.cluster() {
@@ -256,7 +259,7 @@ pub fn status(control: &Control, resolved: &Resolved, shown: &ShownPresence) -> 
 }
 
 /// Builds the `Synced` condition: whether the site has stored all events that this node has for it.
-fn synced(presence: &Presence) -> Value {
+fn synced(presence: &SitePresence) -> Value {
     let (status, reason) = match presence.synced {
         Some(true) => ("True", "HoldsEverything"),
         Some(false) => ("False", "Behind"),

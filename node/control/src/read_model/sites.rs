@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
-use driftless_fleet::held::Held;
 pub use driftless_fleet::inputs::SitesFacts;
+use driftless_fleet::node_replica::NodeReplica;
 use serde_json::Value;
 
-use super::presence::ShownPresence;
-use super::resolved_site::Resolved;
+use super::presence::PresenceSnapshot;
+use super::resolved_site::ResolvedSite;
 use super::resolved_sites::every_site;
-use super::site_status::{resolved, status, statuses_once};
+use super::site_status::{resolved, status, statuses_uncached};
 use crate::Control;
 use crate::documents::DOCUMENTS_PER_READ;
 use crate::error::StatusError;
@@ -22,7 +22,7 @@ use crate::error::StatusError;
 pub(crate) async fn every_fact_and<T: Send + 'static>(
     control: &Control,
     namespace: &str,
-    read_also: impl FnOnce(&Held) -> T + Send + 'static,
+    read_also: impl FnOnce(&NodeReplica) -> T + Send + 'static,
 ) -> Result<(SitesFacts, T), StatusError> {
     let own = control.clone();
     let of = namespace.to_owned();
@@ -54,7 +54,7 @@ pub async fn some_sites(
     control: &Control,
     namespace: &str,
     sites: Vec<View>,
-) -> Result<Vec<Arc<Resolved>>, StatusError> {
+) -> Result<Vec<Arc<ResolvedSite>>, StatusError> {
     let names: Vec<Document> = sites.iter().map(|site| site.document.clone()).collect();
     // Resolving only these sites is cheaper, but fails on a damaged document. Any other error recurs in the fallback
     // below.
@@ -73,14 +73,14 @@ pub async fn statuses_of_page(control: &Control, views: &[View]) -> Result<Vec<O
     for views in views.chunk_by(|a, b| a.document.namespace() == b.document.namespace()) {
         let first = &views[0].document;
         if (first.kind() != Kind::Site || !has_damage(control, first.namespace()))
-            && let Ok(computed) = statuses_once(control, views).await
+            && let Ok(computed) = statuses_uncached(control, views).await
         {
             statuses.extend(computed);
             continue;
         }
         let every = every_site(control, first.namespace()).await?;
         statuses.extend(views.iter().map(|view| {
-            Some(status(control, every.get(&view.document)?, &ShownPresence::now(control, &view.document)))
+            Some(status(control, every.get(&view.document)?, &PresenceSnapshot::now(control, &view.document)))
         }));
     }
     Ok(statuses)

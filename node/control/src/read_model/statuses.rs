@@ -10,9 +10,9 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
 use serde_json::Value;
 
-use super::presence::ShownPresence;
-use super::profile_status::{Published, reaches};
-use super::resolved_site::Resolved;
+use super::presence::PresenceSnapshot;
+use super::profile_status::{ProfileStatusSource, reaches};
+use super::resolved_site::ResolvedSite;
 use super::resolved_sites::{FEW_SITES, every_site, sites_of};
 use super::site_status::status;
 use super::sites::some_sites;
@@ -21,19 +21,19 @@ use crate::error::StatusError;
 use crate::threads::blocking;
 
 /// Computed statuses, each with its document.
-pub type Found = Vec<(Document, Value)>;
+pub type ComputedStatuses = Vec<(Document, Value)>;
 
 /// Inputs of the last computed status of each site and profile, by namespace.
 #[derive(Default)]
-pub struct Statuses {
-    sites: BTreeMap<String, BTreeMap<Document, Site>>,
-    profiles: BTreeMap<String, BTreeMap<Document, Published>>,
+pub struct StatusTracker {
+    sites: BTreeMap<String, BTreeMap<Document, TrackedSite>>,
+    profiles: BTreeMap<String, BTreeMap<Document, ProfileStatusSource>>,
 }
 
-struct Site {
-    resolved: Arc<Resolved>,
+struct TrackedSite {
+    resolved: Arc<ResolvedSite>,
     /// Presence in the last computed status; `None` if the status must be recomputed.
-    shown: Option<ShownPresence>,
+    last_presence: Option<PresenceSnapshot>,
 }
 
 /// Returns whether the status of this kind is computed by the serving node instead of stored.
@@ -42,7 +42,7 @@ pub(crate) fn is_computed(kind: Kind) -> bool {
 }
 
 /// Returns whether a change to a document of kind `changed` can affect the computed status of kind `computed`.
-pub fn can_move(changed: Kind, computed: Kind) -> bool {
+pub fn affects_status(changed: Kind, computed: Kind) -> bool {
     let decides = matches!(
         changed,
         Kind::Site | Kind::SiteStatus | Kind::Profile | Kind::Override | Kind::App | Kind::Release
@@ -50,18 +50,18 @@ pub fn can_move(changed: Kind, computed: Kind) -> bool {
     is_computed(computed) && decides
 }
 
-impl Statuses {
+impl StatusTracker {
     /// Computes and starts tracking the statuses of new or changed documents, as of log position `position` or later.
     pub async fn of(
         &mut self,
         control: &Control,
         views: &[View],
         position: u64,
-    ) -> Result<Found, StatusError> {
+    ) -> Result<ComputedStatuses, StatusError> {
         let mut by_namespace: BTreeMap<(Kind, &str), Vec<View>> = BTreeMap::new();
         for view in views.iter().filter(|view| is_computed(view.document.kind())) {
-            let place = (view.document.kind(), view.document.namespace());
-            by_namespace.entry(place).or_default().push(view.clone());
+            let key = (view.document.kind(), view.document.namespace());
+            by_namespace.entry(key).or_default().push(view.clone());
         }
         let mut found = Vec::new();
         for ((kind, namespace), views) in by_namespace {
@@ -70,14 +70,16 @@ impl Statuses {
                     let known = self.sites.entry(namespace.to_owned()).or_default();
                     for resolved in some_sites(control, namespace, views).await? {
                         let site = &resolved.facts.document;
-                        let shown = ShownPresence::now(control, site);
+                        let shown = PresenceSnapshot::now(control, site);
                         found.push((site.clone(), status(control, &resolved, &shown)));
-                        known.insert(site.clone(), Site { resolved, shown: Some(shown) });
+                        known.insert(site.clone(), TrackedSite { resolved, last_presence: Some(shown) });
                     }
                 }
                 _ => {
-                    let published = |view: &View| (view.document.clone(), Published::of(&view.resource));
-                    let mut changed: BTreeMap<Document, Published> = views.iter().map(published).collect();
+                    let published =
+                        |view: &View| (view.document.clone(), ProfileStatusSource::of(&view.resource));
+                    let mut changed: BTreeMap<Document, ProfileStatusSource> =
+                        views.iter().map(published).collect();
                     found.extend(of_profiles(control, namespace, position, &mut changed).await?);
                     self.profiles.entry(namespace.to_owned()).or_default().extend(changed);
                 }
@@ -95,23 +97,23 @@ impl Statuses {
 
     /// Recomputes the statuses that may have changed. `changed_namespaces` lists the namespaces in which a status input
     /// was written, and `poll_presence` says whether to refresh presence too.
-    pub async fn news(
+    pub async fn changed_statuses(
         &mut self,
         control: &Control,
-        moved: &BTreeSet<String>,
-        looks: bool,
-    ) -> Result<Found, StatusError> {
+        changed_namespaces: &BTreeSet<String>,
+        poll_presence: bool,
+    ) -> Result<ComputedStatuses, StatusError> {
         let mut found = Vec::new();
         for (namespace, sites) in &mut self.sites {
-            let has_moved = moved.contains(namespace);
-            if !has_moved && !looks {
+            let has_moved = changed_namespaces.contains(namespace);
+            if !has_moved && !poll_presence {
                 continue;
             }
             if has_moved {
                 let every = every_site(control, namespace).await?;
                 for (document, site) in sites.iter_mut() {
                     if let Some(now) = every.get(document).filter(|now| !Arc::ptr_eq(now, &site.resolved)) {
-                        *site = Site { resolved: Arc::clone(now), shown: None };
+                        *site = TrackedSite { resolved: Arc::clone(now), last_presence: None };
                     }
                 }
             }
@@ -120,9 +122,9 @@ impl Statuses {
             let own = control.clone();
             let looked = blocking(move || {
                 let news = taken.iter_mut().filter_map(|(document, site)| {
-                    Some((document.clone(), site.news(&own, document, looks)?))
+                    Some((document.clone(), site.status_if_changed(&own, document, poll_presence)?))
                 });
-                let news: Found = news.collect();
+                let news: ComputedStatuses = news.collect();
                 (taken, news)
             });
             let (back, news) = looked.await?;
@@ -130,10 +132,10 @@ impl Statuses {
             found.extend(news);
         }
         // An edge knows the presence of its own site only, which does not change.
-        let counts = looks && control.local().site.is_none();
+        let counts = poll_presence && control.local().site.is_none();
         let durable = *control.node().positions().borrow();
         for (namespace, profiles) in &mut self.profiles {
-            if counts || moved.contains(namespace) {
+            if counts || changed_namespaces.contains(namespace) {
                 found.extend(of_profiles(control, namespace, durable, profiles).await?);
             }
         }
@@ -147,7 +149,7 @@ impl Statuses {
         control: &Control,
         profile: &Document,
         position: u64,
-    ) -> Result<Option<Found>, StatusError> {
+    ) -> Result<Option<ComputedStatuses>, StatusError> {
         let published =
             self.profiles.get_mut(profile.namespace()).and_then(|profiles| profiles.get_mut(profile));
         let Some(published) = published else { return Ok(Some(Vec::new())) };
@@ -156,28 +158,38 @@ impl Statuses {
         if sites.len() > FEW_SITES {
             return Ok(None);
         }
-        let status = reaches(control, &sites, names).into_values().filter_map(|reach| published.news(reach));
+        let status = reaches(control, &sites, names)
+            .into_values()
+            .filter_map(|reach| published.status_if_changed(reach));
         Ok(Some(status.map(|status| (profile.clone(), status)).collect()))
     }
 
     /// Refreshes the presence of one site, and returns its status if that changed.
-    pub fn look_at(&mut self, control: &Control, document: &Document) -> Option<Value> {
-        self.sites.get_mut(document.namespace())?.get_mut(document)?.news(control, document, true)
+    pub fn refresh_presence(&mut self, control: &Control, document: &Document) -> Option<Value> {
+        self.sites
+            .get_mut(document.namespace())?
+            .get_mut(document)?
+            .status_if_changed(control, document, true)
     }
 }
 
-impl Site {
+impl TrackedSite {
     /// Returns the site's new status, or `None` if it is unchanged.
-    fn news(&mut self, control: &Control, document: &Document, looks: bool) -> Option<Value> {
-        if self.shown.is_some() && !looks {
+    fn status_if_changed(
+        &mut self,
+        control: &Control,
+        document: &Document,
+        poll_presence: bool,
+    ) -> Option<Value> {
+        if self.last_presence.is_some() && !poll_presence {
             return None;
         }
-        let now = ShownPresence::now(control, document);
-        if self.shown.as_ref().is_some_and(|shown| shown.is_like(&now)) {
+        let now = PresenceSnapshot::now(control, document);
+        if self.last_presence.as_ref().is_some_and(|shown| shown.is_equivalent(&now)) {
             return None;
         }
         let status = status(control, &self.resolved, &now);
-        self.shown = Some(now);
+        self.last_presence = Some(now);
         Some(status)
     }
 }
@@ -187,8 +199,8 @@ async fn of_profiles(
     control: &Control,
     namespace: &str,
     position: u64,
-    profiles: &mut BTreeMap<Document, Published>,
-) -> Result<Found, StatusError> {
+    profiles: &mut BTreeMap<Document, ProfileStatusSource>,
+) -> Result<ComputedStatuses, StatusError> {
     if profiles.is_empty() {
         return Ok(Vec::new());
     }
@@ -198,8 +210,8 @@ async fn of_profiles(
     let is_short = sites.len() <= FEW_SITES;
     let count = move || reaches(&own, &sites, names);
     let mut reaches = if is_short { count() } else { blocking(count).await? };
-    let status = |(document, published): (&Document, &mut Published)| {
-        Some((document.clone(), published.news(reaches.remove(document.name())?)?))
+    let status = |(document, published): (&Document, &mut ProfileStatusSource)| {
+        Some((document.clone(), published.status_if_changed(reaches.remove(document.name())?)?))
     };
     Ok(profiles.iter_mut().filter_map(status).collect())
 }

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use driftless_core::name::Document;
-use driftless_core::resolve::Likeness;
+use driftless_core::resolve::ResolutionKey;
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
 use driftless_fleet::inputs::{NamespaceInputs, SiteFacts};
+use driftless_fleet::node_replica::NodeReplica;
 
 use crate::Control;
 use crate::error::StatusError;
-use crate::read_model::resolved_site::{Outcome, Resolved};
-use crate::read_model::resolved_sites::EverySite;
+use crate::read_model::resolved_site::{ResolutionSummary, ResolvedSite};
+use crate::read_model::resolved_sites::ResolvedSiteMap;
 use crate::threads::blocking;
 
 /// Returns `latest`, or the same sites resolved from the last complete state if the namespace's catch-up has stalled.
@@ -26,8 +26,8 @@ use crate::threads::blocking;
 pub(super) async fn unless_stalled(
     control: &Control,
     moving: &Document,
-    latest: EverySite,
-) -> Result<EverySite, StatusError> {
+    latest: ResolvedSiteMap,
+) -> Result<ResolvedSiteMap, StatusError> {
     let (own, moving, sites) = (control.clone(), moving.clone(), Arc::clone(&latest));
     let read = control.read(move |held| collect(&own, held, &moving, &sites));
     let Some((inputs, sites)) = read.await?.map_err(StatusError::internal)? else { return Ok(latest) };
@@ -35,10 +35,10 @@ pub(super) async fn unless_stalled(
         let (many, mut alike) = (inputs.of_many(), BTreeMap::new());
         let resolved = sites.iter().map(|facts| {
             let inputs = many.inputs(facts);
-            let resolve = || Arc::new(Outcome::of(&inputs));
+            let resolve = || Arc::new(ResolutionSummary::of(&inputs));
             let shared = |likeness| Arc::clone(alike.entry(likeness).or_insert_with(resolve));
-            let outcome = Likeness::of(&inputs).map_or_else(resolve, shared);
-            (facts.document.clone(), Arc::new(Resolved { facts: Arc::clone(facts), outcome }))
+            let outcome = ResolutionKey::of(&inputs).map_or_else(resolve, shared);
+            (facts.document.clone(), Arc::new(ResolvedSite { facts: Arc::clone(facts), outcome }))
         });
         Arc::new(resolved.collect())
     })
@@ -49,9 +49,9 @@ type CompleteInputs = (NamespaceInputs, Vec<Arc<SiteFacts>>);
 
 fn collect(
     control: &Control,
-    held: &Held,
+    held: &NodeReplica,
     moving: &Document,
-    latest: &EverySite,
+    latest: &ResolvedSiteMap,
 ) -> Result<Option<CompleteInputs>, StoreError> {
     if !held.is_stalled_in(moving.namespace()) || !control.damaged().all().is_empty() {
         return Ok(None);

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::WriteError;
-use driftless_core::resolve::moves::Moves;
+use driftless_core::resolve::moves::RolloutMoves;
 use driftless_core::store::StoreError;
-use driftless_fleet::follower::Follower;
-use driftless_fleet::held::Held;
-use driftless_fleet::rollout::{Coordinator, Decision, Programme, Site, Wait, Writer};
+use driftless_fleet::follower::ChangeCursor;
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_fleet::rollout::{
+    Coordinator, RolloutDecision, RolloutSite, RolloutSpec, RolloutWait, RolloutWriter,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{linked_hubs, read, waits, with_sites};
@@ -21,17 +23,17 @@ use crate::write::check_may_write;
 /// Minimum pause between two reconcile rounds. A longer round is followed by a pause of equal length, up to `RETRY`.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Interval between rounds while nothing is written, needed because presence and soak times change without a write.
-const BEAT: Duration = Duration::from_millis(500);
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a round that failed.
 const RETRY: Duration = Duration::from_secs(2);
 /// Grace period after a hub starts in which sites can reconnect before a rollout skips them as offline.
 const RECONNECT_MS: u64 = 10_000;
 
-struct Task {
+struct RolloutTask {
     control: Control,
     by: String,
     started: Instant,
-    follower: Follower,
+    follower: ChangeCursor,
     /// Rollouts whose documents have changed since the hub last reconciled them.
     changed: BTreeSet<Document>,
     /// Coordinator state of each unfinished rollout.
@@ -44,11 +46,11 @@ impl Control {
     /// Drives rollouts until the node stops. A hub calls this once; `by` is the author name recorded in its events.
     pub async fn coordinate_rollouts(self, by: String) {
         let mut positions = self.node().positions();
-        let mut task = Task {
+        let mut task = RolloutTask {
             control: self,
             by,
             started: Instant::now(),
-            follower: Follower::default(),
+            follower: ChangeCursor::default(),
             changed: BTreeSet::new(),
             open: BTreeMap::new(),
             first_position: *positions.borrow(),
@@ -62,15 +64,15 @@ impl Control {
                 positions.mark_changed();
             }
             sleep(begun.elapsed().clamp(PAUSE, RETRY)).await;
-            let patience = if task.open.is_empty() { Duration::MAX } else { BEAT };
-            if let Ok(Err(_)) = timeout(patience, positions.changed()).await {
+            let max_wait = if task.open.is_empty() { Duration::MAX } else { IDLE_INTERVAL };
+            if let Ok(Err(_)) = timeout(max_wait, positions.changed()).await {
                 return;
             }
         }
     }
 }
 
-impl Task {
+impl RolloutTask {
     /// Reconciles each open or changed rollout once. A failure of one does not block the others.
     async fn round(&mut self) -> Result<(), StatusError> {
         let mut follower = self.follower;
@@ -88,13 +90,13 @@ impl Task {
             self.open.entry(document.clone()).or_default();
             // A restored or revoked hub may not write, and already reports that in its status.
             if may_write.is_ok() {
-                outcome = outcome.and(self.turn(&document).await);
+                outcome = outcome.and(self.reconcile(&document).await);
             }
         }
         outcome
     }
 
-    async fn turn(&mut self, document: &Document) -> Result<(), StatusError> {
+    async fn reconcile(&mut self, document: &Document) -> Result<(), StatusError> {
         if self.changed.contains(document) {
             let followed = document.clone();
             self.write(move |writer| writer.follow(&followed)).await?;
@@ -102,7 +104,7 @@ impl Task {
         }
         let rollout = read(&self.control, document).await?;
         let Some(rollout) =
-            rollout.filter(|found| !found.phase().is_over() && !found.said("phase").is_empty())
+            rollout.filter(|found| !found.phase().is_over() && !found.status_field("phase").is_empty())
         else {
             self.open.remove(document);
             waits(&self.control).remove(document);
@@ -115,7 +117,7 @@ impl Task {
             return self.write(move |writer| writer.take_over(&rollout)).await;
         }
         let Some(moved) = rollout.running().filter(|_| rollout.programme.coordinator == *hub).cloned() else {
-            coordinator.rest();
+            coordinator.reset();
             waits(&self.control).remove(document);
             return Ok(());
         };
@@ -123,21 +125,24 @@ impl Task {
         let mut coordinator = std::mem::take(coordinator);
         let decided = with_sites(&self.control, &rollout, move |rollout, sites, damaged| {
             let mut decision = coordinator.decide(&rollout.programme, &moved, sites, now_ms);
-            let goes_on = matches!(decision, Decision::Move(_) | Decision::Finish);
-            if goes_on && is_resumed && sites.iter().any(|site| !site.is_online && site.is_admitted(&moved)) {
-                decision =
-                    Decision::Wait(Wait::new("Offline", "the hub has started, and sites connect again"));
+            let advances = matches!(decision, RolloutDecision::Move(_) | RolloutDecision::Finish);
+            if advances && is_resumed && sites.iter().any(|site| !site.is_online && site.is_admitted(&moved))
+            {
+                decision = RolloutDecision::Wait(RolloutWait::new(
+                    "Offline",
+                    "the hub has started, and sites connect again",
+                ));
             }
             if let Some(wait) =
                 damaged.and_then(|document| wait_for_repair(document, &decision, &rollout.programme, sites))
             {
-                decision = Decision::Wait(wait);
+                decision = RolloutDecision::Wait(wait);
             }
             (decision, coordinator)
         });
         let (decision, coordinator) = decided.await?;
         self.open.insert(document.clone(), coordinator);
-        if let Decision::Wait(wait) = decision {
+        if let RolloutDecision::Wait(wait) = decision {
             waits(&self.control).insert(document.clone(), wait);
             return Ok(());
         }
@@ -147,12 +152,17 @@ impl Task {
 
     async fn write(
         &self,
-        act: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError> + Send + 'static,
+        act: impl FnOnce(&mut RolloutWriter<'_>) -> Result<(), WriteError> + Send + 'static,
     ) -> Result<(), StatusError> {
         let control = self.control.clone();
         let by = self.by.clone();
         let written = self.control.write(move |held| {
-            act(&mut Writer { replica: held, hub: &control.local().node, by: &by, now_ms: control.now_ms() })
+            act(&mut RolloutWriter {
+                replica: held,
+                hub: &control.local().node,
+                by: &by,
+                now_ms: control.now_ms(),
+            })
         });
         written.await?.map_err(StatusError::internal)
     }
@@ -165,31 +175,33 @@ impl Task {
 /// to be known.
 fn wait_for_repair(
     damaged: &Document,
-    decision: &Decision,
-    programme: &Programme,
-    sites: &[Site<'_>],
-) -> Option<Wait> {
+    decision: &RolloutDecision,
+    programme: &RolloutSpec,
+    sites: &[RolloutSite<'_>],
+) -> Option<RolloutWait> {
     let must_wait = match decision {
-        Decision::Wait(_) | Decision::Stop(..) => false,
-        Decision::Move(_) => programme.needs_every_site() || !sites.iter().any(|site| site.is_affected),
-        Decision::Finish => !programme.is_fully_promoted(),
+        RolloutDecision::Wait(_) | RolloutDecision::Stop(..) => false,
+        RolloutDecision::Move(_) => {
+            programme.needs_every_site() || !sites.iter().any(|site| site.is_affected)
+        }
+        RolloutDecision::Finish => !programme.is_fully_promoted(),
     };
     let message = format!(
         "{damaged} is damaged in this hub's store, so the state of some sites is unknown; `rollout takeover` at another \
          hub goes on, and `rollout promote --full` moves all sites now"
     );
-    must_wait.then(|| Wait::new(DOCUMENT_DAMAGED, message))
+    must_wait.then(|| RolloutWait::new(DOCUMENT_DAMAGED, message))
 }
 
 /// Returns the rollouts that the changes since the follower's last position may affect.
 fn changed(
     control: &Control,
-    held: &Held,
-    follower: &mut Follower,
+    held: &NodeReplica,
+    follower: &mut ChangeCursor,
     open: Vec<Document>,
 ) -> Result<Vec<Document>, StoreError> {
     let all = || held.names(Kind::Rollout, None, &BTreeMap::new());
-    let Some(documents) = follower.look(held).documents else { return Ok(all()) };
+    let Some(documents) = follower.poll(held).documents else { return Ok(all()) };
     let matters = |kind: Kind| {
         kind.is_fleet_wide() || matches!(kind, Kind::Rollout | Kind::Profile | Kind::App | Kind::Release)
     };
@@ -203,7 +215,7 @@ fn changed(
             Kind::Rollout => rollouts.push(document.clone()),
             Kind::Profile | Kind::App => {
                 let view = control.damaged().skip(document, held.get(document))?.flatten();
-                let moves = view.map(|view| Moves::of(&view.resource)).unwrap_or_default();
+                let moves = view.map(|view| RolloutMoves::of(&view.resource)).unwrap_or_default();
                 let names = moves
                     .all()
                     .iter()

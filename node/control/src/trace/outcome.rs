@@ -2,17 +2,17 @@
 
 use driftless_core::event::SCHEMA_VERSION;
 use driftless_core::name::Kind;
-use driftless_core::resolve::path::Path;
+use driftless_core::resolve::path::ValuePath;
 use driftless_core::resolve::{
-    Denied, ExplainError, Inputs, Layer, WhyNot, explain, moves, resolve, why_not,
+    DeniedOverrideWrite, ExplainError, Inputs, Layer, WhyNot, explain, moves, resolve, why_not,
 };
 use driftless_fleet::inputs::NamespaceInputs;
 use driftless_format::time::parse_rfc3339;
 use serde_json::Value;
 
-use super::subject::{Fate, Subject, is_configuration};
-use super::verdict::{State, Verdict, Why};
-use crate::read_model::resolved_site::Resolved;
+use super::subject::{OperationsEffect, TracedChange, is_configuration};
+use super::verdict::{PropagationState, TraceReason, TraceVerdict};
+use crate::read_model::resolved_site::ResolvedSite;
 
 /// JSON pointers of the value trees in a profile or an override.
 const TREES: [&str; 2] = ["/spec/values", "/spec/objects"];
@@ -21,62 +21,68 @@ const BESIDE_VALUES: [&str; 4] = ["/spec/vars", "/spec/apps", "/spec/enforced", 
 
 /// Returns the verdict for a change that is durable at a site, based on this node's resolution of the site and the
 /// site's last report.
-pub(crate) fn outcome(subject: &Subject, desired: &NamespaceInputs, site: &Resolved, now_ms: u64) -> Verdict {
+pub(crate) fn outcome(
+    subject: &TracedChange,
+    desired: &NamespaceInputs,
+    site: &ResolvedSite,
+    now_ms: u64,
+) -> TraceVerdict {
     if let Some(why) = subject.void.as_ref().or(without_effect(subject).as_ref()) {
-        return Verdict::of(State::Durable, why);
+        return TraceVerdict::of(PropagationState::Durable, why);
     }
     if !is_configuration(subject.document().kind()) {
         let message = format!("held; a {} changes no configuration", subject.document().kind());
-        return Verdict::new(State::Durable, "Held", message);
+        return TraceVerdict::new(PropagationState::Durable, "Held", message);
     }
     let inputs = desired.inputs(&site.facts);
     let why = not_applying(subject, site, &inputs)
         .or_else(|| not_admitted(subject, desired, site, &inputs))
         .or_else(|| unresolved(site))
         .or_else(|| masked(subject, &inputs))
-        .or_else(|| frozen(site, now_ms));
+        .or_else(|| on_hold(site, now_ms));
     match why {
-        Some(why) => Verdict::of(State::Durable, &why),
+        Some(why) => TraceVerdict::of(PropagationState::Durable, &why),
         None => applied(site),
     }
 }
 
 /// Returns a verdict based only on whether the site runs its desired configuration. Large fleets use this instead of a
 /// full explanation.
-pub(crate) fn applied(site: &Resolved) -> Verdict {
+pub(crate) fn applied(site: &ResolvedSite) -> TraceVerdict {
     let condition = site.applied();
     let text = |key: &str| condition[key].as_str().unwrap_or_default().to_owned();
-    let state = if condition["status"] == "True" { State::Applied } else { State::Durable };
-    Verdict::new(state, &text("reason"), text("message"))
+    let state =
+        if condition["status"] == "True" { PropagationState::Applied } else { PropagationState::Durable };
+    TraceVerdict::new(state, &text("reason"), text("message"))
 }
 
-fn without_effect(subject: &Subject) -> Option<Why> {
+fn without_effect(subject: &TracedChange) -> Option<TraceReason> {
     if let Some(version) = subject.needs_version {
         let message = format!(
             "held, and not executed: it needs schema version {version}, this software executes up to {SCHEMA_VERSION}"
         );
-        return Some(Why::new("NeedsVersion", message));
+        return Some(TraceReason::new("NeedsVersion", message));
     }
     match &subject.fate {
-        Fate::Gone(why) => Some(why.clone()),
-        Fate::Stands(_) => None,
+        OperationsEffect::Superseded(why) => Some(why.clone()),
+        OperationsEffect::InEffect(_) => None,
     }
 }
 
 /// Returns why a profile or an override does not apply to the site at all.
-fn not_applying(subject: &Subject, site: &Resolved, inputs: &Inputs<'_>) -> Option<Why> {
+fn not_applying(subject: &TracedChange, site: &ResolvedSite, inputs: &Inputs<'_>) -> Option<TraceReason> {
     let document = subject.document();
     match document.kind() {
         Kind::Profile => match why_not(inputs, document.name()) {
             WhyNot::Matches => None,
-            WhyNot::Unknown => Some(Why::new("Deleted", "there is no such profile any more")),
+            WhyNot::Unknown => Some(TraceReason::new("Deleted", "there is no such profile any more")),
             WhyNot::Lifecycle(lifecycle) => {
-                Some(Why::new("NotPublished", format!("the profile is {lifecycle:?}, not Published")))
+                Some(TraceReason::new("NotPublished", format!("the profile is {lifecycle:?}, not Published")))
             }
             WhyNot::Selector(term) => {
-                Some(Why::new("NotSelected", format!("the profile does not select the site: {term}")))
+                Some(TraceReason::new("NotSelected", format!("the profile does not select the site: {term}")))
             }
-            WhyNot::Invalid(message) => Some(Why::new("Invalid", message)),
+            WhyNot::Invalid(message) => Some(TraceReason::new("Invalid", message)),
         },
         Kind::Override => {
             let resolution = resolve(inputs);
@@ -91,12 +97,12 @@ fn not_applying(subject: &Subject, site: &Resolved, inputs: &Inputs<'_>) -> Opti
             let ends = [spec["expired"].as_str(), site.facts.passed(document.name())];
             let is_expired = ends.into_iter().flatten().any(|end| spec["expiresAt"] == *end);
             Some(match (is_expired, document.is_local_override()) {
-                (true, _) => Why::new("Expired", "the override has expired"),
-                (false, true) => Why::new(
+                (true, _) => TraceReason::new("Expired", "the override has expired"),
+                (false, true) => TraceReason::new(
                     "Expired",
                     "the local override has ended: it expired, or is older than the site allows",
                 ),
-                (false, false) => Why::new("NotSelected", "the override does not select the site"),
+                (false, false) => TraceReason::new("NotSelected", "the override does not select the site"),
             })
         }
         _ => None,
@@ -105,12 +111,14 @@ fn not_applying(subject: &Subject, site: &Resolved, inputs: &Inputs<'_>) -> Opti
 
 /// Returns the reason if a rollout has not yet admitted the site to the change, or has been undone.
 fn not_admitted(
-    subject: &Subject,
+    subject: &TracedChange,
     desired: &NamespaceInputs,
-    site: &Resolved,
+    site: &ResolvedSite,
     inputs: &Inputs<'_>,
-) -> Option<Why> {
-    let (document, Fate::Stands(paths)) = (subject.document(), &subject.fate) else { return None };
+) -> Option<TraceReason> {
+    let (document, OperationsEffect::InEffect(paths)) = (subject.document(), &subject.fate) else {
+        return None;
+    };
     let newest = desired.moves(document)?.counting().next()?;
     let run = desired.content_at(document, &newest.slot, &site.facts).filter(|run| *run != newest.to)?;
     let written = subject.resource.as_deref()?;
@@ -118,37 +126,37 @@ fn not_admitted(
         .profiles
         .iter()
         .find(|profile| document.kind() == Kind::Profile && profile.name == document.name());
-    let is_undone = newest.state == moves::State::Undo;
+    let is_undone = newest.state == moves::RolloutMoveState::Undo;
     let is_missing = |path: &str| match path.strip_prefix("/spec") {
         Some(within) => profile.is_some_and(|profile| profile.spec.pointer(within) != written.pointer(path)),
         None => path.starts_with("/status/moves/") && !is_undone,
     };
     let what = if is_undone { "was undone" } else { "has not admitted the site" };
     let message = format!("rollout {} {what}; the site stays at {run}", newest.rollout);
-    paths.iter().any(|(path, _)| is_missing(path)).then(|| Why::new("NotAdmitted", message))
+    paths.iter().any(|(path, _)| is_missing(path)).then(|| TraceReason::new("NotAdmitted", message))
 }
 
 /// Returns why resolution denies all writes of an override, if it does.
-fn denied(subject: &Subject, denied: &[Denied]) -> Option<Why> {
-    let Fate::Stands(paths) = &subject.fate else { return None };
+fn denied(subject: &TracedChange, denied: &[DeniedOverrideWrite]) -> Option<TraceReason> {
+    let OperationsEffect::InEffect(paths) = &subject.fate else { return None };
     let own = format!("override/{}", subject.document().name());
-    let denied: Vec<&Denied> = denied.iter().filter(|denied| denied.object == own).collect();
+    let denied: Vec<&DeniedOverrideWrite> = denied.iter().filter(|denied| denied.object == own).collect();
     let mut values = paths.iter().filter_map(|(path, _)| in_tree(path)).peekable();
     values.peek()?;
-    let covers = |denied: &&&Denied, path: &str| {
+    let covers = |denied: &&&DeniedOverrideWrite, path: &str| {
         path.strip_prefix(denied.path.as_str())
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
     let mut last = None;
     for pointer in values {
-        let path = Path::from_pointer(pointer).ok()?.to_string();
+        let path = ValuePath::from_pointer(pointer).ok()?.to_string();
         last = Some(denied.iter().find(|denied| covers(denied, &path))?);
     }
     last.map(|denied| match &denied.profile {
         Some(profile) => {
-            Why::new("MaskedByEnforced", format!("{} is enforced by profile/{profile}", denied.path))
+            TraceReason::new("MaskedByEnforced", format!("{} is enforced by profile/{profile}", denied.path))
         }
-        None => Why::new("Denied", format!("the site allows no local override of {}", denied.path)),
+        None => TraceReason::new("Denied", format!("the site allows no local override of {}", denied.path)),
     })
 }
 
@@ -157,19 +165,22 @@ fn in_tree(pointer: &str) -> Option<&str> {
     TREES.into_iter().find_map(|tree| pointer.strip_prefix(tree))
 }
 
-fn unresolved(site: &Resolved) -> Option<Why> {
+fn unresolved(site: &ResolvedSite) -> Option<TraceReason> {
     if let Some((reason, message)) = &site.outcome.failed {
-        return Some(Why::new("ResolutionFailed", format!("{reason}: {message}")));
+        return Some(TraceReason::new("ResolutionFailed", format!("{reason}: {message}")));
     }
     let empty_is_allowed = site.facts.resource["spec"]["allowEmpty"] == true;
     let found = site.outcome.conditions.iter().find(|condition| condition["type"] == "NoProfile")?;
     let message = found["message"].as_str().unwrap_or_default();
-    (!empty_is_allowed).then(|| Why::new("NoProfile", format!("{message}; the site keeps what it runs")))
+    (!empty_is_allowed)
+        .then(|| TraceReason::new("NoProfile", format!("{message}; the site keeps what it runs")))
 }
 
 /// Returns the reason if higher layers mask every value that the change sets.
-fn masked(subject: &Subject, inputs: &Inputs<'_>) -> Option<Why> {
-    let (document, Fate::Stands(paths)) = (subject.document(), &subject.fate) else { return None };
+fn masked(subject: &TracedChange, inputs: &Inputs<'_>) -> Option<TraceReason> {
+    let (document, OperationsEffect::InEffect(paths)) = (subject.document(), &subject.fate) else {
+        return None;
+    };
     if !matches!(document.kind(), Kind::Profile | Kind::Override)
         || paths.iter().any(|(path, _)| BESIDE_VALUES.iter().any(|beside| path.starts_with(beside)))
     {
@@ -186,8 +197,8 @@ fn masked(subject: &Subject, inputs: &Inputs<'_>) -> Option<Why> {
 }
 
 /// Returns the reason if another object's value takes precedence over this object's at `pointer`.
-fn mask_of(kind: Kind, name: &str, pointer: &str, inputs: &Inputs<'_>) -> Option<Why> {
-    let path = Path::from_pointer(pointer).ok()?.to_string();
+fn mask_of(kind: Kind, name: &str, pointer: &str, inputs: &Inputs<'_>) -> Option<TraceReason> {
+    let path = ValuePath::from_pointer(pointer).ok()?.to_string();
     let source = match explain(inputs, &path) {
         Ok(explanation) => explanation.source,
         Err(ExplainError::Path(_) | ExplainError::Unset(_) | ExplainError::Failed(_)) => return None,
@@ -203,11 +214,11 @@ fn mask_of(kind: Kind, name: &str, pointer: &str, inputs: &Inputs<'_>) -> Option
         Layer::LocalOverride => ("MaskedByOverride", "the local override of the site"),
         Layer::Enforced => ("MaskedByEnforced", "which enforces it"),
     };
-    Some(Why::new(reason, format!("at {path} the site has what {by} sets, {how}")))
+    Some(TraceReason::new(reason, format!("at {path} the site has what {by} sets, {how}")))
 }
 
 /// Returns the reason if a hold prevents the site from applying its desired configuration.
-fn frozen(site: &Resolved, now_ms: u64) -> Option<Why> {
+fn on_hold(site: &ResolvedSite, now_ms: u64) -> Option<TraceReason> {
     let hold = site.facts.resource["spec"].get("hold").filter(|hold| hold.is_object())?;
     let until = hold["until"].as_str();
     let is_over = until.and_then(parse_rfc3339).is_some_and(|until_ms| until_ms <= now_ms);
@@ -216,5 +227,5 @@ fn frozen(site: &Resolved, now_ms: u64) -> Option<Why> {
     }
     let until = until.map_or_else(String::new, |until| format!(" until {until}"));
     let because = hold["reason"].as_str().map_or_else(String::new, |reason| format!(": {reason}"));
-    Some(Why::new("Held", format!("the site is on hold{until} and keeps what it runs{because}")))
+    Some(TraceReason::new("Held", format!("the site is on hold{until} and keeps what it runs{because}")))
 }

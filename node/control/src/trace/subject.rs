@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use driftless_core::authority::{Authority, Enrolment};
 use driftless_core::document::{DELETED_PATH, DocumentState, Effect, Stamped};
-use driftless_core::event::record::Record;
-use driftless_core::event::{Event, Operation, SCHEMA_VERSION};
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::{Event, RegisterOperation, SCHEMA_VERSION};
 use driftless_core::ids::{Author, EventId, FleetId};
-use driftless_core::log::Entry;
+use driftless_core::log::LogEntry;
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::replica::{HistoryEntry, attributed, whole_writes};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::caller::Caller;
-use driftless_sync::proto::EventPlace;
+use driftless_sync::proto::EventLocator;
 use serde_json::Value;
 
-use super::verdict::Why;
+use super::verdict::TraceReason;
 use crate::Control;
-use crate::error::{Named, StatusError, named};
+use crate::error::{ResourceName, StatusError, named};
 use crate::threads::blocking;
 
 /// Minimum length of an event id prefix, in hex digits.
@@ -37,32 +37,32 @@ pub enum ChangeName {
 
 /// A traced event, with its current effect on its document.
 #[derive(Debug, Clone)]
-pub struct Subject {
+pub struct TracedChange {
     /// The event that made the change.
     pub event: Arc<Event>,
     /// Scope, chain and sequence number of the event.
-    pub place: EventPlace,
+    pub place: EventLocator,
     /// Node that signed the event.
     pub author: String,
     /// Reason why the event has no effect, if it has none.
-    pub void: Option<Why>,
+    pub void: Option<TraceReason>,
     /// Schema version that the event requires, if this release cannot apply it.
     pub(crate) needs_version: Option<u32>,
-    pub(crate) fate: Fate,
+    pub(crate) fate: OperationsEffect,
     /// Current state of the document.
     pub resource: Option<Arc<Value>>,
 }
 
 /// Whether an event's operations are still in effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum OperationsEffect {
     /// Some operations are still in effect: their paths, each with `true` if set and `false` if removed.
-    Stands(Vec<(String, bool)>),
+    InEffect(Vec<(String, bool)>),
     /// No operation is still in effect, for this reason.
-    Gone(Why),
+    Superseded(TraceReason),
 }
 
-impl Subject {
+impl TracedChange {
     /// Returns the document that the change wrote.
     pub fn document(&self) -> &Document {
         &self.event.header().document
@@ -70,7 +70,7 @@ impl Subject {
 }
 
 /// Looks up a change. Fails with 404 if this node has not stored it.
-pub async fn find(control: &Control, change: &ChangeName) -> Result<Subject, StatusError> {
+pub async fn find(control: &Control, change: &ChangeName) -> Result<TracedChange, StatusError> {
     let entry = match change {
         ChangeName::Last(document) => last_of(control, document.clone()).await?,
         ChangeName::Event(text) => by_id(control, text).await?,
@@ -84,10 +84,10 @@ pub async fn find_readable(
     control: &Control,
     caller: &Caller,
     change: &ChangeName,
-) -> Result<Subject, StatusError> {
+) -> Result<TracedChange, StatusError> {
     let subject = find(control, change).await?;
     if let ChangeName::Event(event) = change {
-        let named = Named { plural: "events", kind: "Event", name: event };
+        let named = ResourceName { plural: "events", kind: "Event", name: event };
         let read = caller.may_read_document(control.local(), subject.document());
         read.map_err(|_| {
             StatusError::forbidden(named, &format!("{} may not read what it changed", caller.name))
@@ -97,8 +97,8 @@ pub async fn find_readable(
 }
 
 async fn last_of(control: &Control, document: Document) -> Result<HistoryEntry, StatusError> {
-    let asked = document.clone();
-    let history = control.read(move |held| held.history(&asked)).await?.map_err(StatusError::internal)?;
+    let requested = document.clone();
+    let history = control.read(move |held| held.history(&requested)).await?.map_err(StatusError::internal)?;
     let mut history = whole_writes(history);
     let effective = history.iter().rposition(|entry| entry.effect.is_effective());
     match effective.or(history.len().checked_sub(1)) {
@@ -123,15 +123,15 @@ async fn by_id(control: &Control, text: &str) -> Result<HistoryEntry, StatusErro
     for scope in control.read(|held| held.scopes().cloned().collect::<Vec<Scope>>()).await? {
         let mut after = 0;
         loop {
-            let asked = scope.clone();
-            let read = control.read(move |held| held.log(&asked, after, SEARCH_BYTES)).await?;
+            let requested = scope.clone();
+            let read = control.read(move |held| held.log(&requested, after, SEARCH_BYTES)).await?;
             let read = read.map_err(StatusError::internal)?;
             let next = read.next;
             let end = read.end;
             let wanted = prefix.clone();
             if let Some(position) = blocking(move || position_of(fleet, &read.entries, &wanted)).await? {
-                let asked = scope.clone();
-                let found = control.read(move |held| held.write_at(&asked, position)).await?;
+                let requested = scope.clone();
+                let found = control.read(move |held| held.write_at(&requested, position)).await?;
                 return found
                     .map_err(StatusError::internal)?
                     .ok_or_else(|| StatusError::internal("an event moved in the log"));
@@ -147,15 +147,15 @@ async fn by_id(control: &Control, text: &str) -> Result<HistoryEntry, StatusErro
     )))
 }
 
-fn position_of(fleet: FleetId, entries: &[Entry], prefix: &str) -> Option<u64> {
+fn position_of(fleet: FleetId, entries: &[LogEntry], prefix: &str) -> Option<u64> {
     entries.iter().find_map(|entry| {
-        let Ok(Record::Group(group)) = Record::decode(fleet, &entry.bytes) else { return None };
+        let Ok(LogRecord::Group(group)) = LogRecord::decode(fleet, &entry.bytes) else { return None };
         let found = group.events().find(|event| event.id().to_string().starts_with(prefix));
         found.map(|event| entry.position(event.header().author_seq))
     })
 }
 
-fn describe(held: &Held, entry: HistoryEntry) -> Result<Subject, StoreError> {
+fn describe(held: &NodeReplica, entry: HistoryEntry) -> Result<TracedChange, StoreError> {
     let header = entry.event.header();
     let document = &header.document;
     let authority = held.authority();
@@ -166,10 +166,10 @@ fn describe(held: &Held, entry: HistoryEntry) -> Result<Subject, StoreError> {
     };
     let fate = match state {
         Some(state) => fate(&state, &entry.event),
-        None => Fate::Stands(vec![]),
+        None => OperationsEffect::InEffect(vec![]),
     };
-    Ok(Subject {
-        place: EventPlace { scope: document.scope(), chain: header.chain, seq: header.author_seq },
+    Ok(TracedChange {
+        place: EventLocator { scope: document.scope(), chain: header.chain, seq: header.author_seq },
         author: node_of(held, &header.chain.author),
         void: (!entry.effect.is_effective()).then(|| void(authority, &entry.event)),
         needs_version,
@@ -180,7 +180,7 @@ fn describe(held: &Held, entry: HistoryEntry) -> Result<Subject, StoreError> {
 }
 
 /// Returns the name of the node that a key belongs to.
-pub fn node_of(held: &Held, author: &Author) -> String {
+pub fn node_of(held: &NodeReplica, author: &Author) -> String {
     match held.authority().enrolments(author).next() {
         _ if *author == held.fleet().into() => "the fleet's authority".to_owned(),
         Some(Enrolment::Hub { name }) => name.clone(),
@@ -190,76 +190,83 @@ pub fn node_of(held: &Held, author: &Author) -> String {
 }
 
 /// Returns the reason why an event has no effect.
-pub fn void(authority: &Authority, event: &Event) -> Why {
+pub fn void(authority: &Authority, event: &Event) -> TraceReason {
     let header = event.header();
     let author = &header.chain.author;
     if !authority.is_enrolled(author) {
-        return Why::new("VoidNotEnrolled", "void: the key that signed it is not enrolled here");
+        return TraceReason::new("VoidNotEnrolled", "void: the key that signed it is not enrolled here");
     }
     match authority.effect_of(event) {
-        Effect::Forked => Why::new(
+        Effect::Forked => TraceReason::new(
             "VoidForked",
             "void: its author signed two different events at one place of the chain, there or before",
         ),
-        Effect::Withdrawn if authority.allows(author, &header.document) => Why::new(
+        Effect::Withdrawn if authority.allows(author, &header.document) => TraceReason::new(
             "VoidRevoked",
             "void: its author's key was revoked, and the revocation does not let it stand",
         ),
-        Effect::Withdrawn => Why::new(
+        Effect::Withdrawn => TraceReason::new(
             "VoidEnrolment",
             "void: the hub that enrolled its author was revoked, and the revocation does not let that stand",
         ),
         Effect::Void | Effect::Effective => {
             let kind = header.document.kind();
-            Why::new("VoidCheckpoint", format!("void: a checkpoint, and the history of a {kind} is kept"))
+            TraceReason::new(
+                "VoidCheckpoint",
+                format!("void: a checkpoint, and the history of a {kind} is kept"),
+            )
         }
     }
 }
 
 /// Determines which operations of an event are still in effect in the document's current state.
-fn fate(state: &DocumentState, event: &Event) -> Fate {
+fn fate(state: &DocumentState, event: &Event) -> OperationsEffect {
     let is_deletion = event.operations().iter().any(|operation| operation.path() == DELETED_PATH);
     let is_over = event.header().incarnation < state.incarnation();
     if (state.is_deleted() && !is_deletion) || is_over {
-        return Fate::Gone(Why::new("Deleted", "the document was deleted after this change"));
+        return OperationsEffect::Superseded(TraceReason::new(
+            "Deleted",
+            "the document was deleted after this change",
+        ));
     }
-    let mut stands = vec![];
+    let mut in_effect = vec![];
     let mut beaten = None;
     for operation in event.operations() {
-        match beaten_by(state, event, operation) {
-            None => stands.push((operation.path().to_owned(), matches!(operation, Operation::Put { .. }))),
+        match superseded_by(state, event, operation) {
+            None => in_effect
+                .push((operation.path().to_owned(), matches!(operation, RegisterOperation::Put { .. }))),
             Some(why) => beaten = beaten.or(Some(why)),
         }
     }
     match beaten {
-        Some(why) if stands.is_empty() => Fate::Gone(why),
-        _ => Fate::Stands(stands),
+        Some(why) if in_effect.is_empty() => OperationsEffect::Superseded(why),
+        _ => OperationsEffect::InEffect(in_effect),
     }
 }
 
-fn beaten_by(state: &DocumentState, event: &Event, operation: &Operation) -> Option<Why> {
+fn superseded_by(state: &DocumentState, event: &Event, operation: &RegisterOperation) -> Option<TraceReason> {
     let path = operation.path();
     let values = state.values(operation.path());
     let is_own = |value: &Stamped| value.stamp.id == event.id();
     let removal_lost = state.removals(path).iter().any(|stamp| stamp.id == event.id());
     let winner = match (operation, values.first()) {
-        (Operation::Put { .. }, Some(winner)) if is_own(winner) => return None,
-        (Operation::Put { .. }, Some(winner)) => winner,
-        (Operation::Put { .. }, None) => {
-            return Some(Why::new("Superseded", format!("a later change removed {path}")));
+        (RegisterOperation::Put { .. }, Some(winner)) if is_own(winner) => return None,
+        (RegisterOperation::Put { .. }, Some(winner)) => winner,
+        (RegisterOperation::Put { .. }, None) => {
+            return Some(TraceReason::new("Superseded", format!("a later change removed {path}")));
         }
-        (Operation::Delete { .. }, Some(winner)) => winner,
-        (Operation::Delete { .. } | Operation::Unknown { .. }, _) => return None,
+        (RegisterOperation::Delete { .. }, Some(winner)) => winner,
+        (RegisterOperation::Delete { .. } | RegisterOperation::Unknown { .. }, _) => return None,
     };
     let by = state.origin(&winner.stamp.id).map_or_else(String::new, |origin| format!(" by {}", origin.by));
     let other = winner.stamp.id.short();
     Some(if removal_lost || values.iter().any(is_own) {
-        Why::new(
+        TraceReason::new(
             "ConflictLost",
             format!("the concurrent change {other}{by} won at {path}; `conflicts show` lists what lost"),
         )
     } else {
-        Why::new("Superseded", format!("the later change {other}{by} set {path} again"))
+        TraceReason::new("Superseded", format!("the later change {other}{by} set {path} again"))
     })
 }
 

@@ -1,19 +1,19 @@
 //! State of a traced change at one hub or site, with a reason code and an explanation.
 
 use driftless_core::name::Scope;
-use driftless_fleet::hub_answers::{HubName, Silence};
+use driftless_fleet::hub_answers::{HubName, HubUnavailable};
 use driftless_format::time::{human_duration, rfc3339};
 use driftless_sync::proto::{Delivery, PeerDelivery, PeerKind, Reason};
 use serde_json::{Value, json};
 
 /// Machine-readable reason code with a one-sentence explanation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Why {
+pub struct TraceReason {
     pub(crate) reason: &'static str,
     pub message: String,
 }
 
-impl Why {
+impl TraceReason {
     pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into() }
     }
@@ -21,7 +21,7 @@ impl Why {
 
 /// Propagation state of a change at one hub or site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum State {
+pub(crate) enum PropagationState {
     /// No reachable hub knows the state.
     Unknown,
     /// There is no session, and the peer lacked the change when the last one ended.
@@ -38,7 +38,7 @@ pub(crate) enum State {
     OutsideInterest,
 }
 
-impl State {
+impl PropagationState {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Unknown => "Unknown",
@@ -54,8 +54,8 @@ impl State {
 
 /// Result of a trace for one hub or site.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Verdict {
-    pub(crate) state: State,
+pub(crate) struct TraceVerdict {
+    pub(crate) state: PropagationState,
     pub(crate) reason: String,
     pub(crate) message: String,
     /// Minimum age of the state in milliseconds, if known.
@@ -64,12 +64,12 @@ pub(crate) struct Verdict {
     pub(crate) behind: Option<(u64, Option<u64>)>,
 }
 
-impl Verdict {
-    pub(crate) fn new(state: State, reason: &str, message: impl Into<String>) -> Self {
+impl TraceVerdict {
+    pub(crate) fn new(state: PropagationState, reason: &str, message: impl Into<String>) -> Self {
         Self { state, reason: reason.to_owned(), message: message.into(), ago_ms: None, behind: None }
     }
 
-    pub(crate) fn of(state: State, why: &Why) -> Self {
+    pub(crate) fn of(state: PropagationState, why: &TraceReason) -> Self {
         Self::new(state, why.reason, why.message.clone())
     }
 
@@ -92,64 +92,69 @@ impl Verdict {
 }
 
 /// Returns the verdict for one peer from the delivery state that `hub` reports for it.
-pub(crate) fn of_peer(hub: &str, told: &PeerDelivery, scope: &Scope) -> Verdict {
-    match &told.delivery {
+pub(crate) fn of_peer(hub: &str, report: &PeerDelivery, scope: &Scope) -> TraceVerdict {
+    match &report.delivery {
         Delivery::Durable => {
-            let ago = human_duration(told.heard_ms);
-            Verdict::new(
-                State::Durable,
+            let ago = human_duration(report.heard_ms);
+            TraceVerdict::new(
+                PropagationState::Durable,
                 "Held",
                 format!("durable there; {hub} got the acknowledgement {ago} ago at the latest"),
             )
-            .ago(told.heard_ms)
+            .ago(report.heard_ms)
         }
         Delivery::InFlight => {
-            let ago = human_duration(told.heard_ms);
+            let ago = human_duration(report.heard_ms);
             let message = format!("{hub} has sent it; nothing was acknowledged for {ago}");
-            Verdict::new(State::InFlight, "NotAcknowledged", message).ago(told.heard_ms)
+            TraceVerdict::new(PropagationState::InFlight, "NotAcknowledged", message).ago(report.heard_ms)
         }
         Delivery::Waiting { events, bytes } => {
             let size = bytes.map_or_else(String::new, |bytes| format!(", {bytes} bytes"));
             let message = format!("it waits at {hub}: the peer is behind by {events} events{size}");
-            Verdict { behind: Some((*events, *bytes)), ..Verdict::new(State::Waiting, "Behind", message) }
+            TraceVerdict {
+                behind: Some((*events, *bytes)),
+                ..TraceVerdict::new(PropagationState::Waiting, "Behind", message)
+            }
         }
-        Delivery::NotHere => {
-            Verdict::new(State::Waiting, "HubLacksIt", format!("{hub} does not hold it itself"))
-        }
+        Delivery::NotHere => TraceVerdict::new(
+            PropagationState::Waiting,
+            "HubLacksIt",
+            format!("{hub} does not hold it itself"),
+        ),
         Delivery::Comparing => {
             let message = format!("{hub} and the peer are still comparing their events");
-            Verdict::new(State::Waiting, "Comparing", message)
+            TraceVerdict::new(PropagationState::Waiting, "Comparing", message)
         }
         Delivery::NotConnected { for_ms, reason } => {
             let ago = human_duration(*for_ms);
-            if told.cut || Reason::is_legacy_cut(reason) {
-                Verdict::new(
-                    State::NotConnected,
+            if report.cut || Reason::is_legacy_cut(reason) {
+                TraceVerdict::new(
+                    PropagationState::NotConnected,
                     "CutByOperator",
                     format!("an operator has cut the link to {hub}, {ago} ago; `peers heal` allows it again"),
                 )
             } else {
-                Verdict::new(
-                    State::NotConnected,
+                TraceVerdict::new(
+                    PropagationState::NotConnected,
                     "Closed",
                     format!("not connected to {hub} for {ago}; the session ended with: {reason}"),
                 )
             }
             .ago(*for_ms)
         }
-        Delivery::OutsideInterest => outside(&told.peer, scope),
+        Delivery::OutsideInterest => outside(&report.peer, scope),
     }
 }
 
-fn outside(peer: &PeerKind, scope: &Scope) -> Verdict {
+fn outside(peer: &PeerKind, scope: &Scope) -> TraceVerdict {
     if peer.is_hub() {
         // A hub replicates every scope that its release knows.
         let message =
             format!("this hub's release does not know {scope}; it gets the change after an upgrade");
-        Verdict::new(State::OutsideInterest, "OlderRelease", message)
+        TraceVerdict::new(PropagationState::OutsideInterest, "OlderRelease", message)
     } else if peer.may_hold(scope) {
-        Verdict::new(
-            State::OutsideInterest,
+        TraceVerdict::new(
+            PropagationState::OutsideInterest,
             "NotWanted",
             format!(
                 "the site does not want {scope}: no profile or override that applies there names the app"
@@ -160,26 +165,37 @@ fn outside(peer: &PeerKind, scope: &Scope) -> Verdict {
     }
 }
 
-fn not_for_it(scope: &Scope) -> Verdict {
-    Verdict::new(State::OutsideInterest, "NotForThisSite", format!("this site never gets {scope}"))
+fn not_for_it(scope: &Scope) -> TraceVerdict {
+    TraceVerdict::new(
+        PropagationState::OutsideInterest,
+        "NotForThisSite",
+        format!("this site never gets {scope}"),
+    )
 }
 
 /// Returns the verdict for a hub that did not respond.
-pub(crate) fn of_silence(silence: &Silence) -> Verdict {
+pub(crate) fn of_silence(silence: &HubUnavailable) -> TraceVerdict {
     match silence {
-        Silence::NotConnected { cut: true, for_ms, .. } => {
+        HubUnavailable::NotConnected { cut: true, for_ms, .. } => {
             let message = "an operator has cut the link here; `peers heal` allows it again";
-            let verdict = Verdict::new(State::NotConnected, "CutByOperator", message);
-            Verdict { ago_ms: *for_ms, ..verdict }
+            let verdict = TraceVerdict::new(PropagationState::NotConnected, "CutByOperator", message);
+            TraceVerdict { ago_ms: *for_ms, ..verdict }
         }
-        Silence::NotConnected { for_ms, reason, .. } => {
+        HubUnavailable::NotConnected { for_ms, reason, .. } => {
             let ago = for_ms.map_or_else(String::new, |ms| format!(" for {}", human_duration(ms)));
-            let verdict =
-                Verdict::new(State::NotConnected, "Closed", format!("not connected{ago}: {reason}"));
-            Verdict { ago_ms: *for_ms, ..verdict }
+            let verdict = TraceVerdict::new(
+                PropagationState::NotConnected,
+                "Closed",
+                format!("not connected{ago}: {reason}"),
+            );
+            TraceVerdict { ago_ms: *for_ms, ..verdict }
         }
-        Silence::Late => Verdict::new(State::Unknown, "NoAnswer", "it did not answer in time"),
-        Silence::Busy => Verdict::new(State::Unknown, "Busy", "it gets more requests than it can answer"),
+        HubUnavailable::Late => {
+            TraceVerdict::new(PropagationState::Unknown, "NoAnswer", "it did not answer in time")
+        }
+        HubUnavailable::Busy => {
+            TraceVerdict::new(PropagationState::Unknown, "Busy", "it gets more requests than it can answer")
+        }
     }
 }
 
@@ -187,45 +203,45 @@ pub(crate) fn of_silence(silence: &Silence) -> Verdict {
 ///
 /// A report that the change is durable takes precedence, then that of a hub with a session. If no hub has a session and
 /// some hub did not respond, the state is unknown, because the site may be connected there.
-pub(crate) fn of_site(site: &Site<'_>, scope: &Scope) -> (Verdict, Option<HubName>) {
-    let rank = |told: &PeerDelivery| {
-        (told.delivery == Delivery::Durable, told.connected, std::cmp::Reverse(told.heard_ms))
+pub(crate) fn of_site(site: &SiteTraceInputs<'_>, scope: &Scope) -> (TraceVerdict, Option<HubName>) {
+    let rank = |report: &PeerDelivery| {
+        (report.delivery == Delivery::Durable, report.connected, std::cmp::Reverse(report.heard_ms))
     };
-    let best = site.told.iter().max_by_key(|(_, told)| rank(told));
-    let Some((hub, told)) = best else { return (never_heard(site, scope), None) };
-    let mut verdict = of_peer(&hub.name, told, scope);
-    if told.delivery == Delivery::NotHere
+    let best = site.reports.iter().max_by_key(|(_, report)| rank(report));
+    let Some((hub, report)) = best else { return (never_seen(site, scope), None) };
+    let mut verdict = of_peer(&hub.name, report, scope);
+    if report.delivery == Delivery::NotHere
         && let Some((_, hop)) = site.hops.iter().find(|(other, _)| other.name == hub.name)
     {
         verdict.message = format!("{}: {}", verdict.message, hop.message);
     }
-    let is_away = verdict.state == State::NotConnected;
+    let is_away = verdict.state == PropagationState::NotConnected;
     if is_away && let Some(silent) = silent_hubs(site) {
         let last = &hub.name;
-        let ago = human_duration(told.heard_ms);
+        let ago = human_duration(report.heard_ms);
         let message =
             format!("last connected to {last}, {ago} ago; it may be at a hub that cannot be asked: {silent}");
-        let unknown = Verdict::new(State::Unknown, "HubCannotBeAsked", message);
-        return (unknown.ago(told.heard_ms), Some(hub.clone()));
+        let unknown = TraceVerdict::new(PropagationState::Unknown, "HubCannotBeAsked", message);
+        return (unknown.ago(report.heard_ms), Some(hub.clone()));
     }
     (verdict, Some(hub.clone()))
 }
 
 /// Inputs for one site's verdict: what the hubs report about it.
-pub(crate) struct Site<'a> {
+pub(crate) struct SiteTraceInputs<'a> {
     /// Namespace and name of the site.
     pub(crate) name: (&'a str, &'a str),
     /// Each hub's delivery reports about the site's nodes.
-    pub(crate) told: &'a [(HubName, PeerDelivery)],
+    pub(crate) reports: &'a [(HubName, PeerDelivery)],
     /// Hubs that did not respond, and why.
-    pub(crate) silent: &'a [(HubName, Silence)],
+    pub(crate) silent: &'a [(HubName, HubUnavailable)],
     /// State of the change at each other hub.
-    pub(crate) hops: &'a [(HubName, Verdict)],
+    pub(crate) hops: &'a [(HubName, TraceVerdict)],
     /// Whether a node was ever enrolled for the site.
     pub(crate) is_enrolled: bool,
 }
 
-fn never_heard(site: &Site<'_>, scope: &Scope) -> Verdict {
+fn never_seen(site: &SiteTraceInputs<'_>, scope: &Scope) -> TraceVerdict {
     let (namespace, name) = site.name;
     let kind = PeerKind::Site { namespace: namespace.to_owned(), site: name.to_owned(), node: String::new() };
     if !kind.may_hold(scope) {
@@ -234,24 +250,24 @@ fn never_heard(site: &Site<'_>, scope: &Scope) -> Verdict {
     if !site.is_enrolled {
         let message =
             "no node was ever enrolled for this site; make a token with `token create --role edge --site`";
-        return Verdict::new(State::Unknown, "NotEnrolled", message);
+        return TraceVerdict::new(PropagationState::Unknown, "NotEnrolled", message);
     }
     match silent_hubs(site) {
         Some(silent) => {
             let message = format!(
                 "no hub that answers has heard the site since the hub started; no answer from: {silent}"
             );
-            Verdict::new(State::Unknown, "HubCannotBeAsked", message)
+            TraceVerdict::new(PropagationState::Unknown, "HubCannotBeAsked", message)
         }
         None => {
             let message = "none of its nodes has connected to any hub since the hubs were started";
-            Verdict::new(State::Unknown, "NeverConnected", message)
+            TraceVerdict::new(PropagationState::Unknown, "NeverConnected", message)
         }
     }
 }
 
-fn silent_hubs(site: &Site<'_>) -> Option<String> {
-    let line = |(hub, silence): &(HubName, Silence)| {
+fn silent_hubs(site: &SiteTraceInputs<'_>) -> Option<String> {
+    let line = |(hub, silence): &(HubName, HubUnavailable)| {
         format!("{} ({}; {})", hub.name, hub.region, of_silence(silence).message)
     };
     let lines: Vec<String> = site.silent.iter().map(line).collect();
@@ -280,41 +296,50 @@ mod tests {
     }
 
     fn judged(
-        told: &[(HubName, PeerDelivery)],
-        silent: &[(HubName, Silence)],
-    ) -> (State, String, Option<HubName>) {
-        let hops = [(hub("us-1"), Verdict::new(State::InFlight, "NotAcknowledged", "eu-1 has sent it"))];
-        let site = Site { name: ("acme", "store-1"), told, silent, hops: &hops, is_enrolled: true };
+        report: &[(HubName, PeerDelivery)],
+        silent: &[(HubName, HubUnavailable)],
+    ) -> (PropagationState, String, Option<HubName>) {
+        let hops = [(
+            hub("us-1"),
+            TraceVerdict::new(PropagationState::InFlight, "NotAcknowledged", "eu-1 has sent it"),
+        )];
+        let site = SiteTraceInputs {
+            name: ("acme", "store-1"),
+            reports: report,
+            silent,
+            hops: &hops,
+            is_enrolled: true,
+        };
         let (verdict, by) = of_site(&site, &"profiles/acme".parse().unwrap());
         (verdict.state, verdict.message, by)
     }
 
     #[test]
-    fn the_hub_that_knows_most_of_a_site_speaks_for_it() {
+    fn site_verdict_uses_best_informed_hub() {
         let waiting = Delivery::Waiting { events: 3, bytes: None };
         // The site failed over: the hub with the session takes precedence over the older report.
         let moved = [told("eu-1", false, 9_000, gone()), told("us-1", true, 10, waiting)];
         let (state, message, by) = judged(&moved, &[]);
-        assert_eq!((state, by), (State::Waiting, Some(hub("us-1"))), "{message}");
+        assert_eq!((state, by), (PropagationState::Waiting, Some(hub("us-1"))), "{message}");
         // If one hub knows that the change is durable, that counts wherever the site is now.
         let held =
             [told("eu-1", false, 9_000, Delivery::Durable), told("us-1", true, 10, Delivery::Comparing)];
-        assert_eq!(judged(&held, &[(hub("ap-1"), Silence::Late)]).0, State::Durable);
+        assert_eq!(judged(&held, &[(hub("ap-1"), HubUnavailable::Late)]).0, PropagationState::Durable);
         // The site has left two hubs: the one that saw it last reports the time.
         let twice = [told("eu-1", false, 9_000, gone()), told("us-1", false, 10, gone())];
         assert_eq!(judged(&twice, &[]).2, Some(hub("us-1")));
         // The site has disconnected, and may be at the hub that does not respond.
-        let (state, message, _) = judged(&twice, &[(hub("ap-1"), Silence::Busy)]);
-        assert_eq!(state, State::Unknown);
+        let (state, message, _) = judged(&twice, &[(hub("ap-1"), HubUnavailable::Busy)]);
+        assert_eq!(state, PropagationState::Unknown);
         assert!(message.contains("last connected to us-1") && message.contains("ap-1"), "{message}");
     }
 
     #[test]
-    fn a_hub_that_lacks_it_is_explained_by_the_hop_before() {
+    fn hub_lacking_change_is_explained_by_previous_hop() {
         let (state, message, _) = judged(&[told("us-1", true, 10, Delivery::NotHere)], &[]);
         assert_eq!(
             (state, message.as_str()),
-            (State::Waiting, "us-1 does not hold it itself: eu-1 has sent it")
+            (PropagationState::Waiting, "us-1 does not hold it itself: eu-1 has sent it")
         );
     }
 }

@@ -9,16 +9,16 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use driftless_core::name::{Document, Kind};
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 
-use super::plan::Plan;
-use super::site_limits::{Limits, MaxSites};
+use super::plan::WritePlan;
+use super::site_limits::{BlastRadiusLimits, MaxSites};
 use super::{WriteOutcome, WriteRequest, enforcement, warnings};
 use crate::Control;
 use crate::error::StatusError;
-use crate::impact::{Comparison, concerns_many};
+use crate::impact::{ImpactComparison, concerns_many};
 use crate::read_model::masks;
-use crate::read_model::resolved_sites::users;
+use crate::read_model::resolved_sites::site_usage;
 use crate::read_model::sites::every_fact_and;
 use crate::threads::blocking;
 
@@ -29,17 +29,17 @@ const ATTEMPTS_MAX: usize = 5;
 pub async fn write_within(
     control: &Control,
     mut request: WriteRequest,
-    asked: Option<MaxSites>,
+    requested: Option<MaxSites>,
 ) -> Result<WriteOutcome, StatusError> {
     let is_bounded = enforcement::concern_many(&request);
     if !is_bounded {
-        if !asked.is_some_and(|asked| can_exceed(asked, &request.document)) {
-            request = match write_unless_limited(control, request, asked).await? {
+        if !requested.is_some_and(|requested| can_exceed(requested, &request.document)) {
+            request = match write_unless_limited(control, request, requested).await? {
                 Break(written) => return Ok(written),
                 Continue(request) => request,
             };
         }
-        if let Some(written) = write_for_few(control, request.clone(), asked).await? {
+        if let Some(written) = write_for_few(control, request.clone(), requested).await? {
             return Ok(written);
         }
     }
@@ -48,10 +48,10 @@ pub async fn write_within(
         let own = control.clone();
         let again = request.clone();
         let (facts, collected) = every_fact_and(control, request.document.namespace(), move |held| {
-            Collected::of(&own, held, again, asked)
+            PlanWithImpactInputs::of(&own, held, again, requested)
         })
         .await?;
-        let Collected { plan, warnings, limits, comparison } = collected?;
+        let PlanWithImpactInputs { plan, warnings, limits, comparison } = collected?;
         let own = control.clone();
         let judged = blocking(move || -> Result<_, StatusError> {
             let comparison = comparison.with_sites(facts);
@@ -91,16 +91,16 @@ pub async fn write_within(
 async fn write_unless_limited(
     control: &Control,
     request: WriteRequest,
-    asked: Option<MaxSites>,
+    requested: Option<MaxSites>,
 ) -> Result<ControlFlow<WriteOutcome, WriteRequest>, StatusError> {
     let own = control.clone();
     let written = control.write(move |held| {
-        let limits = Limits::on(held, &request.document, asked)?;
+        let limits = BlastRadiusLimits::on(held, &request.document, requested)?;
         if limits.of_namespace.is_some_and(|limit| can_exceed(limit, &request.document)) {
             return Ok(Continue(request));
         }
         let (mut plan, warnings) = planned(&own, held, request)?;
-        plan.under(limits);
+        plan.apply_limits(limits);
         Ok(Break(WriteOutcome { warnings, ..plan.write(&own, held)? }))
     });
     written.await?
@@ -111,18 +111,20 @@ async fn write_unless_limited(
 async fn write_for_few(
     control: &Control,
     request: WriteRequest,
-    asked: Option<MaxSites>,
+    requested: Option<MaxSites>,
 ) -> Result<Option<WriteOutcome>, StatusError> {
     // A client that sets its own limit also expects warnings about sites that would fail, which requires resolving
     // them.
-    let users = users(control, &request.document).await?.filter(|users| asked.is_none() || users.sites == 0);
+    let users =
+        site_usage(control, &request.document).await?.filter(|users| requested.is_none() || users.sites == 0);
     let Some(users) = users else { return Ok(None) };
     let own = control.clone();
     let written = control.write(move |held| {
-        let limits = Limits::on(held, &request.document, asked)?;
+        let limits = BlastRadiusLimits::on(held, &request.document, requested)?;
         let (mut plan, warnings) = planned(&own, held, request)?;
-        let is_within = plan.under(limits).allowed(users.total).is_none_or(|allowed| users.sites <= allowed);
-        let is_few = is_within && plan.keeps_to_users_at(users.position);
+        let is_within =
+            plan.apply_limits(limits).allowed(users.total).is_none_or(|allowed| users.sites <= allowed);
+        let is_few = is_within && plan.affects_only_users_at(users.position);
         is_few.then(|| Ok(WriteOutcome { warnings, ..plan.write(&own, held)? })).transpose()
     });
     written.await?
@@ -144,28 +146,28 @@ fn can_exceed(max_sites: MaxSites, document: &Document) -> bool {
 }
 
 /// A planned write, with the inputs for computing its effect on sites.
-struct Collected {
-    plan: Plan,
+struct PlanWithImpactInputs {
+    plan: WritePlan,
     /// Warnings about the resource itself.
     warnings: Vec<String>,
-    limits: Limits,
-    comparison: Comparison,
+    limits: BlastRadiusLimits,
+    comparison: ImpactComparison,
 }
 
-impl Collected {
+impl PlanWithImpactInputs {
     /// Plans a write and collects the inputs of the comparison, in a single read of the replica.
     fn of(
         control: &Control,
-        held: &Held,
+        held: &NodeReplica,
         request: WriteRequest,
-        asked: Option<MaxSites>,
+        requested: Option<MaxSites>,
     ) -> Result<Self, StatusError> {
-        let limits = Limits::on(held, &request.document, asked)?;
+        let limits = BlastRadiusLimits::on(held, &request.document, requested)?;
         let (mut plan, warnings) = planned(control, held, request)?;
-        let limits = plan.under(limits);
+        let limits = plan.apply_limits(limits);
         let document = plan.document();
         let changed = vec![(document.clone(), plan.resource().cloned())];
-        let comparison = Comparison::of(control, held, document.namespace(), changed);
+        let comparison = ImpactComparison::of(control, held, document.namespace(), changed);
         let comparison = comparison.map_err(StatusError::internal)?;
         Ok(Self { plan, warnings, limits, comparison })
     }
@@ -174,10 +176,10 @@ impl Collected {
 /// Plans a write, and returns the warnings about the resource itself.
 fn planned(
     control: &Control,
-    held: &Held,
+    held: &NodeReplica,
     request: WriteRequest,
-) -> Result<(Plan, Vec<String>), StatusError> {
-    let plan = Plan::new(control, held, request)?;
+) -> Result<(WritePlan, Vec<String>), StatusError> {
+    let plan = WritePlan::new(control, held, request)?;
     let mut warnings = plan.warnings().to_vec();
     if control.local().site.is_none() {
         warnings.extend(warnings::of_provisional(held, plan.document()).map_err(StatusError::internal)?);

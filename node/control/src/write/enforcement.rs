@@ -10,16 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::document::DocumentState;
 use driftless_core::name::{Document, Kind};
-use driftless_core::resolve::{Violation, violations};
+use driftless_core::resolve::{OverrideViolation, violations};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
 use driftless_fleet::inputs::{NamespaceInputs, SiteFacts};
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
 use serde_json::Value;
 
-use super::{Wish, WriteRequest};
+use super::{WriteOperation, WriteRequest};
 use crate::Control;
-use crate::error::{Cause, StatusError, named};
+use crate::error::{StatusCause, StatusError, named};
 use crate::provenance::register;
 
 /// Maximum number of fields that an error lists.
@@ -28,7 +28,9 @@ const CAUSES_MAX: usize = 20;
 /// Returns whether a write is a selector override, which must be checked at many sites, off the writer thread.
 pub(crate) fn concern_many(request: &WriteRequest) -> bool {
     let document = &request.document;
-    document.kind() == Kind::Override && document.owner().is_none() && !matches!(request.wish, Wish::Delete)
+    document.kind() == Kind::Override
+        && document.owner().is_none()
+        && !matches!(request.operation, WriteOperation::Delete)
 }
 
 /// Checks a selector override at every site that it could apply to. Returns immediately if no profile enforces
@@ -54,7 +56,7 @@ pub(crate) fn check_at_all(
         }
         found
     });
-    let found: BTreeSet<Violation> = parts.into_iter().flatten().collect();
+    let found: BTreeSet<OverrideViolation> = parts.into_iter().flatten().collect();
     refused(document, found.iter().map(|violation| cause(violation, "")).collect())
 }
 
@@ -62,7 +64,7 @@ pub(crate) fn check_at_all(
 /// override with a selector.
 pub(crate) fn check(
     control: &Control,
-    held: &Held,
+    held: &NodeReplica,
     document: &Document,
     override_: &Value,
     now_ms: u64,
@@ -77,11 +79,11 @@ pub(crate) fn check(
 
 fn causes(
     control: &Control,
-    held: &Held,
+    held: &NodeReplica,
     document: &Document,
     spec: &Value,
     now_ms: u64,
-) -> Result<Vec<Cause>, StoreError> {
+) -> Result<Vec<StatusCause>, StoreError> {
     let is_local = document.is_local_override();
     let desired = control.inputs(held, document.namespace())?;
     if !desired.enforces() && !is_local {
@@ -116,25 +118,25 @@ fn causes(
     Ok(causes)
 }
 
-fn refused(document: &Document, mut causes: Vec<Cause>) -> Result<(), StatusError> {
+fn refused(document: &Document, mut causes: Vec<StatusCause>) -> Result<(), StatusError> {
     causes.truncate(CAUSES_MAX);
     if causes.is_empty() { Ok(()) } else { Err(StatusError::invalid(named(document), causes)) }
 }
 
-fn cause(violation: &Violation, allowed: &str) -> Cause {
+fn cause(violation: &OverrideViolation, allowed: &str) -> StatusCause {
     let message = match &violation.profile {
         Some(profile) => format!("is enforced by profile {profile:?}; change that profile instead"),
         None => format!("is outside of what a local override may change: {allowed}"),
     };
-    Cause { field: violation.field.clone(), message }
+    StatusCause { field: violation.field.clone(), message }
 }
 
-fn unknown_site(site: &Document) -> Cause {
+fn unknown_site(site: &Document) -> StatusCause {
     let message = format!(
         "this node does not hold site {:?}, so it does not know which paths a local override may change there",
         site.name()
     );
-    Cause { field: "spec".to_owned(), message }
+    StatusCause { field: "spec".to_owned(), message }
 }
 
 /// Describes the paths that a site allows local overrides to change, and who set that.
@@ -150,7 +152,7 @@ fn what_is_allowed(site: &SiteFacts, state: &DocumentState) -> String {
 }
 
 /// Returns an error if a local override would last longer than its site allows.
-fn too_long(spec: &Value, site: &SiteFacts, state: &DocumentState, now_ms: u64) -> Option<Cause> {
+fn too_long(spec: &Value, site: &SiteFacts, state: &DocumentState, now_ms: u64) -> Option<StatusCause> {
     let lifetime = site.resource.pointer("/spec/localOverride/maxTTL")?.as_str()?;
     let Some(lifetime_ms) = parse_duration(lifetime) else {
         let (name, writer) = (site.document.name(), writer(state, "maxTTL"));
@@ -158,13 +160,13 @@ fn too_long(spec: &Value, site: &SiteFacts, state: &DocumentState, now_ms: u64) 
             "site/{name} limits a local override to {lifetime:?}, which is not a duration \
              (spec.localOverride.maxTTL{writer}); an operator has to fix that first"
         );
-        return Some(Cause { field: "spec".to_owned(), message });
+        return Some(StatusCause { field: "spec".to_owned(), message });
     };
     let latest_ms = now_ms.saturating_add(lifetime_ms);
     let expires_at = spec["expiresAt"].as_str();
     let is_within = expires_at.and_then(parse_rfc3339).is_some_and(|at_ms| at_ms <= latest_ms);
     let field = if expires_at.is_some() { "spec.expiresAt" } else { "spec.permanent" };
-    (!is_within).then(|| Cause {
+    (!is_within).then(|| StatusCause {
         field: field.to_owned(),
         message: format!(
             "site/{} lets a local override last {lifetime} at most (spec.localOverride.maxTTL{}); say expiresAt, {} or sooner",

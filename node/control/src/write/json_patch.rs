@@ -61,8 +61,8 @@ pub(crate) fn apply(resource: &Value, patch: &Value) -> Result<Value, PatchError
             return Err(PatchError::Malformed(format!("operation {index} has no op or no path")));
         };
         step(&mut result, operation, name, path, &mut copied).map_err(|fault| match fault {
-            Fault::Test => PatchError::Test { index, path: path.to_owned() },
-            Fault::Why(why) => PatchError::Operation {
+            PatchStepError::Test => PatchError::Test { index, path: path.to_owned() },
+            PatchStepError::Why(why) => PatchError::Operation {
                 index,
                 operation: name.chars().take(20).collect(),
                 path: path.chars().take(200).collect(),
@@ -73,7 +73,7 @@ pub(crate) fn apply(resource: &Value, patch: &Value) -> Result<Value, PatchError
     Ok(result)
 }
 
-enum Fault {
+enum PatchStepError {
     Why(&'static str),
     Test,
 }
@@ -84,36 +84,38 @@ fn step(
     name: &str,
     path: &str,
     copied: &mut usize,
-) -> Result<(), Fault> {
-    let value = || operation.get("value").cloned().ok_or(Fault::Why("has no value"));
-    let from = || operation.get("from").and_then(Value::as_str).ok_or(Fault::Why("has no from"));
+) -> Result<(), PatchStepError> {
+    let value = || operation.get("value").cloned().ok_or(PatchStepError::Why("has no value"));
+    let from = || operation.get("from").and_then(Value::as_str).ok_or(PatchStepError::Why("has no from"));
     match name {
         "add" => add(result, path, value()?, &mut 0),
         "remove" => remove(result, path).map(drop),
         "replace" => {
-            let target = result.pointer_mut(path).ok_or(Fault::Why("the value to replace does not exist"))?;
+            let target =
+                result.pointer_mut(path).ok_or(PatchStepError::Why("the value to replace does not exist"))?;
             *target = value()?;
             Ok(())
         }
         "test" if is_equal(result.pointer(path), operation.get("value")) => Ok(()),
-        "test" => Err(Fault::Test),
+        "test" => Err(PatchStepError::Test),
         "move" => {
             let from = from()?;
             if path.strip_prefix(from).is_some_and(|rest| rest.starts_with('/')) {
-                return Err(Fault::Why("a value cannot move into itself"));
+                return Err(PatchStepError::Why("a value cannot move into itself"));
             }
             let moved = remove(result, from)?;
             add(result, path, moved, copied)
         }
         "copy" => {
-            let source = result.pointer(from()?).ok_or(Fault::Why("the value to copy does not exist"))?;
+            let source =
+                result.pointer(from()?).ok_or(PatchStepError::Why("the value to copy does not exist"))?;
             // The size is checked before the value is cloned.
             *copied += measure(source).nodes;
             spend(*copied)?;
             let source = source.clone();
             add(result, path, source, &mut 0)
         }
-        _ => Err(Fault::Why("no such operation")),
+        _ => Err(PatchStepError::Why("no such operation")),
     }
 }
 
@@ -122,13 +124,13 @@ fn is_equal(found: Option<&Value>, wanted: Option<&Value>) -> bool {
     same_value(found.unwrap_or(&Value::Null), wanted.unwrap_or(&Value::Null))
 }
 
-struct Measure {
+struct JsonSize {
     nodes: usize,
     depth: usize,
 }
 
-fn measure(value: &Value) -> Measure {
-    let mut total = Measure { nodes: 1, depth: 0 };
+fn measure(value: &Value) -> JsonSize {
+    let mut total = JsonSize { nodes: 1, depth: 0 };
     let mut take = |child: &Value| {
         let child = measure(child);
         total.nodes += child.nodes;
@@ -142,19 +144,19 @@ fn measure(value: &Value) -> Measure {
     total
 }
 
-fn spend(copied: usize) -> Result<(), Fault> {
+fn spend(copied: usize) -> Result<(), PatchStepError> {
     if copied > COPIED_NODES_MAX {
-        return Err(Fault::Why("copies or moves more than 100000 values"));
+        return Err(PatchStepError::Why("copies or moves more than 100000 values"));
     }
     Ok(())
 }
 
-fn add(root: &mut Value, path: &str, value: Value, copied: &mut usize) -> Result<(), Fault> {
+fn add(root: &mut Value, path: &str, value: Value, copied: &mut usize) -> Result<(), PatchStepError> {
     let measured = measure(&value);
     *copied += measured.nodes;
     spend(*copied)?;
     if path.matches('/').count() + measured.depth > NESTING_MAX {
-        return Err(Fault::Why("nests more than 128 levels"));
+        return Err(PatchStepError::Why("nests more than 128 levels"));
     }
     if path.is_empty() {
         *root = value;
@@ -171,21 +173,22 @@ fn add(root: &mut Value, path: &str, value: Value, copied: &mut usize) -> Result
             Ok(())
         }
         Value::Array(items) => {
-            let index =
-                index(&last).filter(|index| *index <= items.len()).ok_or(Fault::Why("no such index"))?;
+            let index = index(&last)
+                .filter(|index| *index <= items.len())
+                .ok_or(PatchStepError::Why("no such index"))?;
             items.insert(index, value);
             Ok(())
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-            Err(Fault::Why("its parent is neither a map nor a list"))
+            Err(PatchStepError::Why("its parent is neither a map nor a list"))
         }
     }
 }
 
-fn remove(root: &mut Value, path: &str) -> Result<Value, Fault> {
-    const NOTHING: Fault = Fault::Why("the value to remove does not exist");
+fn remove(root: &mut Value, path: &str) -> Result<Value, PatchStepError> {
+    const NOTHING: PatchStepError = PatchStepError::Why("the value to remove does not exist");
     if path.is_empty() {
-        return Err(Fault::Why("the resource itself cannot be removed"));
+        return Err(PatchStepError::Why("the resource itself cannot be removed"));
     }
     let (parent, last) = parent_of(root, path)?;
     match parent {
@@ -198,9 +201,9 @@ fn remove(root: &mut Value, path: &str) -> Result<Value, Fault> {
     }
 }
 
-fn parent_of<'a>(root: &'a mut Value, path: &str) -> Result<(&'a mut Value, String), Fault> {
-    let (parent, last) = path.rsplit_once('/').ok_or(Fault::Why("a path begins with a slash"))?;
-    let parent = root.pointer_mut(parent).ok_or(Fault::Why("its parent does not exist"))?;
+fn parent_of<'a>(root: &'a mut Value, path: &str) -> Result<(&'a mut Value, String), PatchStepError> {
+    let (parent, last) = path.rsplit_once('/').ok_or(PatchStepError::Why("a path begins with a slash"))?;
+    let parent = root.pointer_mut(parent).ok_or(PatchStepError::Why("its parent does not exist"))?;
     Ok((parent, unescape(last).into_owned()))
 }
 
@@ -218,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patches_follow_the_examples_of_the_rfc() {
+    fn json_patch_matches_rfc_examples() {
         for (target, patch, expected) in [
             (
                 json!({"foo":"bar"}),
@@ -263,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_that_does_not_fit_changes_nothing() {
+    fn inapplicable_patch_fails_without_effect() {
         let target = json!({"foo":"bar","list":[1]});
         for patch in [
             json!([{"op":"add","path":"/baz/bat","value":"qux"}]),

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 
 use super::causes;
 use super::site_limits::MaxSites;
-use crate::error::{Cause, StatusError, named};
+use crate::error::{StatusCause, StatusError, named};
 use crate::metadata::is_reserved;
 
 /// Maximum total size of all annotation keys and values, in bytes.
@@ -54,7 +54,7 @@ pub(super) fn check(document: &Document, live: Option<&Value>, resource: &Value)
 }
 
 /// Validates changed labels and annotations that configure node behaviour.
-fn of_settings(live: Option<&Value>, resource: &Value) -> impl Iterator<Item = Cause> {
+fn of_settings(live: Option<&Value>, resource: &Value) -> impl Iterator<Item = StatusCause> {
     [WINDOW, FETCH_WINDOW, TIME_ZONE, MODES, ADOPT, RECREATE, DELETE_CLAIMS, LIMIT, PERMIT, ADDRESSES]
         .into_iter()
         .filter_map(move |key| {
@@ -73,13 +73,13 @@ fn of_settings(live: Option<&Value>, resource: &Value) -> impl Iterator<Item = C
         })
 }
 
-fn cause(field: &str, message: impl Into<String>) -> Cause {
-    Cause { field: field.to_owned(), message: message.into() }
+fn cause(field: &str, message: impl Into<String>) -> StatusCause {
+    StatusCause { field: field.to_owned(), message: message.into() }
 }
 
 /// Validates newly added annotation keys, and the total size. Existing keys are exempt, because they may predate a
 /// rule.
-fn of_annotations(before: &Value, after: &Value) -> Vec<Cause> {
+fn of_annotations(before: &Value, after: &Value) -> Vec<StatusCause> {
     let none = Map::new();
     let after = after.as_object().unwrap_or(&none);
     let mut found = vec![];
@@ -100,7 +100,7 @@ fn of_annotations(before: &Value, after: &Value) -> Vec<Cause> {
 }
 
 /// Rejects new finalizers on a resource that is being deleted.
-fn of_finalizers(before: &Value, after: &Value) -> Option<Cause> {
+fn of_finalizers(before: &Value, after: &Value) -> Option<StatusCause> {
     let known = before["finalizers"].as_array();
     let new = after["finalizers"].as_array().into_iter().flatten();
     let new: Vec<&str> = new

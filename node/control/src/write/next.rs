@@ -4,22 +4,24 @@
 
 use driftless_core::replica::{PlannedResource, View, merge_patch};
 use driftless_core::schema;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::rollout::keep_status;
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
 use super::metadata_rules::{self, normalized};
-use super::{UnknownFields, Wish, WriteRequest, causes, json_patch, refusal, with_identity, written_part};
+use super::{
+    UnknownFields, WriteOperation, WriteRequest, causes, json_patch, refusal, with_identity, written_part,
+};
 use crate::Control;
-use crate::error::{Cause, StatusError, named};
+use crate::error::{StatusCause, StatusError, named};
 use crate::metadata;
-use crate::ownership::{Applied, Ownership};
+use crate::ownership::{ApplyParams, Ownership};
 use crate::resource_version;
 
 /// State of a document after a planned write.
 #[derive(Debug, Clone)]
-pub(super) enum Next {
+pub(super) enum NextState {
     /// The document becomes this resource.
     Resource(Box<PlannedResource>),
     /// The document is deleted. Contains its last state, in stored form.
@@ -29,50 +31,57 @@ pub(super) enum Next {
 /// Computes the state that a request leads to, and warnings about the request.
 pub(super) fn next(
     control: &Control,
-    held: &Held,
+    held: &NodeReplica,
     request: &WriteRequest,
     before: Option<&View>,
-) -> Result<(Next, Vec<String>), StatusError> {
+) -> Result<(NextState, Vec<String>), StatusError> {
     let document = &request.document;
     let now = rfc3339(request.time_ms / 1_000 * 1_000);
-    let (mut live, known) = before.map(|view| metadata::shown_apart(&view.resource)).unzip();
+    let (mut live, known) = before.map(|view| metadata::to_served_with_ownership(&view.resource)).unzip();
     let known = known.unwrap_or_default();
     // Render `managedFields` only for requests that can refer to it, because it is as large as the resource.
-    let sees_managers = match &request.wish {
-        Wish::Merge(patch) => patch.pointer("/metadata/managedFields").is_some(),
-        Wish::JsonPatch(_) => true,
-        Wish::Create(_) | Wish::Replace(_) | Wish::Apply { .. } | Wish::Delete => false,
+    let sees_managers = match &request.operation {
+        WriteOperation::Merge(patch) => patch.pointer("/metadata/managedFields").is_some(),
+        WriteOperation::JsonPatch(_) => true,
+        WriteOperation::Create(_)
+        | WriteOperation::Replace(_)
+        | WriteOperation::Apply { .. }
+        | WriteOperation::Delete => false,
     };
     if let Some(live) = live.as_mut().filter(|_| sees_managers) {
         metadata::show_managers(live, &known);
     }
-    let (mut resource, owners) = match (&request.wish, before, &live) {
-        (Wish::Delete, Some(before), Some(live)) => {
+    let (mut resource, owners) = match (&request.operation, before, &live) {
+        (WriteOperation::Delete, Some(before), Some(live)) => {
             return Ok((deleted(before, live, &known, &now)?, vec![]));
         }
-        (Wish::Apply { config, is_forced }, _, live) => {
+        (WriteOperation::Apply { config, is_forced }, _, live) => {
             let mut owners = known.clone();
             let live = before.zip(live.as_ref());
             let resource = applied(request, live, &mut owners, (config, *is_forced), &now, control)?;
             (resource, Some(owners))
         }
-        (Wish::Create(resource) | Wish::Replace(resource), ..) => (resource.clone(), None),
-        (Wish::Merge(patch), Some(_), Some(live)) => {
+        (WriteOperation::Create(resource) | WriteOperation::Replace(resource), ..) => {
+            (resource.clone(), None)
+        }
+        (WriteOperation::Merge(patch), Some(_), Some(live)) => {
             let mut resource = live.clone();
             merge_patch(&mut resource, patch);
             (resource, None)
         }
-        (Wish::JsonPatch(patch), Some(before), Some(live)) => (patched(control, before, live, patch)?, None),
-        (Wish::Delete | Wish::Merge(_) | Wish::JsonPatch(_), ..) => {
+        (WriteOperation::JsonPatch(patch), Some(before), Some(live)) => {
+            (patched(control, before, live, patch)?, None)
+        }
+        (WriteOperation::Delete | WriteOperation::Merge(_) | WriteOperation::JsonPatch(_), ..) => {
             return Err(StatusError::not_found(named(document)));
         }
     };
     if let (Some(before), Some(live)) = (before, &live) {
         let uid = &resource["metadata"]["uid"];
-        let is_patch = matches!(request.wish, Wish::Merge(_) | Wish::JsonPatch(_));
+        let is_patch = matches!(request.operation, WriteOperation::Merge(_) | WriteOperation::JsonPatch(_));
         if is_patch && !uid.is_null() && *uid != live["metadata"]["uid"] {
             let message = format!("Invalid value: {uid}: field is immutable");
-            let cause = Cause { field: "metadata.uid".to_owned(), message };
+            let cause = StatusCause { field: "metadata.uid".to_owned(), message };
             return Err(StatusError::invalid(named(document), vec![cause]));
         }
         check_identity(control, before, live, &resource)?;
@@ -90,37 +99,39 @@ pub(super) fn next(
         owners
     });
     let is_marked = resource["metadata"]["deletionTimestamp"].is_string();
-    let is_held = resource["metadata"]["finalizers"].is_array();
-    let mut resource = metadata::stored(resource, &owners, before.map(|view| &*view.resource));
-    if is_marked && !is_held {
-        return Ok((Next::Gone(resource), warnings));
+    let has_finalizers = resource["metadata"]["finalizers"].is_array();
+    let mut resource = metadata::to_stored(resource, &owners, before.map(|view| &*view.resource));
+    if is_marked && !has_finalizers {
+        return Ok((NextState::Gone(resource), warnings));
     }
     if let Some(error) = keep_status(held, document, before, &mut resource).map_err(StatusError::internal)? {
         return Err(StatusError::invalid(named(document), causes(vec![error])));
     }
-    let planned = match (&request.wish, before) {
-        (Wish::Merge(named) | Wish::Apply { config: named, .. }, Some(before)) => {
+    let planned = match (&request.operation, before) {
+        (WriteOperation::Merge(named) | WriteOperation::Apply { config: named, .. }, Some(before)) => {
             PlannedResource::patched(before, named.clone(), resource)
         }
         _ => PlannedResource::new(document, before, resource),
     };
     let planned = planned.map_err(|error| refusal(document, error))?;
-    Ok((Next::Resource(Box::new(planned)), warnings))
+    Ok((NextState::Resource(Box::new(planned)), warnings))
 }
 
 /// Plans a deletion, or sets `deletionTimestamp` if finalizers block it.
-fn deleted(before: &View, live: &Value, owners: &Ownership, now: &str) -> Result<Next, StatusError> {
+fn deleted(before: &View, live: &Value, owners: &Ownership, now: &str) -> Result<NextState, StatusError> {
     let metadata = &live["metadata"];
     if !metadata["finalizers"].is_array() {
-        return Ok(Next::Gone((*before.resource).clone()));
+        return Ok(NextState::Gone((*before.resource).clone()));
     }
     let mut marked = live.clone();
     if !metadata["deletionTimestamp"].is_string() {
         marked["metadata"]["deletionTimestamp"] = json!(now);
     }
-    let marked = metadata::stored(marked, owners, Some(&before.resource));
+    let marked = metadata::to_stored(marked, owners, Some(&before.resource));
     let planned = PlannedResource::patched(before, json!({}), marked);
-    planned.map(|planned| Next::Resource(Box::new(planned))).map_err(|error| refusal(&before.document, error))
+    planned
+        .map(|planned| NextState::Resource(Box::new(planned)))
+        .map_err(|error| refusal(&before.document, error))
 }
 
 /// Performs a server-side apply, and returns the resulting resource.
@@ -146,7 +157,7 @@ fn applied(
     }
     let config = normalized(with_identity(document, written_part(document, config.clone())?));
     let live = live.map(|(_, live)| live);
-    let applied = Applied { config: &config, manager: &request.manager, is_forced, now };
+    let applied = ApplyParams { config: &config, manager: &request.manager, is_forced, now };
     owners.apply(live, applied).map_err(|conflicts| StatusError::apply_conflict(&conflicts))
 }
 
@@ -164,7 +175,7 @@ fn patched(control: &Control, before: &View, live: &Value, patch: &Value) -> Res
     json_patch::apply(&live, patch).map_err(|error| match error {
         json_patch::PatchError::Malformed(_) => StatusError::bad_request(error.to_string()),
         _ => {
-            let cause = Cause { field: String::new(), message: error.to_string() };
+            let cause = StatusCause { field: String::new(), message: error.to_string() };
             StatusError::invalid(named(&before.document), vec![cause])
         }
     })
@@ -187,7 +198,7 @@ fn check_identity(
         Ok(_) => Err(conflict()),
         // A version from another node cannot be compared, but the content hash in `selfLink` can.
         Err(error) if error.reason() == "Expired" => match text("selfLink").rsplit_once('#') {
-            Some((_, content)) if content == resource_version::content(&before.resource) => Ok(()),
+            Some((_, content)) if content == resource_version::content_hash(&before.resource) => Ok(()),
             _ => Err(conflict()),
         },
         Err(error) => Err(error),

@@ -4,15 +4,15 @@
 
 use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind};
-use driftless_core::resolve::{Reach, Subject};
+use driftless_core::resolve::{SelectorReach, SiteAttributes};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
 use driftless_fleet::hubs::capabilities::{NodeVersion, lacking};
 use driftless_fleet::inputs::SiteFacts;
+use driftless_fleet::node_replica::NodeReplica;
 use serde_json::Value;
 
 use crate::Control;
-use crate::error::Cause;
+use crate::error::StatusCause;
 
 const FIELDS: [&str; 2] = ["objects", "closed"];
 const REMEDY: &str = "upgrade first";
@@ -21,11 +21,11 @@ const REMEDY: &str = "upgrade first";
 /// get the field may change.
 pub(super) fn refusal(
     control: &Control,
-    held: &Held,
+    held: &NodeReplica,
     document: &Document,
     before: Option<&Value>,
     after: &Value,
-) -> Result<Option<Cause>, StoreError> {
+) -> Result<Option<StatusCause>, StoreError> {
     if document.kind() == Kind::Site {
         return of_site(control, held, document, after);
     }
@@ -37,9 +37,9 @@ pub(super) fn refusal(
     }
     let sites = control.model().sites(held, document.namespace(), usize::MAX)?.unwrap_or_default();
     let is_new =
-        |site: &Subject<'_>| new.includes(site) && !old.as_ref().is_some_and(|old| old.includes(site));
+        |site: &SiteAttributes<'_>| new.includes(site) && !old.as_ref().is_some_and(|old| old.includes(site));
     let reached = sites.values().filter(|site| is_new(&site.subject()));
-    Ok(lacking(reached.flat_map(|site| nodes(site)), Capability::ClusterObjects).map(|older| Cause {
+    Ok(lacking(reached.flat_map(|site| nodes(site)), Capability::ClusterObjects).map(|older| StatusCause {
         field: format!("spec.{field}"),
         message: format!("would reach sites that cannot resolve it: {older}; {REMEDY}"),
     }))
@@ -47,10 +47,10 @@ pub(super) fn refusal(
 
 fn of_site(
     control: &Control,
-    held: &Held,
+    held: &NodeReplica,
     document: &Document,
     after: &Value,
-) -> Result<Option<Cause>, StoreError> {
+) -> Result<Option<StatusCause>, StoreError> {
     let Some(old) = SiteFacts::collect(held, document)? else { return Ok(None) };
     let Some(older) = lacking(nodes(&old), Capability::ClusterObjects) else { return Ok(None) };
     let new = old.clone().with(after.clone());
@@ -60,7 +60,7 @@ fn of_site(
     let mut objects = profiles.chain(inputs.overrides.iter().map(|object| (Kind::Override, object)));
     Ok(objects.find_map(|(kind, object)| {
         let (field, reach) = reach(kind, object.name, object.spec)?;
-        (reach.includes(&new.subject()) && !reach.includes(&old.subject())).then(|| Cause {
+        (reach.includes(&new.subject()) && !reach.includes(&old.subject())).then(|| StatusCause {
             field: "metadata.labels".to_owned(),
             message: format!(
                 "{kind} {:?} would bring spec.{field} to the site, but {older}; {REMEDY}",
@@ -71,11 +71,11 @@ fn of_site(
 }
 
 /// Returns the first field of a spec that release 0.1.0 does not know, and the sites that the spec selects.
-fn reach<'a>(kind: Kind, name: &'a str, spec: &'a Value) -> Option<(&'static str, Reach<'a>)> {
+fn reach<'a>(kind: Kind, name: &'a str, spec: &'a Value) -> Option<(&'static str, SelectorReach<'a>)> {
     let field = FIELDS.into_iter().find(|field| spec.get(field).is_some())?;
     match kind {
-        Kind::Profile => Some((field, Reach::of_profile(spec))),
-        Kind::Override => Some((field, Reach::of_override(name, spec))),
+        Kind::Profile => Some((field, SelectorReach::of_profile(spec))),
+        Kind::Override => Some((field, SelectorReach::of_override(name, spec))),
         _ => None,
     }
 }

@@ -5,54 +5,58 @@
 
 use std::collections::BTreeSet;
 
-use driftless_content::release::{CHART, Release};
+use driftless_content::release::{CHART, ReleaseContent};
 use driftless_core::capability::Capability;
-use driftless_core::event::Batch;
+use driftless_core::event::BatchId;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Precondition, View, Write};
-use driftless_fleet::held::Held;
+use driftless_core::replica::{ChangeRequest, DocumentWrite, Precondition, View};
 use driftless_fleet::hubs::capabilities::{lacking, other_hubs};
 use driftless_fleet::hubs::content::moved_tag;
 use driftless_fleet::hubs::content_quota;
-use driftless_fleet::rollout::{Rollout, Writer};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_fleet::rollout::{Rollout, RolloutWriter};
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
-use super::next::{Next, next};
-use super::site_limits::Limits;
+use super::next::{NextState, next};
+use super::site_limits::BlastRadiusLimits;
 use super::{
-    SERVER_METADATA, Wish, WriteOutcome, WriteRequest, check_may_write, enforcement, older_sites,
+    SERVER_METADATA, WriteOperation, WriteOutcome, WriteRequest, check_may_write, enforcement, older_sites,
     reason_with, refusal, with_identity,
 };
 use crate::Control;
-use crate::error::{Cause, StatusError, named};
+use crate::error::{StatusCause, StatusError, named};
 
 /// Validated change of one document that has not been staged yet.
 #[derive(Debug, Clone)]
-pub(crate) struct Plan {
+pub(crate) struct WritePlan {
     document: Document,
     /// The document on which the change was planned; `None` if it did not exist.
     before: Option<View>,
-    after: Next,
+    after: NextState,
     /// Warnings about the request.
     warnings: Vec<String>,
     by: String,
     reason: String,
-    batch: Option<Batch>,
+    batch: Option<BatchId>,
     time_ms: u64,
     is_dry_run: bool,
     is_within_bounds: bool,
 }
 
-impl Plan {
+impl WritePlan {
     /// Checks a request against the current state, and merges it into the document.
-    pub(crate) fn new(control: &Control, held: &Held, request: WriteRequest) -> Result<Self, StatusError> {
+    pub(crate) fn new(
+        control: &Control,
+        held: &NodeReplica,
+        request: WriteRequest,
+    ) -> Result<Self, StatusError> {
         let _step = tracing::trace_span!("plan").entered();
         check_may_write(held)?;
         let before = held.get(&request.document).map_err(StatusError::internal)?;
         check_preconditions(&request, before.as_ref())?;
         let (after, mut warnings) = next(control, held, &request, before.as_ref())?;
-        if let (Kind::Rollout, Next::Resource(planned)) = (request.document.kind(), &after) {
+        if let (Kind::Rollout, NextState::Resource(planned)) = (request.document.kind(), &after) {
             let view = View {
                 document: request.document.clone(),
                 resource: planned.resource().clone().into(),
@@ -93,14 +97,14 @@ impl Plan {
     /// Returns the resource after the change; `None` for a deletion.
     pub(crate) fn resource(&self) -> Option<&Value> {
         match &self.after {
-            Next::Resource(planned) => Some(planned.resource()),
-            Next::Gone(_) => None,
+            NextState::Resource(planned) => Some(planned.resource()),
+            NextState::Gone(_) => None,
         }
     }
 
     /// Adds the permit in the resource's annotation to `limits`, and records any permit that overrides a namespace
     /// limit in the write's reason.
-    pub(crate) fn under(&mut self, limits: Limits) -> Limits {
+    pub(crate) fn apply_limits(&mut self, limits: BlastRadiusLimits) -> BlastRadiusLimits {
         let annotated = self.resource().or(self.before.as_ref().map(|view| &*view.resource));
         let limits = annotated.map_or(limits, |resource| limits.permitted_by(resource));
         if let Some(words) = limits.record() {
@@ -110,7 +114,7 @@ impl Plan {
     }
 
     /// Returns whether the change can affect only sites that used the document at a log position.
-    pub(crate) fn keeps_to_users_at(&self, position: u64) -> bool {
+    pub(crate) fn affects_only_users_at(&self, position: u64) -> bool {
         let Some(before) = &self.before else { return self.document.kind() != Kind::Profile };
         let is_same = |after: &Value| {
             ["selector", "lifecycle", "revision"]
@@ -122,17 +126,21 @@ impl Plan {
     }
 
     /// Stages the change, in the same writer-thread command that planned it. A dry run stages nothing.
-    pub(crate) fn write(self, control: &Control, held: &mut Held) -> Result<WriteOutcome, StatusError> {
+    pub(crate) fn write(
+        self,
+        control: &Control,
+        held: &mut NodeReplica,
+    ) -> Result<WriteOutcome, StatusError> {
         if self.is_dry_run {
             return Ok(self.preview());
         }
         let created = self.before.is_none();
-        let last = matches!(self.after, Next::Gone(_)).then(|| self.preview().view);
+        let last = matches!(self.after, NextState::Gone(_)).then(|| self.preview().view);
         let change = match self.after {
-            Next::Resource(resource) => ChangeRequest::Planned(resource),
-            Next::Gone(_) => ChangeRequest::Delete,
+            NextState::Resource(resource) => ChangeRequest::Planned(resource),
+            NextState::Gone(_) => ChangeRequest::Delete,
         };
-        let write = Write {
+        let write = DocumentWrite {
             document: self.document.clone(),
             change,
             by: self.by.clone(),
@@ -145,8 +153,12 @@ impl Plan {
         if self.document.kind() == Kind::Rollout {
             // Update the rollout's subject in the same commit, so that a client that gets its response knows that the
             // rollout has stopped.
-            let mut writer =
-                Writer { replica: held, hub: &control.local().node, by: &self.by, now_ms: self.time_ms };
+            let mut writer = RolloutWriter {
+                replica: held,
+                hub: &control.local().node,
+                by: &self.by,
+                now_ms: self.time_ms,
+            };
             writer.follow(&self.document).map_err(|error| {
                 StatusError::internal(format!("the Rollout is written, and its subject is not yet: {error}"))
             })?;
@@ -161,7 +173,7 @@ impl Plan {
     pub(crate) fn write_later(
         self,
         control: &Control,
-        held: &mut Held,
+        held: &mut NodeReplica,
     ) -> Result<Option<WriteOutcome>, StatusError> {
         check_may_write(held)?;
         let now = held.get(&self.document).map_err(StatusError::internal)?;
@@ -178,8 +190,8 @@ impl Plan {
     pub(crate) fn preview(&self) -> WriteOutcome {
         let before = self.before.as_ref().map(|view| &*view.resource);
         let resource = match &self.after {
-            Next::Resource(planned) => planned.resource(),
-            Next::Gone(last) => last,
+            NextState::Resource(planned) => planned.resource(),
+            NextState::Gone(last) => last,
         };
         let mut resource = with_identity(&self.document, resource.clone());
         if let Some(fields) = resource.as_object_mut()
@@ -208,18 +220,18 @@ impl Plan {
             resource: resource.into(),
             version: self.before.as_ref().map_or(0, |view| view.version),
         };
-        let deleted = matches!(self.after, Next::Gone(_));
+        let deleted = matches!(self.after, NextState::Gone(_));
         WriteOutcome { view, created: self.before.is_none(), deleted, warnings: vec![] }
     }
 
     /// Rejects changes to a release's immutable fields, and a new release that points a known tag at another image or
     /// replaces the target of a running rollout.
-    fn check_release(&self, held: &Held) -> Result<(), StatusError> {
+    fn check_release(&self, held: &NodeReplica) -> Result<(), StatusError> {
         let (Kind::Release, Some(after)) = (self.document.kind(), self.resource()) else { return Ok(()) };
         let causes = match &self.before {
-            Some(before) => changed_for_ever(&before.resource, after),
+            Some(before) => immutable_field_changes(&before.resource, after),
             None => {
-                let Some(new) = Release::read(&with_identity(&self.document, after.clone())) else {
+                let Some(new) = ReleaseContent::read(&with_identity(&self.document, after.clone())) else {
                     return Ok(());
                 };
                 let why = match moved_tag(held, &new).map_err(StatusError::internal)? {
@@ -228,14 +240,16 @@ impl Plan {
                     }
                     moved => moved,
                 };
-                why.map(|message| Cause { field: "spec.artifacts".to_owned(), message }).into_iter().collect()
+                why.map(|message| StatusCause { field: "spec.artifacts".to_owned(), message })
+                    .into_iter()
+                    .collect()
             }
         };
         if causes.is_empty() { Ok(()) } else { Err(StatusError::invalid(named(&self.document), causes)) }
     }
 
     /// Rejects a quota whose limit is not a valid size, or that some hub is too old to store and enforce.
-    fn check_quota(&self, held: &Held) -> Result<(), StatusError> {
+    fn check_quota(&self, held: &NodeReplica) -> Result<(), StatusError> {
         let Some(quota) = self.resource().filter(|_| self.document.kind() == Kind::ContentQuota) else {
             return Ok(());
         };
@@ -247,11 +261,11 @@ impl Plan {
         };
         Err(StatusError::invalid(
             named(&self.document),
-            vec![Cause { field: "spec.limit".to_owned(), message }],
+            vec![StatusCause { field: "spec.limit".to_owned(), message }],
         ))
     }
 
-    fn check_older_sites(&self, control: &Control, held: &Held) -> Result<(), StatusError> {
+    fn check_older_sites(&self, control: &Control, held: &NodeReplica) -> Result<(), StatusError> {
         let Some(after) = self.resource() else { return Ok(()) };
         let before = self.before.as_ref().map(|view| &*view.resource);
         match older_sites::refusal(control, held, &self.document, before, after)
@@ -262,7 +276,7 @@ impl Plan {
         }
     }
 
-    fn check_enforcement(&self, control: &Control, held: &Held) -> Result<(), StatusError> {
+    fn check_enforcement(&self, control: &Control, held: &NodeReplica) -> Result<(), StatusError> {
         match self.resource() {
             Some(resource) if !self.is_within_bounds => {
                 enforcement::check(control, held, &self.document, resource, self.time_ms)
@@ -275,12 +289,12 @@ impl Plan {
 fn check_preconditions(request: &WriteRequest, current: Option<&View>) -> Result<(), StatusError> {
     let named = named(&request.document);
     let Some(current) = current else {
-        return match request.wish {
-            Wish::Create(_) | Wish::Apply { .. } => Ok(()),
+        return match request.operation {
+            WriteOperation::Create(_) | WriteOperation::Apply { .. } => Ok(()),
             _ => Err(StatusError::not_found(named)),
         };
     };
-    if matches!(request.wish, Wish::Create(_)) {
+    if matches!(request.operation, WriteOperation::Create(_)) {
         return Err(StatusError::already_exists(named));
     }
     let uid = current.resource.pointer("/metadata/uid").and_then(Value::as_str);
@@ -291,7 +305,7 @@ fn check_preconditions(request: &WriteRequest, current: Option<&View>) -> Result
 
 /// Returns an error cause for each changed immutable field of a release. The mutable fields do not affect what a site
 /// runs.
-fn changed_for_ever(current: &Value, candidate: &Value) -> Vec<Cause> {
+fn immutable_field_changes(current: &Value, candidate: &Value) -> Vec<StatusCause> {
     let empty = serde_json::Map::new();
     let before = current["spec"].as_object().unwrap_or(&empty);
     let after = candidate["spec"].as_object().unwrap_or(&empty);
@@ -307,7 +321,7 @@ fn changed_for_ever(current: &Value, candidate: &Value) -> Vec<Cause> {
     let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     keys.into_iter()
         .filter(|key| before.get(*key) != after.get(*key) && !may_change(key))
-        .map(|key| Cause {
+        .map(|key| StatusCause {
             field: format!("spec.{key}"),
             message: "a release is immutable; create another, or set yanked or deprecated".to_owned(),
         })

@@ -1,8 +1,8 @@
 //! Blast radius limits: the client's and the namespace's limits on how many sites a change may affect.
 
 use driftless_core::name::{Document, Kind};
-use driftless_fleet::held::Held;
 use driftless_fleet::hubs::site_limit::{self, LIMIT, PERMIT, PROFILE};
+use driftless_fleet::node_replica::NodeReplica;
 use serde_json::Value;
 
 use crate::error::StatusError;
@@ -64,47 +64,51 @@ impl MaxSites {
 
 /// Blast radius limits that apply to one change.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Limits {
+pub struct BlastRadiusLimits {
     /// The limit that the client set.
-    pub asked: Option<MaxSites>,
+    pub of_client: Option<MaxSites>,
     /// The limit of the namespace.
     pub of_namespace: Option<MaxSites>,
     /// Number of sites that is permitted despite a lower namespace limit.
     permit: Option<usize>,
 }
 
-impl Limits {
+impl BlastRadiusLimits {
     /// Reads a namespace's limit and combines it with the client's. An unparsable limit rejects the change.
-    pub fn of(held: &Held, namespace: &str, asked: Option<MaxSites>) -> Result<Self, StatusError> {
+    pub fn of(held: &NodeReplica, namespace: &str, of_client: Option<MaxSites>) -> Result<Self, StatusError> {
         let of_namespace = stored(held, namespace)?.map_err(|why| {
             StatusError::too_many_sites(format!(
                 "the limit of the namespace {namespace} cannot be read ({LIMIT} of profile/{PROFILE}): {why}. \
                  Nothing was changed. Set it again with `driftless limit`"
             ))
         })?;
-        Ok(Self::new(asked, of_namespace))
+        Ok(Self::new(of_client, of_namespace))
     }
 
-    fn new(asked: Option<MaxSites>, of_namespace: Option<MaxSites>) -> Self {
-        match asked {
-            Some(MaxSites::Permit(count)) => Self { asked: None, of_namespace, permit: Some(count) },
-            Some(MaxSites::Count(count)) => Self { asked, of_namespace, permit: Some(count) },
-            Some(MaxSites::Percent(_)) | None => Self { asked, of_namespace, permit: None },
+    fn new(of_client: Option<MaxSites>, of_namespace: Option<MaxSites>) -> Self {
+        match of_client {
+            Some(MaxSites::Permit(count)) => Self { of_client: None, of_namespace, permit: Some(count) },
+            Some(MaxSites::Count(count)) => Self { of_client, of_namespace, permit: Some(count) },
+            Some(MaxSites::Percent(_)) | None => Self { of_client, of_namespace, permit: None },
         }
     }
 
     /// Reads the limits for a change of one document. Documents that sites write are exempt from the namespace limit,
     /// and an unparsable limit does not block a write that may fix it.
-    pub fn on(held: &Held, document: &Document, asked: Option<MaxSites>) -> Result<Self, StatusError> {
+    pub fn on(
+        held: &NodeReplica,
+        document: &Document,
+        of_client: Option<MaxSites>,
+    ) -> Result<Self, StatusError> {
         let concerns_sites = matches!(
             document.kind(),
             Kind::Profile | Kind::Override | Kind::App | Kind::Release | Kind::Site
         );
         let is_limit = document.kind() == Kind::Profile && document.name() == PROFILE;
         match concerns_sites && !document.is_site_written() {
-            true if is_limit => Ok(Self::new(asked, stored(held, document.namespace())?.unwrap_or(None))),
-            true => Self::of(held, document.namespace(), asked),
-            false => Ok(Self::new(asked, None)),
+            true if is_limit => Ok(Self::new(of_client, stored(held, document.namespace())?.unwrap_or(None))),
+            true => Self::of(held, document.namespace(), of_client),
+            false => Ok(Self::new(of_client, None)),
         }
     }
 
@@ -122,7 +126,7 @@ impl Limits {
     /// Returns how many sites may change out of a total of `sites`; `None` means unlimited.
     pub fn allowed(self, sites: usize) -> Option<usize> {
         let of_namespace = self.of_namespace.map(|limit| limit.of(sites).max(self.permit.unwrap_or(0)));
-        self.asked.map(|asked| asked.of(sites)).into_iter().chain(of_namespace).min()
+        self.of_client.map(|of_client| of_client.of(sites)).into_iter().chain(of_namespace).min()
     }
 
     /// Refuses a change of too many sites.
@@ -132,12 +136,12 @@ impl Limits {
             let advice = format!("--max-sites {changed}, or the annotation {PERMIT}: \"{changed}\"");
             return Err(refusal((changed, sites, first), &format!("the namespace allows {limit}"), &advice));
         }
-        self.asked.map_or(Ok(()), |asked| asked.check(changed, sites, first))
+        self.of_client.map_or(Ok(()), |of_client| of_client.check(changed, sites, first))
     }
 }
 
 /// Returns the limit of a namespace, or why its text cannot be read.
-fn stored(held: &Held, namespace: &str) -> Result<Result<Option<MaxSites>, String>, StatusError> {
+fn stored(held: &NodeReplica, namespace: &str) -> Result<Result<Option<MaxSites>, String>, StatusError> {
     let profile = Document::new(Kind::Profile, namespace, PROFILE).ok();
     let view = profile.map_or(Ok(None), |profile| held.get(&profile)).map_err(StatusError::internal)?;
     Ok(view.as_ref().and_then(|view| site_limit::limit(&view.resource)).map(MaxSites::read).transpose())

@@ -3,14 +3,14 @@
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::unprotected;
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
 use driftless_fleet::inputs::pin;
+use driftless_fleet::node_replica::NodeReplica;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::Control;
-use crate::impact::{Changed, Effect};
-use crate::kinds::Served;
+use crate::impact::{ChangedSite, SiteEffect};
+use crate::kinds::ServedKind;
 use crate::write::site_limits::SITES_NAMED_MAX;
 
 /// Condition types that produce a warning when true.
@@ -24,9 +24,9 @@ pub(crate) const NO_SITE: &str =
 
 /// Returns warnings about sites that a change leaves without a valid configuration: one sentence for each
 /// cause.
-pub(crate) fn of_sites(changed: &[Changed<'_>]) -> Vec<String> {
-    let told = |effect: Effect, what: &str| {
-        let left: Vec<&Changed<'_>> = changed.iter().filter(|site| site.effect == effect).collect();
+pub(crate) fn of_sites(changed: &[ChangedSite<'_>]) -> Vec<String> {
+    let describe = |effect: SiteEffect, what: &str| {
+        let left: Vec<&ChangedSite<'_>> = changed.iter().filter(|site| site.effect == effect).collect();
         let first: Vec<&str> = left.iter().take(SITES_NAMED_MAX).map(|site| site.site.name()).collect();
         let more = match left.len() - first.len() {
             0 => String::new(),
@@ -35,9 +35,9 @@ pub(crate) fn of_sites(changed: &[Changed<'_>]) -> Vec<String> {
         let why = left.first()?.why.as_ref().map_or_else(String::new, |why| format!(" ({why})"));
         Some(format!("{what}: {}{more}{why}", first.join(", ")))
     };
-    let fails = told(Effect::Fails, "sites that do not resolve with this keep what they run");
-    let none = told(
-        Effect::LosesProfiles,
+    let fails = describe(SiteEffect::Fails, "sites that do not resolve with this keep what they run");
+    let none = describe(
+        SiteEffect::LosesProfiles,
         "sites to which no profile applies with this keep what they run, unless they say allowEmpty",
     );
     fails.into_iter().chain(none).collect()
@@ -53,31 +53,33 @@ pub fn of_resource(
     ignored: Option<WarningCode>,
 ) -> Vec<String> {
     // A site may write any status, so treat a malformed one as having no conditions.
-    let status = status.map_or_else(|| Status::deserialize(&resource["status"]), serde_json::from_str);
+    let status = status.map_or_else(|| WarningStatus::deserialize(&resource["status"]), serde_json::from_str);
     let conditions = status.unwrap_or_default().conditions;
     let is_unmatched = resource["spec"]["selector"]["matchAll"] != true
         && conditions.iter().any(|found| found.r#type == "Matched" && found.reason == "NothingMatched");
-    let is_told = |kind: &str| kind == "Failed" && !of_sites.is_empty();
-    let bad = conditions.into_iter().filter_map(|Condition { r#type: kind, status, message, .. }| {
-        (status == "True" && BAD.contains(&&*kind) && !is_told(&kind)).then(|| format!("{kind}: {message}"))
-    });
+    let is_reported = |kind: &str| kind == "Failed" && !of_sites.is_empty();
+    let bad =
+        conditions.into_iter().filter_map(|WarningCondition { r#type: kind, status, message, .. }| {
+            (status == "True" && BAD.contains(&&*kind) && !is_reported(&kind))
+                .then(|| format!("{kind}: {message}"))
+        });
     let idle = of_profile(document, resource).into_iter().chain(is_unmatched.then(|| NO_SITE.to_owned()));
-    let name = format!("{}/{}", Served::by_kind(document.kind()).singular, document.name());
+    let name = format!("{}/{}", ServedKind::by_kind(document.kind()).singular, document.name());
     let all = of_sites.iter().cloned().chain(bad).chain(idle);
-    let wanted = all.filter(|said| ignored != Some(WarningCode::NothingMatched) || said != NO_SITE);
-    wanted.map(|said| format!("{name}: {said}")).collect()
+    let wanted = all.filter(|warning| ignored != Some(WarningCode::NothingMatched) || warning != NO_SITE);
+    wanted.map(|warning| format!("{name}: {warning}")).collect()
 }
 
 /// The part of a status that warnings read.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Status {
-    conditions: Vec<Condition>,
+struct WarningStatus {
+    conditions: Vec<WarningCondition>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Condition {
+struct WarningCondition {
     r#type: String,
     status: String,
     reason: String,
@@ -105,7 +107,7 @@ fn of_profile(document: &Document, profile: &Value) -> Vec<String> {
 /// Returns warnings about variables that a site or an override sets, but no profile declares.
 pub(crate) fn of_variables(
     control: &Control,
-    held: &Held,
+    held: &NodeReplica,
     document: &Document,
     resource: &Value,
 ) -> Result<Vec<String>, StoreError> {
@@ -122,7 +124,7 @@ pub(crate) fn of_variables(
 }
 
 /// Returns a warning if a document has provisional events, which a change of it would release to the sites.
-pub fn of_provisional(held: &Held, document: &Document) -> Result<Option<String>, StoreError> {
+pub fn of_provisional(held: &NodeReplica, document: &Document) -> Result<Option<String>, StoreError> {
     let is_affected = held.is_stalled_in(document.namespace()) && held.complete().is_rewound(document)?;
     Ok(is_affected.then(|| {
         format!(

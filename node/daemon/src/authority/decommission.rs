@@ -6,24 +6,24 @@
 use driftless_api::{Backend as _, StatusError};
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Unknown, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DiscardedChanges, DocumentWrite, WriteError};
 use driftless_fleet::catch_up;
 use driftless_fleet::clock::now_ms;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use serde_json::{Value, json};
 
 use crate::Runtime;
-use crate::owner::Node;
+use crate::owner::DaemonNode;
 
 /// How long a hub reports dropped changes that the decommissioning hub did not have, in milliseconds.
-const TOLD_FOR_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
+const REPORT_DROPPED_FOR_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 /// Maximum number of dropped changes listed in a condition. The hub's log lists more.
 const NAMED_MAX: usize = 8;
 
 /// Body of `POST /v1/decommission`.
 #[derive(Debug, serde::Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Request {
+struct DecommissionRequest {
     sites: Vec<String>,
     namespace: Option<String>,
     /// Whether to proceed even if a site's nodes were seen recently.
@@ -38,7 +38,7 @@ struct Request {
 
 /// Reason why no site was decommissioned.
 #[derive(Debug, thiserror::Error)]
-enum Refused {
+enum DecommissionError {
     #[error(
         "this hub does not hold the fleet's authority: decommission at the hub that does, or import it here"
     )]
@@ -55,27 +55,27 @@ impl Runtime {
     /// Decommissions the requested sites, all or none. The change is durable when this returns.
     pub(crate) async fn decommission(&self, request: Value, by: String) -> Result<Value, StatusError> {
         let bad = |error: &dyn std::fmt::Display| StatusError::bad_request(error.to_string());
-        let request: Request = serde_json::from_value(request).map_err(|error| bad(&error))?;
+        let request: DecommissionRequest = serde_json::from_value(request).map_err(|error| bad(&error))?;
         let namespace = request.namespace.as_deref().unwrap_or("default");
         let sites = request.sites.iter().map(|site| Document::new(Kind::Site, namespace, site));
         let sites = sites.collect::<Result<Vec<Document>, _>>().map_err(|error| bad(&error))?;
-        let is_heard = |site: &&Document| {
+        let is_online = |site: &&Document| {
             matches!(self.presence(site.namespace(), site.name()).phase(now_ms()), "Fresh" | "Stale")
         };
-        if let Some(site) = sites.iter().find(is_heard).filter(|_| !request.online) {
+        if let Some(site) = sites.iter().find(is_online).filter(|_| !request.online) {
             return Err(bad(&format_args!(
                 "{site} was heard a moment ago: stop its nodes and wait half a minute, or add --online; its \
                  nodes then keep their data, and get no more updates"
             )));
         }
-        let Request { reason, dry_run, .. } = request;
+        let DecommissionRequest { reason, dry_run, .. } = request;
         let done = self
             .owner
             .write_async(move |node| decommission(&mut node.replica, &sites, (&by, &reason), dry_run))
             .await;
         match done.map_err(|error| StatusError::unavailable(error.to_string()))? {
             Ok(done) => Ok(json!({"decommissioned": done})),
-            Err(Refused::Write(error @ WriteError::Store(_))) => {
+            Err(DecommissionError::Write(error @ WriteError::Store(_))) => {
                 Err(StatusError::internal(error.to_string()))
             }
             Err(refused) => Err(bad(&refused)),
@@ -84,25 +84,25 @@ impl Runtime {
 }
 
 fn decommission(
-    replica: &mut Held,
+    replica: &mut NodeReplica,
     sites: &[Document],
     (by, reason): (&str, &str),
     is_dry_run: bool,
-) -> Result<Vec<Value>, Refused> {
+) -> Result<Vec<Value>, DecommissionError> {
     let authority = Author(replica.fleet().0);
     if !replica.authors().any(|author| author == authority) {
-        return Err(Refused::NoAuthority);
+        return Err(DecommissionError::NoAuthority);
     }
     // A restored node that is still catching up would report events that it has not fetched yet as unknown.
-    if let Some(why) = catch_up::waits(replica).map_err(WriteError::from)? {
-        return Err(Refused::Restored(why));
+    if let Some(why) = catch_up::write_block_reason(replica).map_err(WriteError::from)? {
+        return Err(DecommissionError::Restored(why));
     }
     if let Some(site) = sites.iter().find(|site| !replica.holds_site(&site.scope())) {
-        return Err(Refused::Nothing(site.clone()));
+        return Err(DecommissionError::Nothing(site.clone()));
     }
     let mut done = vec![];
     for site in sites {
-        let write = Write::new(site.clone(), ChangeRequest::Delete, by, now_ms()).because(reason);
+        let write = DocumentWrite::new(site.clone(), ChangeRequest::Delete, by, now_ms()).because(reason);
         let name = format!("{}/{}", site.namespace(), site.name());
         if is_dry_run {
             done.push(json!({"site": name}));
@@ -116,13 +116,14 @@ fn decommission(
 
 /// Returns conditions about local changes that were dropped with a site although the decommissioning hub did not have
 /// them.
-pub(crate) fn conditions(node: &Node) -> Vec<Value> {
+pub(crate) fn conditions(node: &DaemonNode) -> Vec<Value> {
     let unknown = node.replica.unknown_when_decommissioned().unwrap_or_else(|error| {
         tracing::error!(%error, "the list of changes that were dropped with decommissioned sites cannot be read");
         vec![]
     });
-    let is_told = |unknown: &Unknown| now_ms().saturating_sub(unknown.time_ms) < TOLD_FOR_MS;
-    let rows = unknown.into_iter().filter(|(_, unknown)| is_told(unknown)).map(|(scope, unknown)| {
+    let is_recent =
+        |unknown: &DiscardedChanges| now_ms().saturating_sub(unknown.time_ms) < REPORT_DROPPED_FOR_MS;
+    let rows = unknown.into_iter().filter(|(_, unknown)| is_recent(unknown)).map(|(scope, unknown)| {
         let named = unknown.changes.iter().take(NAMED_MAX);
         let named: Vec<String> =
             named.map(|change| format!("{} by {}", change.document, change.by)).collect();

@@ -7,17 +7,17 @@
 
 use driftless_api::StatusError;
 use driftless_core::event::{ChainId, Event};
-use driftless_core::ids::{Author, Boot};
+use driftless_core::ids::{Author, WriterEpoch};
 use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
-use driftless_core::replica::{ChangeRequest, MergeError, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, MergeError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_ms;
-use driftless_fleet::held::Held;
-use driftless_identity::{SIGNED_TOGETHER_MAX, SignedAnswer, SigningError, SigningRequest, TokenRecord};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::{SIGNED_TOGETHER_MAX, SigningError, SigningRequest, SigningResponse, TokenRecord};
 use rustls_pki_types::CertificateDer;
 use serde_json::{Value, json};
 
-use super::refused::Refused;
+use super::refused::RevokeError;
 use crate::Runtime;
 use crate::credentials::join_tokens;
 
@@ -34,7 +34,7 @@ const ISSUER: &str = "issuer/";
 
 /// Reason why events signed by the offline authority were not imported.
 #[derive(Debug, thiserror::Error)]
-enum AnswerError {
+enum SignedImportError {
     #[error(transparent)]
     Signing(#[from] SigningError),
     #[error("the answer was changed on its way: {0}")]
@@ -50,30 +50,30 @@ enum AnswerError {
 }
 
 /// Builds a signing request for the events of `writes`. The caller must ensure that they fit in one request.
-pub(crate) fn draft(replica: &Held, writes: &[Write]) -> Result<Value, Refused> {
+pub(crate) fn draft(replica: &NodeReplica, writes: &[DocumentWrite]) -> Result<Value, RevokeError> {
     let events: Vec<Option<Event>> =
         writes.iter().map(|write| event(replica, write)).collect::<Result<_, _>>()?;
     request(replica, events.into_iter().flatten().collect())
 }
 
-fn event(replica: &Held, write: &Write) -> Result<Option<Event>, Refused> {
+fn event(replica: &NodeReplica, write: &DocumentWrite) -> Result<Option<Event>, RevokeError> {
     let mut random = [0; 16];
     getrandom::fill(&mut random)
-        .map_err(|_| Refused::Request("the system's random number generator failed"))?;
-    let chain = ChainId { author: Author(replica.fleet().0), boot: Boot::of_hub(random) };
+        .map_err(|_| RevokeError::Request("the system's random number generator failed"))?;
+    let chain = ChainId { author: Author(replica.fleet().0), boot: WriterEpoch::of_hub(random) };
     Ok(replica.draft(write, chain)?)
 }
 
-fn request(replica: &Held, events: Vec<Event>) -> Result<Value, Refused> {
+fn request(replica: &NodeReplica, events: Vec<Event>) -> Result<Value, RevokeError> {
     if events.is_empty() {
-        Err(Refused::Request("nothing waits for the fleet's authority"))
+        Err(RevokeError::Request("nothing waits for the fleet's authority"))
     } else {
         Ok(json!(SigningRequest::new(replica.fleet(), events)))
     }
 }
 
 /// Builds a signing request for the pending requests of nodes, as many as fit.
-fn draft_waiting(replica: &Held, by: &str) -> Result<Value, Refused> {
+fn draft_waiting(replica: &NodeReplica, by: &str) -> Result<Value, RevokeError> {
     let mut events = vec![];
     let mut bytes = 0;
     for write in waiting(replica, by)?.iter().take(SIGNED_TOGETHER_MAX) {
@@ -95,8 +95,8 @@ fn draft_waiting(replica: &Held, by: &str) -> Result<Value, Refused> {
 
 /// Records a hub's pending request to join. A token allows as many pending hubs as it has uses left, and none once it
 /// is revoked.
-pub(crate) fn note_joining(
-    replica: &mut Held,
+pub(crate) fn record_pending_join(
+    replica: &mut NodeReplica,
     token: &TokenRecord,
     key: &Author,
     mut resource: Value,
@@ -105,19 +105,23 @@ pub(crate) fn note_joining(
     let own = format!("{WAITING}{key}");
     let mut others = 0;
     for name in replica.local_names(WAITING)?.into_iter().filter(|name| *name != own) {
-        others += u32::from(noted(replica, &name)?[TOKEN] == id);
+        others += u32::from(read_pending(replica, &name)?[TOKEN] == id);
     }
     if others >= token.uses_left() {
         tracing::warn!(%key, "this hub was not added to the request to the fleet's authority: as many hubs wait there as the token has uses");
         return Ok(());
     }
     resource[TOKEN] = id;
-    note_waiting(replica, key, &resource)
+    record_pending(replica, key, &resource)
 }
 
 /// Records a resource about `key`, or one part of it, that awaits the authority's signature.
-pub(crate) fn note_waiting(replica: &mut Held, key: &Author, resource: &Value) -> Result<(), StoreError> {
-    forget_moot(replica)?;
+pub(crate) fn record_pending(
+    replica: &mut NodeReplica,
+    key: &Author,
+    resource: &Value,
+) -> Result<(), StoreError> {
+    delete_obsolete(replica)?;
     let part =
         resource["spec"]["part"]["number"].as_u64().map_or_else(String::new, |part| format!(".{part}"));
     let name = format!("{WAITING}{key}{part}");
@@ -132,7 +136,10 @@ pub(crate) fn note_waiting(replica: &mut Held, key: &Author, resource: &Value) -
 }
 
 /// Returns the issuer certificate that the authority signed offline for a key.
-pub(crate) fn issuer(replica: &Held, key: &Author) -> Result<Option<CertificateDer<'static>>, StoreError> {
+pub(crate) fn issuer(
+    replica: &NodeReplica,
+    key: &Author,
+) -> Result<Option<CertificateDer<'static>>, StoreError> {
     Ok(replica.local(&format!("{ISSUER}{key}"))?.map(|der| CertificateDer::from(der.to_vec())))
 }
 
@@ -145,17 +152,17 @@ impl Runtime {
     }
 
     /// Imports the events that the authority signed offline. They are durable when this returns.
-    pub(crate) async fn take_signed(&self, answer: Value, by: String) -> Result<Value, StatusError> {
-        let answer: SignedAnswer = serde_json::from_value(answer).map_err(|error| {
+    pub(crate) async fn import_signed(&self, answer: Value, by: String) -> Result<Value, StatusError> {
+        let answer: SigningResponse = serde_json::from_value(answer).map_err(|error| {
             StatusError::bad_request(format!("no answer of the fleet's authority: {error}"))
         })?;
-        let taken = self.owner.write_async(move |node| take(&mut node.replica, &answer));
+        let taken = self.owner.write_async(move |node| merge_signed(&mut node.replica, &answer));
         match taken.await.map_err(|error| StatusError::unavailable(error.to_string()))? {
             Ok((taken, known)) => {
                 tracing::warn!(by, taken, "imported events that the fleet's authority signed offline");
                 Ok(json!({"taken": taken, "known": known}))
             }
-            Err(AnswerError::Store(error) | AnswerError::Merge(MergeError::Store(error))) => {
+            Err(SignedImportError::Store(error) | SignedImportError::Merge(MergeError::Store(error))) => {
                 Err(StatusError::internal(error.to_string()))
             }
             Err(error) => Err(StatusError::bad_request(error.to_string())),
@@ -163,11 +170,11 @@ impl Runtime {
     }
 }
 
-fn waiting(replica: &Held, by: &str) -> Result<Vec<Write>, Refused> {
+fn waiting(replica: &NodeReplica, by: &str) -> Result<Vec<DocumentWrite>, RevokeError> {
     let mut writes = vec![];
     for name in replica.local_names(WAITING).map_err(crate::authority::refused::failed)? {
-        let mut resource = noted(replica, &name).map_err(crate::authority::refused::failed)?;
-        if is_moot(replica, &name, &resource).map_err(crate::authority::refused::failed)? {
+        let mut resource = read_pending(replica, &name).map_err(crate::authority::refused::failed)?;
+        if is_obsolete(replica, &name, &resource).map_err(crate::authority::refused::failed)? {
             continue;
         }
         if let Some(fields) = resource.as_object_mut() {
@@ -180,38 +187,41 @@ fn waiting(replica: &Held, by: &str) -> Result<Vec<Write>, Refused> {
         };
         let named = resource["metadata"]["name"].as_str().unwrap_or_default();
         let document = Document::new(kind, FLEET_NAMESPACE, named).expect("only valid names are recorded");
-        writes.push(Write::new(document, ChangeRequest::Put(resource), by, now_ms()).because(reason));
+        writes.push(DocumentWrite::new(document, ChangeRequest::Put(resource), by, now_ms()).because(reason));
     }
     Ok(writes)
 }
 
 /// Merges the signed events into the replica. Returns the numbers of new and duplicate events.
-fn take(replica: &mut Held, answer: &SignedAnswer) -> Result<(u64, u64), AnswerError> {
+fn merge_signed(
+    replica: &mut NodeReplica,
+    answer: &SigningResponse,
+) -> Result<(u64, u64), SignedImportError> {
     let records = answer.records(replica.fleet())?;
     let issuers = answer.issuers()?;
-    let merged = replica.merge(&records).map_err(AnswerError::Merge)?;
+    let merged = replica.merge(&records).map_err(SignedImportError::Merge)?;
     if let Some(refusal) = merged.refused.first() {
-        return Err(AnswerError::Refused(format!("{:?}", refusal.reason)));
+        return Err(SignedImportError::Refused(format!("{:?}", refusal.reason)));
     }
     if !merged.wanted.is_empty() {
-        return Err(AnswerError::Early);
+        return Err(SignedImportError::Early);
     }
     for (key, issuer) in issuers {
         replica.set_local(&format!("{ISSUER}{key}"), Some(issuer.to_vec()))?;
     }
-    forget_moot(replica)?;
+    delete_obsolete(replica)?;
     Ok((merged.accepted, merged.duplicates))
 }
 
 /// Reads the pending record `name`.
-fn noted(replica: &Held, name: &str) -> Result<Value, StoreError> {
+fn read_pending(replica: &NodeReplica, name: &str) -> Result<Value, StoreError> {
     let bytes = replica.local(name)?.unwrap_or_default();
     serde_json::from_slice(&bytes)
         .map_err(|error| StoreError::Damaged { key: None, reason: format!("{name}: {error}") })
 }
 
 /// Returns whether a pending request is obsolete, because it has been signed or its join token was revoked.
-fn is_moot(replica: &Held, name: &str, resource: &Value) -> Result<bool, StoreError> {
+fn is_obsolete(replica: &NodeReplica, name: &str, resource: &Value) -> Result<bool, StoreError> {
     let key = name.strip_prefix(WAITING).and_then(|key| key.split('.').next()?.parse().ok());
     let Some(key) = key else { return Ok(true) };
     if resource["kind"] == Kind::Revocation.name() {
@@ -223,9 +233,9 @@ fn is_moot(replica: &Held, name: &str, resource: &Value) -> Result<bool, StoreEr
 }
 
 /// Deletes obsolete pending requests.
-fn forget_moot(replica: &mut Held) -> Result<(), StoreError> {
+fn delete_obsolete(replica: &mut NodeReplica) -> Result<(), StoreError> {
     for name in replica.local_names(WAITING)? {
-        if is_moot(replica, &name, &noted(replica, &name)?)? {
+        if is_obsolete(replica, &name, &read_pending(replica, &name)?)? {
             replica.set_local(&name, None)?;
         }
     }

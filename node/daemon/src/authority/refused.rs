@@ -6,7 +6,7 @@ use driftless_identity::SIGNED_TOGETHER_MAX;
 
 /// Reason why a revocation or a signing request failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum RevokeError {
     #[error("{0}")]
     Request(&'static str),
     #[error(
@@ -35,6 +35,6 @@ pub(crate) enum Refused {
 }
 
 /// Wraps a store error.
-pub(crate) fn failed(error: StoreError) -> Refused {
-    Refused::Write(error.into())
+pub(crate) fn failed(error: StoreError) -> RevokeError {
+    RevokeError::Write(error.into())
 }

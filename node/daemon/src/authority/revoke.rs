@@ -10,18 +10,18 @@
 use std::collections::BTreeMap;
 
 use driftless_api::StatusError;
-use driftless_core::authority::{Enrolment, Heads, List, Standing};
+use driftless_core::authority::{Enrolment, Heads, RevocationCutoffs, RevocationList};
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
 use driftless_fleet::catch_up;
 use driftless_fleet::clock::{now_ms, now_seconds};
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::{Principal, SIGNED_TOGETHER_MAX};
 use serde_json::{Value, json};
 
 use super::offline;
-use super::refused::{Refused, failed};
+use super::refused::{RevokeError, failed};
 use crate::Runtime;
 
 /// Number of hex digits of a key in the name of its revocation.
@@ -36,7 +36,7 @@ const NODE_ANNOTATION: &str = "driftless.dev/node";
 /// Body of `POST /v1/revoke`, which selects keys by hub, by site or explicitly.
 #[derive(Debug, serde::Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct Request {
+pub(super) struct RevokeRequest {
     hub: Option<String>,
     site: Option<String>,
     namespace: Option<String>,
@@ -56,7 +56,7 @@ pub(super) struct Request {
     reason: String,
 }
 
-impl Request {
+impl RevokeRequest {
     /// Returns whether the request selects this key and enrolment.
     fn names(&self, key: &Author, enrolment: &Enrolment) -> bool {
         match enrolment {
@@ -79,12 +79,12 @@ impl Request {
 }
 
 /// Revocation of one key, before it is written.
-pub(crate) struct Revocation {
+pub(crate) struct KeyRevocation {
     pub(crate) key: Author,
     /// Enrolment of the key.
     pub(crate) name: Enrolment,
     /// Events of the key that stay valid, with one list per revocation document.
-    pub(crate) lists: Vec<List>,
+    pub(crate) lists: Vec<RevocationList>,
     /// Whether certificates and tokens that the key signed stay valid.
     pub(crate) issued_stands: bool,
 }
@@ -92,13 +92,13 @@ pub(crate) struct Revocation {
 impl Runtime {
     /// Revokes keys. The revocations are durable when this returns.
     pub(crate) async fn revoke(&self, request: Value, by: String) -> Result<Value, StatusError> {
-        let request: Request =
+        let request: RevokeRequest =
             serde_json::from_value(request).map_err(|error| StatusError::bad_request(error.to_string()))?;
         let own = self.identity().author();
         let revoked = self.owner.write_async(move |node| revoke(&mut node.replica, &request, own, &by)).await;
         match revoked.map_err(|error| StatusError::unavailable(error.to_string()))? {
             Ok(answer) => Ok(answer),
-            Err(Refused::Write(error @ WriteError::Store(_))) => {
+            Err(RevokeError::Write(error @ WriteError::Store(_))) => {
                 Err(StatusError::internal(error.to_string()))
             }
             Err(refused) => Err(StatusError::bad_request(refused.to_string())),
@@ -106,24 +106,30 @@ impl Runtime {
     }
 }
 
-fn revoke(replica: &mut Held, request: &Request, own: Author, by: &str) -> Result<Value, Refused> {
-    let revocations = wanted(replica, request, own)?;
+fn revoke(
+    replica: &mut NodeReplica,
+    request: &RevokeRequest,
+    own: Author,
+    by: &str,
+) -> Result<Value, RevokeError> {
+    let revocations = requested_revocations(replica, request, own)?;
     revocations.iter().try_for_each(|revocation| keep_withdrawn(replica, revocation, own, by))?;
     if request.prepare {
         let writes = revocations.iter().map(|revocation| revocation.writes(replica, &request.reason, by));
-        let writes: Vec<Write> = writes.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
+        let writes: Vec<DocumentWrite> =
+            writes.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
         return if writes.len() > SIGNED_TOGETHER_MAX {
-            Err(Refused::TooMuch(writes.len()))
+            Err(RevokeError::TooMuch(writes.len()))
         } else {
             Ok(json!({"request": offline::draft(replica, &writes)?}))
         };
     }
     if !revocations.is_empty() && !holds_authority(replica) {
-        return Err(Refused::NoAuthority);
+        return Err(RevokeError::NoAuthority);
     }
     let mut revoked = vec![];
     for revocation in &revocations {
-        let stands: u64 = revocation.lists.iter().map(List::events).sum();
+        let stands: u64 = revocation.lists.iter().map(RevocationList::events).sum();
         let writes = revocation.writes(replica, &request.reason, by)?;
         let document = writes.first().map(|write| write.document.name().to_owned());
         writes.into_iter().try_for_each(|write| sign(replica, write))?;
@@ -134,7 +140,12 @@ fn revoke(replica: &mut Held, request: &Request, own: Author, by: &str) -> Resul
 
 /// Copies a revoked hub's token revocations into this hub's status, because the tokens would otherwise become valid
 /// again.
-fn keep_withdrawn(replica: &mut Held, revocation: &Revocation, own: Author, by: &str) -> Result<(), Refused> {
+fn keep_withdrawn(
+    replica: &mut NodeReplica,
+    revocation: &KeyRevocation,
+    own: Author,
+    by: &str,
+) -> Result<(), RevokeError> {
     let Enrolment::Hub { name } = &revocation.name else { return Ok(()) };
     let own = replica.authority().counted(&own).find_map(|enrolment| match enrolment {
         Enrolment::Hub { name } => Some(name.clone()),
@@ -143,7 +154,7 @@ fn keep_withdrawn(replica: &mut Held, revocation: &Revocation, own: Author, by: 
     let Some(own) = own else { return Ok(()) };
     let left = crate::credentials::people::withdraw_for(replica, &own, name, by);
     // The hub must be revocable even if it lists more token revocations than fit.
-    match left.map_err(|error| Refused::Tokens(error.to_string()))? {
+    match left.map_err(|error| RevokeError::Tokens(error.to_string()))? {
         0 => {}
         left => {
             tracing::warn!(
@@ -158,20 +169,24 @@ fn keep_withdrawn(replica: &mut Held, revocation: &Revocation, own: Author, by: 
 
 /// Revokes a node's former key after rotation. A hub without the authority's key records a pending request instead, and
 /// returns `NoAuthority`.
-pub(crate) fn write(replica: &mut Held, revocation: &Revocation, by: &str) -> Result<(), Refused> {
+pub(crate) fn write(
+    replica: &mut NodeReplica,
+    revocation: &KeyRevocation,
+    by: &str,
+) -> Result<(), RevokeError> {
     let writes = revocation.writes(replica, "the node has a new key", by)?;
     if holds_authority(replica) {
         return writes.into_iter().try_for_each(|write| sign(replica, write));
     }
     for write in writes {
         if let ChangeRequest::Put(resource) = &write.change {
-            offline::note_waiting(replica, &revocation.key, resource).map_err(failed)?;
+            offline::record_pending(replica, &revocation.key, resource).map_err(failed)?;
         }
     }
-    Err(Refused::NoAuthority)
+    Err(RevokeError::NoAuthority)
 }
 
-fn sign(replica: &mut Held, mut write: Write) -> Result<(), Refused> {
+fn sign(replica: &mut NodeReplica, mut write: DocumentWrite) -> Result<(), RevokeError> {
     tracing::warn!(document = %write.document, by = write.by, "a key is revoked");
     write.author = Some(Author(replica.fleet().0));
     replica.write(write)?;
@@ -179,18 +194,23 @@ fn sign(replica: &mut Held, mut write: Write) -> Result<(), Refused> {
 }
 
 /// Returns whether this node has the key of the fleet's authority.
-pub(crate) fn holds_authority(replica: &Held) -> bool {
+pub(crate) fn holds_authority(replica: &NodeReplica) -> bool {
     let authority = Author(replica.fleet().0);
     replica.authors().any(|author| author == authority)
 }
 
 /// Builds the revocations for the keys that a request selects.
-fn wanted(replica: &Held, request: &Request, own: Author) -> Result<Vec<Revocation>, Refused> {
-    request.check().map_err(Refused::Request)?;
+fn requested_revocations(
+    replica: &NodeReplica,
+    request: &RevokeRequest,
+    own: Author,
+) -> Result<Vec<KeyRevocation>, RevokeError> {
+    request.check().map_err(RevokeError::Request)?;
     // A revocation preserves the events that this node has stored, and a restored node does not have all of them yet.
-    if let Some(why) = catch_up::waits(replica).map_err(WriteError::from)?.filter(|_| !request.nothing_stands)
+    if let Some(why) =
+        catch_up::write_block_reason(replica).map_err(WriteError::from)?.filter(|_| !request.nothing_stands)
     {
-        return Err(Refused::Restored(why));
+        return Err(RevokeError::Restored(why));
     }
     let authority = replica.authority();
     let enrolled = authority.enrolled();
@@ -200,14 +220,15 @@ fn wanted(replica: &Held, request: &Request, own: Author) -> Result<Vec<Revocati
     let meant = enrolled.filter(|(key, enrolment)| request.names(key, enrolment) && is_open(key));
     let keys: BTreeMap<Author, Enrolment> = meant.map(|(key, enrolment)| (*key, enrolment.clone())).collect();
     if keys.is_empty() && !request.if_any {
-        return Err(Refused::NoSuchKey);
+        return Err(RevokeError::NoSuchKey);
     }
     if keys.contains_key(&own) {
-        return Err(Refused::Oneself);
+        return Err(RevokeError::Oneself);
     }
     let revocations = keys.into_iter().map(|(key, name)| {
-        let stands = if request.nothing_stands { Standing::default() } else { replica.written_by(&key) };
-        Revocation { key, name, lists: stands.lists(), issued_stands: false }
+        let stands =
+            if request.nothing_stands { RevocationCutoffs::default() } else { replica.written_by(&key) };
+        KeyRevocation { key, name, lists: stands.lists(), issued_stands: false }
     });
     Ok(revocations.collect())
 }
@@ -227,7 +248,7 @@ pub(crate) fn revoked_site(revocation: &Value) -> Option<(&str, &str)> {
 }
 
 /// Returns the key that is currently enrolled for a hub or node name.
-pub(crate) fn holder(replica: &Held, name: &Enrolment) -> Option<Author> {
+pub(crate) fn holder(replica: &NodeReplica, name: &Enrolment) -> Option<Author> {
     let document = match name {
         Enrolment::Hub { name } => Document::new(Kind::Hub, FLEET_NAMESPACE, name),
         Enrolment::Site { namespace, site, node } => {
@@ -239,7 +260,7 @@ pub(crate) fn holder(replica: &Held, name: &Enrolment) -> Option<Author> {
     view.resource.pointer("/spec/key")?.as_str()?.parse().ok()
 }
 
-impl Revocation {
+impl KeyRevocation {
     /// Returns the principal whose key it is.
     pub(crate) fn holder(&self) -> Principal {
         match self.name.clone() {
@@ -257,12 +278,17 @@ impl Revocation {
     }
 
     /// Returns the writes that revoke the key, one for each list.
-    fn writes(&self, replica: &Held, reason: &str, by: &str) -> Result<Vec<Write>, Refused> {
+    fn writes(
+        &self,
+        replica: &NodeReplica,
+        reason: &str,
+        by: &str,
+    ) -> Result<Vec<DocumentWrite>, RevokeError> {
         let key = self.key.to_string();
         let mut seconds = now_seconds();
         let documents = |seconds: u64| -> Vec<Document> {
             let first = format!("{}-{seconds}", key.get(..KEY_DIGITS).unwrap_or(&key));
-            let name = |list: &List| match &list.part {
+            let name = |list: &RevocationList| match &list.part {
                 Some(part) if part.number > 1 => format!("{first}.{}", part.number),
                 _ => first.clone(),
             };
@@ -280,12 +306,12 @@ impl Revocation {
                 Heads::new()
             };
             let resource = self.resource(document.name(), list, &heads);
-            Ok(Write::new(document, ChangeRequest::Put(resource), by, now_ms()).because(reason))
+            Ok(DocumentWrite::new(document, ChangeRequest::Put(resource), by, now_ms()).because(reason))
         });
         writes.collect()
     }
 
-    fn resource(&self, name: &str, list: &List, heads: &Heads) -> Value {
+    fn resource(&self, name: &str, list: &RevocationList, heads: &Heads) -> Value {
         let mut resource = json!({
             "apiVersion": "driftless.dev/v1",
             "kind": "Revocation",

@@ -5,11 +5,11 @@
 //! drops the entry once the token would have expired.
 
 use driftless_api::{Right, StatusError};
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::{now_ms, now_seconds};
-use driftless_fleet::held::Held;
-use driftless_identity::{ACCESS_PREFIX, AccessToken, Issued, TokenId};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::{ACCESS_PREFIX, AccessToken, IssuedCredential, TokenId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ pub(crate) const PREFIX: &str = "access/";
 /// A hub's record of an access token.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Record {
+struct AccessTokenRecord {
     user: String,
     roles: Vec<String>,
     minted: u64,
@@ -42,7 +42,7 @@ struct Record {
 /// API request body of `token create --user`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Request {
+struct AccessTokenRequest {
     user: String,
     roles: Vec<String>,
     ttl_seconds: Option<u64>,
@@ -70,7 +70,7 @@ pub(crate) enum WithdrawError {
 impl Runtime {
     /// Issues an access token and returns `{id, token, expires}` once its record is durable.
     pub(crate) async fn mint_access(&self, request: Value, by: String) -> Result<Value, StatusError> {
-        let request: Request =
+        let request: AccessTokenRequest =
             serde_json::from_value(request).map_err(|error| StatusError::bad_request(error.to_string()))?;
         let means_nothing =
             |role: &&String| Right::of_role(role.split_once('@').map_or(role, |(name, _)| name)).is_none();
@@ -83,7 +83,7 @@ impl Runtime {
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| StatusError::internal(error.to_string()))?;
         // Despite clock skew, the new token must be dated after the last revocation of this user.
-        let ended_until = self.credentials().ended_until(&request.user, &request.roles);
+        let ended_until = self.credentials().revoked_until(&request.user, &request.roles);
         let now = now_seconds().max(ended_until.saturating_add(1));
         let times = (now, request.ttl_seconds.unwrap_or(SECONDS));
         let at = at.transpose()?;
@@ -91,7 +91,7 @@ impl Runtime {
         let (token, text) = minted.map_err(|error| StatusError::bad_request(error.to_string()))?;
         let answer = json!({"id": token.id.to_string(), "token": text, "expires": token.expires});
         let AccessToken { name: user, roles, expires, .. } = token;
-        let record = Record { user, roles, minted: times.0, expires, by, at: request.at };
+        let record = AccessTokenRecord { user, roles, minted: times.0, expires, by, at: request.at };
         let stored = self.owner.write_async(move |node| remember(&mut node.replica, token.id, &record));
         stored
             .await
@@ -114,7 +114,7 @@ impl Runtime {
 }
 
 /// Stores the record of a token, and deletes those of expired ones.
-fn remember(replica: &mut Held, id: TokenId, record: &Record) -> Result<(), StoreError> {
+fn remember(replica: &mut NodeReplica, id: TokenId, record: &AccessTokenRecord) -> Result<(), StoreError> {
     for (old, known) in records(replica)? {
         if known.expires <= record.minted {
             replica.set_local(&format!("{PREFIX}{old}"), None)?;
@@ -124,7 +124,7 @@ fn remember(replica: &mut Held, id: TokenId, record: &Record) -> Result<(), Stor
     replica.set_local(&format!("{PREFIX}{id}"), Some(bytes))
 }
 
-fn records(replica: &Held) -> Result<Vec<(TokenId, Record)>, StoreError> {
+fn records(replica: &NodeReplica) -> Result<Vec<(TokenId, AccessTokenRecord)>, StoreError> {
     let mut records = vec![];
     for name in replica.local_names(PREFIX)? {
         let Some(id) = name.strip_prefix(PREFIX).and_then(|id| id.parse().ok()) else { continue };
@@ -139,7 +139,7 @@ fn records(replica: &Held) -> Result<Vec<(TokenId, Record)>, StoreError> {
 }
 
 /// Returns the unexpired access tokens that this hub issued, in the format of `token list`, each with its issue time.
-pub(crate) fn rows(replica: &Held, hub: &str) -> Result<Vec<(u64, Value)>, StoreError> {
+pub(crate) fn rows(replica: &NodeReplica, hub: &str) -> Result<Vec<(u64, Value)>, StoreError> {
     let now = now_seconds();
     let status = replica.get(&status_of(hub))?;
     let withdrawn: Vec<TokenId> =
@@ -155,17 +155,17 @@ pub(crate) fn rows(replica: &Held, hub: &str) -> Result<Vec<(u64, Value)>, Store
 }
 
 /// Returns the access tokens that were minted here.
-pub(crate) fn issued(replica: &Held) -> Result<Vec<(TokenId, Issued)>, StoreError> {
-    let issued = |(id, record): (TokenId, Record)| {
-        let Record { user, roles, minted, expires, .. } = record;
-        (id, Issued { kind: "Token".to_owned(), user, roles, issued: Some(minted), expires })
+pub(crate) fn issued(replica: &NodeReplica) -> Result<Vec<(TokenId, IssuedCredential)>, StoreError> {
+    let issued = |(id, record): (TokenId, AccessTokenRecord)| {
+        let AccessTokenRecord { user, roles, minted, expires, .. } = record;
+        (id, IssuedCredential { kind: "Token".to_owned(), user, roles, issued: Some(minted), expires })
     };
     Ok(records(replica)?.into_iter().map(issued).collect())
 }
 
 /// Revokes credentials by id. Fails with `TooMany` if they do not all fit, after revoking those that do.
-pub(crate) fn end(
-    replica: &mut Held,
+pub(crate) fn revoke_all(
+    replica: &mut NodeReplica,
     hub: &str,
     credentials: impl IntoIterator<Item = (TokenId, u64)>,
     by: &str,
@@ -178,7 +178,7 @@ pub(crate) fn end(
 
 /// Revokes a token fleet-wide. `expires` must be given for a token that another hub issued.
 pub(crate) fn withdraw(
-    replica: &mut Held,
+    replica: &mut NodeReplica,
     hub: &str,
     (id, expires): (TokenId, Option<u64>),
     by: &str,
@@ -196,7 +196,7 @@ pub(crate) fn withdraw(
 
 /// Revokes tokens until the total reaches `withdrawn_max`. Returns the number of tokens that did not fit.
 pub(super) fn withdraw_some(
-    replica: &mut Held,
+    replica: &mut NodeReplica,
     hub: &str,
     tokens: impl IntoIterator<Item = (TokenId, u64)>,
     withdrawn_max: usize,
@@ -218,6 +218,6 @@ pub(super) fn withdraw_some(
             left += 1;
         }
     }
-    replica.write(Write::new(document, ChangeRequest::Put(status), by, now_ms()))?;
+    replica.write(DocumentWrite::new(document, ChangeRequest::Put(status), by, now_ms()))?;
     Ok(left)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_seconds;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::ACCESS_SECONDS_MAX;
 use serde_json::{Value, json};
 
@@ -16,23 +16,23 @@ pub(super) const REVOKED_NODES: &str = "revokedNodes";
 
 /// Returns the revoked users in a hub's status, as the hash of the name and the Unix time in seconds up to which issued
 /// credentials are rejected.
-pub(crate) fn ended_in(status: &Value) -> impl Iterator<Item = (String, u64)> {
+pub(crate) fn revoked_users_in(status: &Value) -> impl Iterator<Item = (String, u64)> {
     let people = status.pointer("/spec/people").and_then(Value::as_object);
     people.into_iter().flatten().filter_map(|(tag, until)| Some((tag.clone(), until.as_u64()?)))
 }
 
 /// Returns the revoked users of a status as JSON, omitting those whose affected credentials have all expired.
-pub(crate) fn still_ended(status: &Value) -> Value {
+pub(crate) fn unexpired_revoked_users(status: &Value) -> Value {
     let now = now_seconds();
     json!(
-        ended_in(status)
+        revoked_users_in(status)
             .filter(|(_, until)| until.saturating_add(ACCESS_SECONDS_MAX) > now)
             .collect::<BTreeMap<_, _>>()
     )
 }
 
 /// Returns a hub's current status, without entries about expired credentials.
-pub(crate) fn status(replica: &Held, hub: &str) -> Result<Value, StoreError> {
+pub(crate) fn status(replica: &NodeReplica, hub: &str) -> Result<Value, StoreError> {
     let status = replica.get(&status_of(hub))?.map(|view| (*view.resource).clone());
     with_access(replica, hub, status.unwrap_or_else(|| {
         json!({"apiVersion": driftless_api::GROUP_VERSION, "kind": "HubStatus", "metadata": {"name": hub}, "spec": {}})
@@ -41,7 +41,7 @@ pub(crate) fn status(replica: &Held, hub: &str) -> Result<Value, StoreError> {
 
 /// Copies the entries that are still relevant from a hub's stored status into `status`: revoked tokens, revoked nodes
 /// and revoked users.
-pub(crate) fn with_access(replica: &Held, hub: &str, mut status: Value) -> Result<Value, StoreError> {
+pub(crate) fn with_access(replica: &NodeReplica, hub: &str, mut status: Value) -> Result<Value, StoreError> {
     let known = replica.get(&status_of(hub))?;
     let withdrawn = known.iter().flat_map(|view| withdrawn_in(&view.resource));
     let valid = withdrawn.filter(|(_, expires)| *expires > now_seconds());
@@ -50,7 +50,8 @@ pub(crate) fn with_access(replica: &Held, hub: &str, mut status: Value) -> Resul
     if let Some(nodes) = known.as_ref().and_then(|view| view.resource["spec"].get(REVOKED_NODES)) {
         status["spec"][REVOKED_NODES] = nodes.clone();
     }
-    status["spec"]["people"] = known.map_or_else(|| json!({}), |view| still_ended(&view.resource));
+    status["spec"]["people"] =
+        known.map_or_else(|| json!({}), |view| unexpired_revoked_users(&view.resource));
     Ok(status)
 }
 

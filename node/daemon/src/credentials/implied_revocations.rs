@@ -12,10 +12,10 @@ use std::time::Duration;
 use driftless_core::authority::Enrolment;
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::{now_ms, now_seconds};
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::LEAF_LIFETIME;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -44,12 +44,12 @@ pub(super) struct ImpliedRevocation {
     pub(super) revoked_at: u64,
 }
 
-type Entries = BTreeMap<String, ImpliedRevocation>;
+type ImpliedRevocations = BTreeMap<String, ImpliedRevocation>;
 
 /// Keeps the implied revocations in this hub's status up to date, until the node stops.
 pub(crate) async fn publish(runtime: Runtime) {
     let mut changes = runtime.credentials_watch();
-    let mut derived = Entries::new();
+    let mut derived = ImpliedRevocations::new();
     let mut unlisted_before = 0;
     loop {
         let credentials = changes.borrow_and_update().clone();
@@ -83,8 +83,8 @@ pub(crate) async fn publish(runtime: Runtime) {
 }
 
 /// Returns the entries in a hub's status.
-pub(super) fn listed_in(status: &Value) -> Entries {
-    Entries::deserialize(&status["spec"][REVOKED_NODES]).unwrap_or_default()
+pub(super) fn listed_in(status: &Value) -> ImpliedRevocations {
+    ImpliedRevocations::deserialize(&status["spec"][REVOKED_NODES]).unwrap_or_default()
 }
 
 /// Returns the name of a key in the list.
@@ -93,7 +93,11 @@ pub(super) fn key_prefix(key: &Author) -> String {
 }
 
 /// Adds the implied revocations that `derived` lacks. Each new one costs a read of its site's log.
-fn derive(replica: &Held, credentials: &Credentials, derived: &mut Entries) -> Result<(), StoreError> {
+fn derive(
+    replica: &NodeReplica,
+    credentials: &Credentials,
+    derived: &mut ImpliedRevocations,
+) -> Result<(), StoreError> {
     let authority = replica.authority();
     for key in credentials.revoked.keys() {
         if derived.contains_key(&key_prefix(key)) {
@@ -117,7 +121,7 @@ fn derive(replica: &Held, credentials: &Credentials, derived: &mut Entries) -> R
 }
 
 /// Returns the time of a site's tombstone in Unix seconds, or the current time if the log has lost it.
-fn decommissioned_at(replica: &Held, site: &Document) -> Result<u64, StoreError> {
+fn decommissioned_at(replica: &NodeReplica, site: &Document) -> Result<u64, StoreError> {
     let history = replica.history(site)?;
     let tombstones = history.iter().filter(|entry| replica.authority().decommission(&entry.event).is_some());
     Ok(tombstones.map(|entry| entry.event.header().time_ms / 1_000).max().unwrap_or_else(now_seconds))
@@ -126,9 +130,9 @@ fn decommissioned_at(replica: &Held, site: &Document) -> Result<u64, StoreError>
 /// Adds the entries that no hub lists to this hub's status, and drops expired ones. Returns the number that
 /// did not fit.
 fn list(
-    replica: &mut Held,
+    replica: &mut NodeReplica,
     credentials: &Credentials,
-    derived: &Entries,
+    derived: &ImpliedRevocations,
     (hub, by): (&str, &str),
 ) -> Result<usize, WriteError> {
     let now = now_seconds();
@@ -144,7 +148,7 @@ fn list(
     listed.extend(added.map(|(key, entry)| (key.clone(), entry.clone())));
     if listed != before {
         status["spec"][REVOKED_NODES] = json!(listed);
-        replica.write(Write::new(status_of(hub), ChangeRequest::Put(status), by, now_ms()))?;
+        replica.write(DocumentWrite::new(status_of(hub), ChangeRequest::Put(status), by, now_ms()))?;
     }
     Ok(missing.count())
 }

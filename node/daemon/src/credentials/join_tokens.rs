@@ -8,14 +8,14 @@ use driftless_api::StatusError;
 use driftless_core::authority::Enrolment;
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_seconds;
-use driftless_fleet::held::Held;
-use driftless_identity::{SitePattern, Token, TokenId, TokenPurpose, TokenRecord, TokenSpec};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::{JoinToken, SitePattern, TokenId, TokenPurpose, TokenRecord, TokenSpec};
 use serde_json::{Value, json};
 
 use super::Credentials;
 use super::access_tokens::{self, WithdrawError};
 use crate::Runtime;
-use crate::enrolment::second_machine::Existing;
+use crate::enrolment::second_machine::ExistingSite;
 
 /// Default validity of a token.
 const LIFETIME: Duration = Duration::from_secs(3_600);
@@ -27,7 +27,7 @@ fn name(id: TokenId) -> String {
 }
 
 /// Returns the record of a token, if this hub minted it.
-pub(crate) fn load(replica: &Held, id: TokenId) -> Result<Option<TokenRecord>, StoreError> {
+pub(crate) fn load(replica: &NodeReplica, id: TokenId) -> Result<Option<TokenRecord>, StoreError> {
     let Some(bytes) = replica.local(&name(id))? else { return Ok(None) };
     TokenRecord::from_bytes(&bytes)
         .map(Some)
@@ -35,13 +35,13 @@ pub(crate) fn load(replica: &Held, id: TokenId) -> Result<Option<TokenRecord>, S
 }
 
 /// Stores a record. It is durable when this returns.
-pub(crate) fn store(replica: &mut Held, record: &TokenRecord) -> Result<(), StoreError> {
+pub(crate) fn store(replica: &mut NodeReplica, record: &TokenRecord) -> Result<(), StoreError> {
     replica.set_local(&name(record.id()), Some(record.to_bytes()))
 }
 
 /// Returns whether a token was used by a node of `site` that was revoked as lost, and so may still be on that machine.
 pub(crate) fn is_exposed(
-    replica: &Held,
+    replica: &NodeReplica,
     credentials: &Credentials,
     record: &TokenRecord,
     site: &str,
@@ -52,7 +52,7 @@ pub(crate) fn is_exposed(
         .any(|enrolment| matches!(enrolment, Enrolment::Site { site: enrolled, .. } if enrolled == site))
 }
 
-fn all(replica: &Held) -> Result<Vec<TokenRecord>, StoreError> {
+fn all(replica: &NodeReplica) -> Result<Vec<TokenRecord>, StoreError> {
     let names = replica.local_names(PREFIX)?;
     let ids = names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok());
     ids.filter_map(|id| load(replica, id).transpose()).collect()
@@ -62,7 +62,7 @@ fn all(replica: &Held) -> Result<Vec<TokenRecord>, StoreError> {
 /// `uses`, `ttlSeconds`.
 #[derive(serde::Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Request {
+struct JoinTokenRequest {
     role: String,
     site: Option<String>,
     new_sites: Option<String>,
@@ -78,21 +78,21 @@ struct Request {
 impl Runtime {
     /// Issues a join token and returns `{id, token, expires, warning}` once its record is durable.
     pub(crate) async fn mint(&self, request: Value) -> Result<Value, StatusError> {
-        let request: Request =
+        let request: JoinTokenRequest =
             serde_json::from_value(request).map_err(|error| StatusError::bad_request(error.to_string()))?;
         let identity = self.identity();
         let spec = self.spec(request)?;
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| StatusError::internal(error.to_string()))?;
         let now = now_seconds();
-        let (token, record) = Token::mint(&identity, spec, now, random)
+        let (token, record) = JoinToken::mint(&identity, spec, now, random)
             .map_err(|error| StatusError::bad_request(error.to_string()))?;
         let expires = record.spec().expires;
         let stored = self.owner.write_async(move |node| {
             store(&mut node.replica, &record)?;
             match &record.spec().purpose {
                 TokenPurpose::Edge { namespace, site: SitePattern::Named(site), labels } => {
-                    Existing::at(&node.replica, (namespace, site, None), labels)
+                    ExistingSite::at(&node.replica, (namespace, site, None), labels)
                 }
                 _ => Ok(None),
             }
@@ -108,7 +108,7 @@ impl Runtime {
         Ok(answer)
     }
 
-    fn spec(&self, request: Request) -> Result<TokenSpec, StatusError> {
+    fn spec(&self, request: JoinTokenRequest) -> Result<TokenSpec, StatusError> {
         let bad = |message: &str| Err(StatusError::bad_request(message));
         let uses = request.uses.unwrap_or(1);
         let purpose = match (request.role.as_str(), request.site, request.new_sites) {

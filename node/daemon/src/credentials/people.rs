@@ -16,44 +16,44 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use driftless_api::{PeopleOperation, Right, StatusError};
+use driftless_api::{CredentialOperation, Right, StatusError};
 use driftless_core::ids::{Author, FleetId};
 use driftless_core::name::{Document, FLEET_NAMESPACE, Kind, is_label};
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::{now_ms, now_seconds};
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::caller::namespace_of_role;
-use driftless_identity::{ACCESS_SECONDS_MAX, ADMIN_NAME, Issued, TokenId, notes};
+use driftless_identity::{ACCESS_SECONDS_MAX, ADMIN_NAME, IssuedCredential, TokenId, spooled_records};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::access_tokens::{self, WITHDRAWN_MAX, WithdrawError, withdraw_some};
-use super::hub_status::{ended_in, status_of};
+use super::hub_status::{revoked_users_in, status_of};
 use super::withdrawn_in;
 use crate::Runtime;
 
 /// Interval at which a hub polls for notes about certificates that were issued directly from its data directory.
-const LOOK: Duration = Duration::from_secs(1);
+const NOTE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a failure to import those notes.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const NOTE_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which last-use times are persisted, and hence the most that a restart loses.
-const KEPT_EVERY_MS: u64 = 10 * 60 * 1_000;
+const PERSIST_INTERVAL_MS: u64 = 10 * 60 * 1_000;
 /// Maximum number of known credentials. Beyond it, the least recently used is evicted.
 const REMEMBERED_MAX: usize = 4_096;
 /// Name of the node-local record with the list of known credentials.
 pub(crate) const RECORD: &str = "people";
 /// Maximum number of revoked users that a hub lists. Every node stores about 60 bytes for each.
-const ENDED_MAX: usize = 1_000;
+const REVOKED_USERS_MAX: usize = 1_000;
 /// Number of hex digits in the hash of a name.
 const TAG_DIGITS: usize = 16;
 
 /// Entry in a hub's list of known credentials.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Row {
+pub(crate) struct KnownCredential {
     #[serde(flatten)]
-    pub(crate) issued: Issued,
+    pub(crate) issued: IssuedCredential,
     /// Name of the issuing hub. `issuer` is its key at the time of issue, in hex.
     pub(crate) hub: String,
     pub(crate) issuer: String,
@@ -61,59 +61,59 @@ pub(crate) struct Row {
     pub(crate) used: Option<u64>,
 }
 
-impl Row {
-    pub(crate) fn new(issued: Issued, hub: String, issuer: &Author) -> Self {
+impl KnownCredential {
+    pub(crate) fn new(issued: IssuedCredential, hub: String, issuer: &Author) -> Self {
         Self { issued, hub, issuer: issuer.to_string(), used: None }
     }
 }
 
 /// All credentials of users and service accounts that this node knows of.
 #[derive(Debug, Default)]
-pub(crate) struct People {
-    memory: Mutex<Memory>,
+pub(crate) struct CredentialRegistry {
+    memory: Mutex<CredentialRegistryState>,
     /// Certificate notes that cannot be read or removed. The lock also serialises imports of notes.
     skipped_notes: tokio::sync::Mutex<BTreeSet<PathBuf>>,
 }
 
 #[derive(Debug, Default)]
-struct Memory {
-    rows: BTreeMap<TokenId, Row>,
-    kept_ms: u64,
+struct CredentialRegistryState {
+    rows: BTreeMap<TokenId, KnownCredential>,
+    persisted_ms: u64,
 }
 
-impl People {
-    fn with<T>(&self, with: impl FnOnce(&mut Memory) -> T) -> T {
+impl CredentialRegistry {
+    fn with<T>(&self, with: impl FnOnce(&mut CredentialRegistryState) -> T) -> T {
         with(&mut self.memory.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Records that a credential was used.
-    pub(crate) fn used(&self, id: TokenId, row: impl FnOnce() -> Row) {
+    pub(crate) fn used(&self, id: TokenId, row: impl FnOnce() -> KnownCredential) {
         let used = Some(now_ms());
         self.with(|memory| match memory.rows.get_mut(&id) {
             Some(known) => known.used = used,
-            None => memory.insert(id, Row { used, ..row() }),
+            None => memory.insert(id, KnownCredential { used, ..row() }),
         });
     }
 }
 
-impl Memory {
+impl CredentialRegistryState {
     fn encode(&self) -> String {
         let rows = self.rows.iter().map(|(id, row)| (id.to_string(), row));
         serde_json::to_string(&rows.collect::<BTreeMap<_, _>>()).expect("strings and numbers are valid JSON")
     }
 
-    fn insert(&mut self, id: TokenId, row: Row) {
+    fn insert(&mut self, id: TokenId, row: KnownCredential) {
         let now = now_seconds();
         self.rows.retain(|_, known| known.issued.expires > now);
         if self.rows.len() >= REMEMBERED_MAX {
-            let last_ms = |row: &Row| row.used.or(Some(row.issued.issued?.saturating_mul(1_000)));
+            let last_ms = |row: &KnownCredential| row.used.or(Some(row.issued.issued?.saturating_mul(1_000)));
             let oldest = self.rows.iter().min_by_key(|(_, known)| last_ms(known));
             if let Some(oldest) = oldest.map(|(id, _)| *id) {
                 self.rows.remove(&oldest);
             }
         }
         let used = self.rows.get(&id).and_then(|known| known.used);
-        self.rows.insert(id, Row { used: row.used.or(used), ..row });
+        self.rows.insert(id, KnownCredential { used: row.used.or(used), ..row });
     }
 }
 
@@ -132,21 +132,21 @@ pub(crate) fn role_tag(fleet: &FleetId, name: &str, namespace: Option<&str>) -> 
 
 /// Publishes revocations by name in this hub's status. Each is a name hash and the time up to which issued credentials
 /// are rejected.
-fn end(
-    replica: &mut Held,
+fn revoke_names(
+    replica: &mut NodeReplica,
     hub: &str,
     by: &str,
     ended: impl IntoIterator<Item = (String, u64)>,
 ) -> Result<(), WriteError> {
     let mut status = crate::credentials::hub_status::status(replica, hub)?;
-    let mut people: BTreeMap<String, u64> = ended_in(&status).collect();
+    let mut people: BTreeMap<String, u64> = revoked_users_in(&status).collect();
     for (tag, until) in ended {
         let known = people.entry(tag).or_default();
         *known = until.max(*known);
     }
-    while people.len() > ENDED_MAX {
+    while people.len() > REVOKED_USERS_MAX {
         tracing::warn!(
-            ENDED_MAX,
+            REVOKED_USERS_MAX,
             "the list of revoked users is full; the oldest entry is dropped, and its old credentials become \
              valid again"
         );
@@ -155,15 +155,22 @@ fn end(
     }
     status["spec"]["people"] = json!(people);
     let document = Document::new(Kind::HubStatus, FLEET_NAMESPACE, hub).expect("a hub's name is a label");
-    replica.write(Write::new(document, ChangeRequest::Put(status), by, now_ms())).map(|_| ())
+    replica.write(DocumentWrite::new(document, ChangeRequest::Put(status), by, now_ms())).map(|_| ())
 }
 
 /// Copies the user revocations from `former`, the status of a hub that is being revoked, into this hub's status.
-pub(crate) fn take_over(replica: &mut Held, hub: &str, former: &Value, by: &str) -> Result<(), WriteError> {
+pub(crate) fn take_over(
+    replica: &mut NodeReplica,
+    hub: &str,
+    former: &Value,
+    by: &str,
+) -> Result<(), WriteError> {
     let now = now_seconds();
-    let ended: Vec<_> =
-        ended_in(former).take(ENDED_MAX / 2).map(|(tag, until)| (tag, until.min(now))).collect();
-    if ended.is_empty() { Ok(()) } else { end(replica, hub, by, ended) }
+    let ended: Vec<_> = revoked_users_in(former)
+        .take(REVOKED_USERS_MAX / 2)
+        .map(|(tag, until)| (tag, until.min(now)))
+        .collect();
+    if ended.is_empty() { Ok(()) } else { revoke_names(replica, hub, by, ended) }
 }
 
 /// Returns whether `later` roles are a downgrade of `earlier` ones: they grant some of the earlier rights, but not all.
@@ -189,30 +196,31 @@ fn is_lowered(earlier: &[String], later: &[String]) -> bool {
 pub(crate) async fn watch(runtime: Runtime) {
     loop {
         let is_complete = runtime.import_notes().await;
-        let is_due = runtime.people().with(|memory| now_ms() >= memory.kept_ms + KEPT_EVERY_MS);
-        if is_due && let Err(error) = runtime.keep_people().await {
+        let is_due =
+            runtime.credential_usage().with(|memory| now_ms() >= memory.persisted_ms + PERSIST_INTERVAL_MS);
+        if is_due && let Err(error) = runtime.persist_credentials().await {
             tracing::warn!(%error, "cannot persist the last-use times of credentials");
         }
-        sleep(if is_complete { LOOK } else { LOOK_AGAIN }).await;
+        sleep(if is_complete { NOTE_POLL_INTERVAL } else { NOTE_RETRY_INTERVAL }).await;
     }
 }
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type CredentialListError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Adds certificates to the list from their notes, and revokes earlier ones that gave the same users more rights.
-async fn take_up(runtime: &Runtime) -> Result<(), Failure> {
-    let mut skipped = runtime.people().skipped_notes.lock().await;
-    let waiting = notes(&runtime.renewals().data_dir, &mut skipped)?;
+async fn import_certificate_notes(runtime: &Runtime) -> Result<(), CredentialListError> {
+    let mut skipped = runtime.credential_usage().skipped_notes.lock().await;
+    let waiting = spooled_records(&runtime.renewals().data_dir, &mut skipped)?;
     if waiting.is_empty() {
         return Ok(());
     }
     let identity = runtime.identity();
     let hub = identity.display_name();
     let by = identity.principal().to_string();
-    let less = runtime.people().with(|memory| {
+    let less = runtime.credential_usage().with(|memory| {
         let mut less = vec![];
         for (_, id, issued) in &waiting {
-            memory.insert(*id, Row::new(issued.clone(), hub.clone(), &identity.author()));
+            memory.insert(*id, KnownCredential::new(issued.clone(), hub.clone(), &identity.author()));
             less.extend(memory.rows.iter().filter(|(_, row)| replaces(issued, &row.issued)).map(
                 |(id, row)| {
                     tracing::warn!(user = issued.user, "an earlier certificate with more rights was revoked");
@@ -223,11 +231,12 @@ async fn take_up(runtime: &Runtime) -> Result<(), Failure> {
         less
     });
     if !less.is_empty() {
-        let ended =
-            runtime.owner.write_async(move |node| access_tokens::end(&mut node.replica, &hub, less, &by));
+        let ended = runtime
+            .owner
+            .write_async(move |node| access_tokens::revoke_all(&mut node.replica, &hub, less, &by));
         ended.await??;
     }
-    runtime.keep_people().await?;
+    runtime.persist_credentials().await?;
     for (path, ..) in waiting {
         if let Err(error) = fs::remove_file(&path) {
             tracing::warn!(path = %path.display(), %error, "the hub has listed the certificate of this note, but cannot remove the note");
@@ -239,8 +248,8 @@ async fn take_up(runtime: &Runtime) -> Result<(), Failure> {
 
 /// Returns whether the certificate `later` supersedes `earlier` by downgrading the same user. Local operators never
 /// match, because all hubs use the same name for theirs.
-fn replaces(later: &Issued, earlier: &Issued) -> bool {
-    let is_certificate = |issued: &Issued| issued.kind == "Certificate";
+fn replaces(later: &IssuedCredential, earlier: &IssuedCredential) -> bool {
+    let is_certificate = |issued: &IssuedCredential| issued.kind == "Certificate";
     later.user == earlier.user
         && later.user != ADMIN_NAME
         && is_certificate(later)
@@ -250,21 +259,25 @@ fn replaces(later: &Issued, earlier: &Issued) -> bool {
 }
 
 /// Loads the persisted list of known credentials. A corrupt list is logged and replaced by an empty one.
-pub(crate) fn remembered(replica: &Held) -> Result<People, StoreError> {
+pub(crate) fn load(replica: &NodeReplica) -> Result<CredentialRegistry, StoreError> {
     let bytes = replica.local(RECORD)?;
-    let rows = bytes.map(|bytes| serde_json::from_slice::<BTreeMap<String, Row>>(&bytes)).transpose();
+    let rows =
+        bytes.map(|bytes| serde_json::from_slice::<BTreeMap<String, KnownCredential>>(&bytes)).transpose();
     let rows = rows.unwrap_or_else(|error| {
         tracing::error!(%error, "the list of known credentials cannot be read; starting with an empty one");
         None
     });
     let rows = rows.into_iter().flatten().filter_map(|(id, row)| Some((id.parse().ok()?, row))).collect();
-    Ok(People { memory: Mutex::new(Memory { rows, kept_ms: now_ms() }), ..People::default() })
+    Ok(CredentialRegistry {
+        memory: Mutex::new(CredentialRegistryState { rows, persisted_ms: now_ms() }),
+        ..CredentialRegistry::default()
+    })
 }
 
 impl Runtime {
     /// Adds newly issued certificates from the data directory to the list. Returns whether that succeeded.
     async fn import_notes(&self) -> bool {
-        let taken = take_up(self).await;
+        let taken = import_certificate_notes(self).await;
         if let Err(error) = &taken {
             tracing::warn!(%error, "cannot import the notes about certificates issued by this hub; the list of credentials is \
                  incomplete");
@@ -275,13 +288,13 @@ impl Runtime {
     /// Returns the current list of known credentials, serialised as in its record.
     pub(crate) async fn encode_people(&self) -> String {
         self.import_notes().await;
-        self.people().with(|memory| memory.encode())
+        self.credential_usage().with(|memory| memory.encode())
     }
 
     /// Persists the list of known credentials. It is durable when this returns.
-    async fn keep_people(&self) -> Result<(), Failure> {
-        let rows = self.people().with(|memory| {
-            memory.kept_ms = now_ms();
+    async fn persist_credentials(&self) -> Result<(), CredentialListError> {
+        let rows = self.credential_usage().with(|memory| {
+            memory.persisted_ms = now_ms();
             memory.encode().into_bytes()
         });
         let kept = self.owner.write_async(move |node| match node.replica.local(RECORD)? {
@@ -292,23 +305,24 @@ impl Runtime {
     }
 
     /// Serves the operations of `/v1/access`.
-    pub(crate) async fn manage_people(&self, operation: PeopleOperation) -> Result<Value, StatusError> {
+    pub(crate) async fn manage_people(&self, operation: CredentialOperation) -> Result<Value, StatusError> {
         match operation {
-            PeopleOperation::List => self.list_people().await,
-            PeopleOperation::Revoke { name, by } => self.revoke_person(name, by).await,
+            CredentialOperation::List => self.list_people().await,
+            CredentialOperation::Revoke { name, by } => self.revoke_user(name, by).await,
         }
     }
 
     /// Returns every unexpired credential that this node knows of, including revoked ones.
-    async fn credentials_known(&self) -> Result<BTreeMap<TokenId, Row>, StatusError> {
+    async fn credentials_known(&self) -> Result<BTreeMap<TokenId, KnownCredential>, StatusError> {
         self.import_notes().await;
         let identity = self.identity();
         let minted = self.owner.read_async(|node| access_tokens::issued(&node.replica)).await;
         let minted = minted.map_err(|error| StatusError::unavailable(error.to_string()))?;
         let minted = minted.map_err(|error| StatusError::internal(error.to_string()))?;
-        let mut rows = self.people().with(|memory| memory.rows.clone());
+        let mut rows = self.credential_usage().with(|memory| memory.rows.clone());
         for (id, issued) in minted {
-            rows.entry(id).or_insert_with(|| Row::new(issued, identity.display_name(), &identity.author()));
+            rows.entry(id)
+                .or_insert_with(|| KnownCredential::new(issued, identity.display_name(), &identity.author()));
         }
         let now = now_seconds();
         rows.retain(|_, row| row.issued.expires > now);
@@ -321,14 +335,14 @@ impl Runtime {
         let rows = rows.iter().map(|(id, row)| {
             let mut shown = json!(row);
             shown["id"] = json!(id.to_string());
-            shown["state"] = json!(if credentials.takes(id, row) { "Usable" } else { "Revoked" });
+            shown["state"] = json!(if credentials.accepts(id, row) { "Usable" } else { "Revoked" });
             shown
         });
         Ok(json!({"node": self.identity().display_name(), "credentials": rows.collect::<Vec<_>>()}))
     }
 
     /// Revokes all credentials of `NAME`, or for `NAME@NAMESPACE` those that give access to the namespace.
-    async fn revoke_person(&self, user: String, by: String) -> Result<Value, StatusError> {
+    async fn revoke_user(&self, user: String, by: String) -> Result<Value, StatusError> {
         let (name, namespace) = user.split_once('@').map_or((&*user, None), |(name, at)| (name, Some(at)));
         if !is_label(name) || !namespace.is_none_or(is_label) {
             return Err(StatusError::bad_request(format!(
@@ -356,7 +370,7 @@ impl Runtime {
         };
         // Revoke by name first, so that a list of ids that other users have filled cannot prevent the revocation.
         let ended = self.owner.write_async(move |node| {
-            end(&mut node.replica, &hub, &by, tags.into_iter().map(|tag| (tag, now)))?;
+            revoke_names(&mut node.replica, &hub, &by, tags.into_iter().map(|tag| (tag, now)))?;
             let known = known.into_iter().map(|(id, row)| (id, row.issued.expires));
             withdraw_some(&mut node.replica, &hub, known, WITHDRAWN_MAX, &by)
         });
@@ -382,7 +396,7 @@ impl Runtime {
 /// Returns the number of tokens that did not fit. At most half of the list's capacity is used, so that this hub can
 /// still revoke others.
 pub(crate) fn withdraw_for(
-    replica: &mut Held,
+    replica: &mut NodeReplica,
     hub: &str,
     former: &str,
     by: &str,
@@ -402,7 +416,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn roles_are_lowered_by_less_of_the_same_and_by_nothing_else() {
+    fn only_fewer_rights_in_same_namespace_are_a_downgrade() {
         let roles = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
         for (earlier, later) in [
             ("operator", "viewer"),
@@ -429,8 +443,8 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_ends_earlier_ones_of_the_same_person() {
-        let issued = |user: &str, kind: &str, role: &str, at| Issued {
+    fn downgraded_certificate_revokes_earlier_ones_of_same_user() {
+        let issued = |user: &str, kind: &str, role: &str, at| IssuedCredential {
             kind: kind.to_owned(),
             user: user.to_owned(),
             roles: vec![role.to_owned()],

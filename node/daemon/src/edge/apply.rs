@@ -15,6 +15,7 @@
 //! The active configuration changes only if every step succeeds. A failure becomes a condition of the site, and the
 //! edge retries with exponential backoff until another configuration is desired.
 
+mod activation;
 pub(super) mod active;
 pub(super) mod check;
 mod cluster;
@@ -24,81 +25,80 @@ mod drift;
 pub mod files;
 pub(super) mod folder;
 pub(super) mod hook;
+pub(super) mod hook_lock;
 mod host;
-mod take_up;
 mod target;
-pub(super) mod turn;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use driftless_api::{Backend, ClusterLine, Stopping};
-use driftless_content::Content;
+use driftless_api::{Backend, ClusterChannel, Stopping};
+use driftless_content::ContentStore;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
 use driftless_core::replica::WriteError;
 use driftless_core::store::StoreError;
-use driftless_fleet::follower::Follower;
-use driftless_fleet::held::Held;
-use driftless_fleet::inputs::Relevant;
-use driftless_identity::principal::Place;
+use driftless_fleet::follower::ChangeCursor;
+use driftless_fleet::inputs::RelevantObjects;
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::principal::SiteIdentity;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::apply::active::Config;
-use super::apply::desired::{Wanted, look};
+use super::apply::active::SiteConfig;
+use super::apply::desired::{DesiredState, resolve_site};
 use super::apply::hook::Hook;
 use super::checkpoints::Checkpoints;
-use super::status::{self, Condition, Report};
+use super::status::{self, EdgeCondition, EdgeStatusReport};
 use super::{Active, read, write};
 use crate::maintenance;
-use check::{Check, Checking};
-use cluster::Cluster;
-use content::Keeper;
+use activation::{ApplyFailure, cluster_state};
+use check::{CheckSchedule, HealthCheck};
+use cluster::ClusterTarget;
+use content::ContentChannel;
 use desired::catch_up::CatchUp;
-use drift::Drift;
+use drift::DriftTracker;
 use host::Host;
-use take_up::{Failure, goal};
-use target::{Health, Refusal, Target};
+use target::{ApplyObstacle, ApplyTarget, Health};
 
 /// Initial backoff after a failure; it doubles with each further one.
 const RETRY_FIRST: Duration = Duration::from_secs(3);
 /// Interval at which a delayed change rechecks the clock, because maintenance windows open on full minutes.
 const DELAY_MS: u64 = 60_000;
 /// Debounce time, so that a burst of changes is applied once.
-const SETTLE: Duration = Duration::from_millis(20);
+const DEBOUNCE: Duration = Duration::from_millis(20);
 /// Pause after resolving, as a multiple of the time that it took. This leaves most of the CPU to replication while an
 /// edge fetches its first events.
-const REST: u32 = 4;
+const PAUSE_FACTOR: u32 = 4;
 /// Maximum pause after resolving.
-const REST_MAX: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Lock file in the data directory that prevents two `--on-change` commands from running concurrently.
 const LOCK_FILE: &str = "on-change.lock";
 
 /// Task that makes an edge's desired configuration active.
 #[derive(Debug)]
-pub struct Applier {
-    place: Place,
+pub struct ConfigApplier {
+    place: SiteIdentity,
     host: Host,
     published: watch::Sender<Option<Arc<Value>>>,
-    inventory: watch::Receiver<Option<Condition>>,
+    inventory: watch::Receiver<Option<EdgeCondition>>,
     /// Signals that the node is about to stop.
     ending: watch::Receiver<bool>,
     retry_first: Duration,
     /// Channel to the task that fetches content; `None` if a program runs the applier on its own.
-    keeper: Option<Keeper>,
-    pub(crate) line: Arc<ClusterLine>,
+    keeper: Option<ContentChannel>,
+    pub(crate) line: Arc<ClusterChannel>,
 }
 
-impl Applier {
+impl ConfigApplier {
     pub(super) fn new(
-        place: Place,
+        place: SiteIdentity,
         render: Option<PathBuf>,
         hook: Option<Hook>,
-        inventory: watch::Receiver<Option<Condition>>,
+        inventory: watch::Receiver<Option<EdgeCondition>>,
     ) -> (Self, Active) {
         let (published, active) = watch::channel(None);
         let applier = Self {
@@ -120,17 +120,17 @@ impl Applier {
     }
 
     /// Sets the application's health check command.
-    pub fn check_with(&mut self, check: Option<Check>) {
-        self.host.check = check.map(Checking::new);
+    pub fn check_with(&mut self, check: Option<HealthCheck>) {
+        self.host.check = check.map(CheckSchedule::new);
     }
 
     /// Connects the applier to the content task, so that it can request the site's content and see download progress.
     pub(crate) fn keep_content_with(
         &mut self,
-        wanted: watch::Sender<Option<Arc<maintenance::content::Wanted>>>,
-        content: &Content,
+        wanted: watch::Sender<Option<Arc<maintenance::content::DesiredContent>>>,
+        content: &ContentStore,
     ) {
-        self.keeper = Some(Keeper { wanted, holdings: content.holdings.subscribe() });
+        self.keeper = Some(ContentChannel { wanted, holdings: content.holdings.subscribe() });
     }
 
     /// Returns a sender for graceful shutdown. After `true` is sent, the applier finishes its current work, including
@@ -144,7 +144,7 @@ impl Applier {
     /// Publishes the configuration that was active when the node last ran. Call it before the API starts serving;
     /// otherwise [`Self::run`] does it.
     pub async fn restore(&self, backend: &dyn Backend) -> Result<(), Stopping> {
-        match read(backend, goal::load).await? {
+        match read(backend, cluster_state::load).await? {
             Ok(None) => {}
             Ok(Some(goal)) => {
                 self.line.goal.send_replace(goal);
@@ -170,7 +170,7 @@ impl Applier {
     /// Runs until the node stops, and sends the scopes that the site needs to `interest` whenever they change.
     pub async fn run(self, backend: Arc<dyn Backend>, interest: watch::Sender<BTreeSet<Scope>>) {
         let run = async {
-            let mut run = Run::begin(self, backend, interest).await?;
+            let mut run = ApplierLoop::begin(self, backend, interest).await?;
             while !run.is_ending() {
                 run.round().await?;
                 run.wait().await?;
@@ -182,69 +182,69 @@ impl Applier {
 }
 
 /// State of the applier's reconcile loop.
-struct Run {
-    applier: Applier,
+struct ApplierLoop {
+    applier: ConfigApplier,
     backend: Arc<dyn Backend>,
     interest: watch::Sender<BTreeSet<Scope>>,
     positions: watch::Receiver<u64>,
-    follower: Follower,
+    follower: ChangeCursor,
     catch_up: CatchUp,
-    active: Option<Config>,
-    wanted: Wanted,
-    relevant: Relevant,
+    active: Option<SiteConfig>,
+    wanted: DesiredState,
+    relevant: RelevantObjects,
     /// Duration of the last resolution.
-    looked_for: Duration,
-    target: Box<dyn Target>,
+    resolve_duration: Duration,
+    target: Box<dyn ApplyTarget>,
     has_hook: bool,
-    cluster: Cluster,
+    cluster: ClusterTarget,
     has_cluster: bool,
     /// Desired cluster state that was last handed to the cluster. `goal_delay` says why a newer one is waiting.
-    goal: Option<Config>,
-    goal_delay: Option<Refusal>,
+    goal: Option<SiteConfig>,
+    goal_delay: Option<ApplyObstacle>,
     /// Why the desired configuration was delayed in the last round.
-    delay: Option<Refusal>,
+    delay: Option<ApplyObstacle>,
     health: Health,
-    drift: Drift,
+    drift: DriftTracker,
     /// Whether the application is known to have the active configuration: the last `--on-change` command was for it and
     /// exited with 0.
     application_agrees: bool,
-    failure: Option<Failure>,
+    failure: Option<ApplyFailure>,
     hook: Option<Value>,
-    reported: Option<Report>,
+    reported: Option<EdgeStatusReport>,
     checkpoints: Checkpoints,
 }
 
-impl Run {
+impl ApplierLoop {
     /// Restores the loop's state from the previous run, even one that was killed.
     async fn begin(
-        mut applier: Applier,
+        mut applier: ConfigApplier,
         backend: Arc<dyn Backend>,
         interest: watch::Sender<BTreeSet<Scope>>,
     ) -> Result<Self, Stopping> {
         applier.restore(&*backend).await?;
         let place = applier.place.clone();
         let last = read(&*backend, move |held| {
-            let (hook, is_taken_up) = status::last_hook(held, &place)?;
+            let (hook, is_activated) = status::last_hook(held, &place)?;
             Ok::<_, StoreError>((
                 hook,
-                is_taken_up && !active::is_being_taken_up(held)?,
-                Drift::load(held, &place)?,
-                goal::last_said(held, &place)?,
+                is_activated && !active::is_activating(held)?,
+                DriftTracker::load(held, &place)?,
+                cluster_state::last_reported(held, &place)?,
             ))
         });
-        let (hook, is_taken_up, drift, said) = last.await?.unwrap_or_else(|error| {
+        let (hook, is_activated, drift, last_report) = last.await?.unwrap_or_else(|error| {
             tracing::warn!(%error, "the result of the last --on-change command cannot be read");
-            (None, false, Drift::default(), Value::Null)
+            (None, false, DriftTracker::default(), Value::Null)
         });
         let has_hook = applier.host.hook.is_some();
-        let active = applier.published.borrow().clone().map(Config::from);
+        let active = applier.published.borrow().clone().map(SiteConfig::from);
         // The previous run may have ended before reporting its last successful command.
         let taken_up =
-            active.as_ref().filter(|_| is_taken_up).map(|active| hook::report(active.hash(), &Ok(())));
-        let hook = hook.filter(|_| has_hook).map(|said| taken_up.unwrap_or(said));
-        let goal = applier.line.goal.borrow().clone().map(Config::from);
+            active.as_ref().filter(|_| is_activated).map(|active| hook::report(active.hash(), &Ok(())));
+        let hook = hook.filter(|_| has_hook).map(|last_report| taken_up.unwrap_or(last_report));
+        let goal = applier.line.goal.borrow().clone().map(SiteConfig::from);
         Ok(Self {
-            cluster: Cluster::new(Arc::clone(&applier.line), &said),
+            cluster: ClusterTarget::new(Arc::clone(&applier.line), &last_report),
             has_cluster: goal.is_some(),
             goal,
             goal_delay: None,
@@ -254,16 +254,16 @@ impl Run {
             applier,
             backend,
             interest,
-            follower: Follower::default(),
+            follower: ChangeCursor::default(),
             catch_up: CatchUp::default(),
-            wanted: Wanted::default(),
-            relevant: Relevant::default(),
-            looked_for: Duration::ZERO,
+            wanted: DesiredState::default(),
+            relevant: RelevantObjects::default(),
+            resolve_duration: Duration::ZERO,
             has_hook,
             delay: None,
             health: Health::default(),
             drift,
-            application_agrees: is_taken_up || !has_hook,
+            application_agrees: is_activated || !has_hook,
             failure: None,
             hook,
             reported: None,
@@ -273,17 +273,17 @@ impl Run {
 
     async fn round(&mut self) -> Result<(), Stopping> {
         self.take_changes().await?;
-        self.ask_for_content().await;
+        self.request_content().await;
         self.converge().await?;
-        self.ask_for_content().await;
+        self.request_content().await;
         self.report().await?;
         self.checkpoints.write_due(&*self.backend).await
     }
 
-    async fn ask_for_content(&mut self) {
+    async fn request_content(&mut self) {
         let Some(keeper) = &mut self.applier.keeper else { return };
         let configs = [self.active.as_ref(), self.goal.as_ref(), self.wanted.desired()];
-        keeper.tell(&self.applier.place, &self.wanted.content, configs, self.backend.now_ms()).await;
+        keeper.send_needs(&self.applier.place, &self.wanted.content, configs, self.backend.now_ms()).await;
     }
 
     fn is_ending(&self) -> bool {
@@ -294,21 +294,22 @@ impl Run {
     async fn take_changes(&mut self) -> Result<(), Stopping> {
         self.positions.borrow_and_update();
         let place = self.applier.place.clone();
-        let is_due = self.follow_cluster().await? || self.wanted.look_again(self.backend.now_ms()).is_some();
+        let is_due =
+            self.follow_cluster().await? || self.wanted.next_recheck(self.backend.now_ms()).is_some();
         let has_cluster = self.has_cluster;
         let has_content = self.wanted.content.has_content();
         let (mut follower, mut catch_up) = (self.follower, self.catch_up);
         let mut checkpoints = std::mem::take(&mut self.checkpoints);
         let mut relevant = std::mem::take(&mut self.relevant);
         let mut reported = self.reported.take();
-        let query = move |held: &Held| {
-            let news = follower.look(held);
+        let query = move |held: &NodeReplica| {
+            let changes = follower.poll(held);
             // After a revocation, the site's status may still contain reports of a revoked node.
-            let mut is_report_old = news.authority_changed;
+            let mut is_report_old = changes.authority_changed;
             // In the first round, or after too many changes, assume that everything has changed.
-            let mut matters = catch_up.follow(held) | news.documents.is_none();
-            matters |= held.is_catching_up() && news.authority_changed;
-            for document in news.documents.into_iter().flatten() {
+            let mut matters = catch_up.follow(held) | changes.documents.is_none();
+            matters |= held.is_catching_up() && changes.authority_changed;
+            for document in changes.documents.into_iter().flatten() {
                 // A backlog enters the complete state only once it is confirmed, but a hold takes effect immediately.
                 let is_visible =
                     !held.is_catching_up() || document.is_site_written() || document.kind() == Kind::Site;
@@ -316,55 +317,59 @@ impl Run {
                     && (can_matter(&place, document) || (has_content && document.kind() == Kind::Machine));
                 // A concurrent write may have replaced this node's report.
                 is_report_old |= is_own_status(&place, document);
-                checkpoints.note(&place, document);
+                checkpoints.record_change(&place, document);
             }
             checkpoints.keep_due(held);
-            reported.take_if(|said| is_report_old && !matches!(status::news(held, &place, said), Ok(None)));
+            reported.take_if(|last_report| {
+                is_report_old && !matches!(status::updated_resource(held, &place, last_report), Ok(None))
+            });
             let begun = Instant::now();
             let matters = is_due || (matters && !relevant.passes_over_in(&held.complete()));
-            let looked = matters.then(|| (look(held, &place, &mut relevant, has_cluster), begun.elapsed()));
+            let looked =
+                matters.then(|| (resolve_site(held, &place, &mut relevant, has_cluster), begun.elapsed()));
             (follower, catch_up, checkpoints, relevant, reported, looked)
         };
-        let looked;
-        (self.follower, self.catch_up, self.checkpoints, self.relevant, self.reported, looked) =
+        let resolved;
+        (self.follower, self.catch_up, self.checkpoints, self.relevant, self.reported, resolved) =
             read(&*self.backend, query).await?;
-        let Some(((wanted, interest), looked_for)) = looked else { return Ok(()) };
+        let Some(((wanted, interest), looked_for)) = resolved else { return Ok(()) };
         if let Some(interest) = interest {
             self.interest
                 .send_if_modified(|current| std::mem::replace(current, interest.clone()) != interest);
         }
-        self.looked_for = looked_for;
+        self.resolve_duration = looked_for;
         self.wanted = wanted;
         Ok(())
     }
 
     /// Writes this node's report to the site's status if it has changed.
     async fn report(&mut self) -> Result<(), Stopping> {
-        let report = Report {
-            active: self.active.as_ref().map(Config::summary),
+        let report = EdgeStatusReport {
+            active: self.active.as_ref().map(SiteConfig::summary),
             desired: self.wanted.desired().map(|desired| desired.hash().to_owned()),
             hook: self.hook.clone(),
             conditions: self.conditions(),
-            content: self.applier.keeper.as_ref().and_then(Keeper::report),
-            cluster: self.has_cluster.then(|| self.cluster.report(self.cluster_lack().is_none())),
+            content: self.applier.keeper.as_ref().and_then(ContentChannel::report),
+            cluster: self.has_cluster.then(|| self.cluster.report(self.cluster_pending_reason().is_none())),
             expired: self.wanted.expired(self.backend.now_ms()),
-            ends: self.wanted.ends(),
+            expiry_times: self.wanted.ends(),
         };
         if self.reported.as_ref() == Some(&report) {
             return Ok(());
         }
         let place = self.applier.place.clone();
-        let said = report.clone();
+        let last_report = report.clone();
         if self.reported.is_none()
-            && let Ok(None) = read(&*self.backend, move |held| status::news(held, &place, &said)).await?
+            && let Ok(None) =
+                read(&*self.backend, move |held| status::updated_resource(held, &place, &last_report)).await?
         {
             self.reported = Some(report);
             return Ok(());
         }
         let place = self.applier.place.clone();
         let now_ms = self.backend.now_ms();
-        let said = report.clone();
-        match write(&*self.backend, move |held| status::write(held, &place, &said, now_ms)).await? {
+        let last_report = report.clone();
+        match write(&*self.backend, move |held| status::write(held, &place, &last_report, now_ms)).await? {
             // The node has not received its enrolment yet, and will report in a later round.
             Err(WriteError::Forbidden(_)) => {}
             Err(error) => {
@@ -376,11 +381,11 @@ impl Run {
         Ok(())
     }
 
-    fn conditions(&self) -> Vec<Condition> {
+    fn conditions(&self) -> Vec<EdgeCondition> {
         let now_ms = self.backend.now_ms();
         let failure = self.failure.as_ref().map(|failure| (failure.reason, failure.message.as_str()));
         let active = self.active.as_ref().map(|active| (active, self.application_agrees));
-        let lack = self.cluster_lack();
+        let lack = self.cluster_pending_reason();
         let mut conditions =
             self.wanted.conditions(active, failure, [self.delay.as_ref(), lack.as_ref()], now_ms);
         conditions.extend([self.health.condition(), self.drift.condition()]);
@@ -396,12 +401,12 @@ impl Run {
             .then(|| Duration::from_millis(DELAY_MS - now_ms % DELAY_MS));
         let again = self
             .wanted
-            .look_again(now_ms)
+            .next_recheck(now_ms)
             .into_iter()
             .chain(delay)
             .chain(self.catch_up.until_reported())
             .min();
-        let rest = (self.looked_for * REST).clamp(SETTLE, REST_MAX);
+        let rest = (self.resolve_duration * PAUSE_FACTOR).clamp(DEBOUNCE, PAUSE_MAX);
         let Self { positions, applier, failure, target, cluster, .. } = self;
         let again = async {
             match again {
@@ -411,7 +416,7 @@ impl Run {
         };
         let retry = async {
             match failure {
-                Some(failure) => tokio::time::sleep_until(failure.again).await,
+                Some(failure) => tokio::time::sleep_until(failure.retry_at).await,
                 None => std::future::pending().await,
             }
         };
@@ -450,7 +455,7 @@ impl Run {
 }
 
 /// Returns whether a change can affect the site's desired configuration.
-fn can_matter(place: &Place, document: &Document) -> bool {
+fn can_matter(place: &SiteIdentity, document: &Document) -> bool {
     match document.scope().kind() {
         ScopeKind::Profiles { namespace } | ScopeKind::Catalog { namespace, .. } => {
             namespace == place.namespace && document.kind() != Kind::Rollout
@@ -465,7 +470,7 @@ fn can_matter(place: &Place, document: &Document) -> bool {
 }
 
 /// Returns whether a document is the site's own status.
-fn is_own_status(place: &Place, document: &Document) -> bool {
+fn is_own_status(place: &SiteIdentity, document: &Document) -> bool {
     let site = (document.namespace(), document.name());
     document.kind() == Kind::SiteStatus && site == (&*place.namespace, &*place.site)
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use driftless_api::{Backend, Stopping};
 use driftless_core::name::Document;
 use driftless_core::replica::CheckpointPolicy;
-use driftless_fleet::held::Held;
-use driftless_identity::principal::Place;
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::principal::SiteIdentity;
 
 use super::write;
 
@@ -18,29 +18,29 @@ const CHANGES_BEFORE_RETRY: u64 = 64;
 pub(super) struct Checkpoints {
     changed: BTreeSet<Document>,
     /// Documents whose checkpoint failed, and the number of changes until the next attempt.
-    put_off: BTreeMap<Document, u64>,
+    retry_after: BTreeMap<Document, u64>,
 }
 
 impl Checkpoints {
     /// Marks a changed document as a checkpoint candidate, if this site owns it and no retry is pending.
-    pub(super) fn note(&mut self, place: &Place, document: &Document) {
+    pub(super) fn record_change(&mut self, place: &SiteIdentity, document: &Document) {
         let own = document.is_site_written()
             && document.namespace() == place.namespace
             && document.owner() == Some(&place.site);
         if !own {
             return;
         }
-        match self.put_off.get_mut(document) {
+        match self.retry_after.get_mut(document) {
             Some(changes) if *changes > 1 => *changes -= 1,
             _ => {
-                self.put_off.remove(document);
+                self.retry_after.remove(document);
                 self.changed.insert(document.clone());
             }
         }
     }
 
     /// Drops the candidates whose history is too short to need a checkpoint.
-    pub(super) fn keep_due(&mut self, held: &Held) {
+    pub(super) fn keep_due(&mut self, held: &NodeReplica) {
         self.changed.retain(|document| is_due(held, document));
     }
 
@@ -52,14 +52,14 @@ impl Checkpoints {
             let written = write(backend, move |held| held.checkpoint(&name, now_ms)).await?;
             if let Err(error) = written {
                 tracing::warn!(%document, %error, "no checkpoint could be written");
-                self.put_off.insert(document, CHANGES_BEFORE_RETRY);
+                self.retry_after.insert(document, CHANGES_BEFORE_RETRY);
             }
         }
         Ok(())
     }
 }
 
-fn is_due(held: &Held, document: &Document) -> bool {
+fn is_due(held: &NodeReplica, document: &Document) -> bool {
     // Unreadable documents are repaired elsewhere, and reported by their readers.
     held.is_checkpoint_due(document, CheckpointPolicy::default()).unwrap_or(false)
 }

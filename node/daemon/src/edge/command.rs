@@ -20,19 +20,19 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// A shell command to run, with its environment and its limits on time and output.
 #[derive(Debug)]
-pub(super) struct Order<'a> {
+pub(super) struct CommandSpec<'a> {
     /// The command, for `sh -c`.
     pub(super) command: &'a str,
     pub(super) environment: &'a [(&'a str, &'a OsStr)],
     /// An empty file that the command keeps open as its standard input; the default is `/dev/null`.
     pub(super) stdin: Option<File>,
     pub(super) timeout: Duration,
-    pub(super) keep: Keep,
+    pub(super) keep: StdoutCapture,
 }
 
 /// Part of a command's standard output that is kept.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Keep {
+pub(super) enum StdoutCapture {
     /// The whole output is kept. A command that prints more bytes than this is killed.
     All(usize),
     /// Only the end of the output is kept, and its length is not limited.
@@ -41,7 +41,7 @@ pub(super) enum Keep {
 
 /// Exit status and captured output of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Finished {
+pub(super) struct CommandOutput {
     pub(super) status: ExitStatus,
     pub(super) stdout: Vec<u8>,
     /// The end of its standard error.
@@ -69,8 +69,8 @@ pub enum CommandError {
 ///
 /// Standard input is empty. Background processes of the command keep running, but their output is read for at
 /// most one second.
-pub(super) async fn run(order: Order<'_>) -> Result<Finished, CommandError> {
-    let Order { command, environment, stdin, timeout, keep } = order;
+pub(super) async fn run(order: CommandSpec<'_>) -> Result<CommandOutput, CommandError> {
+    let CommandSpec { command, environment, stdin, timeout, keep } = order;
     let mut child = Command::new("sh")
         .arg("-c")
         .arg(command)
@@ -86,19 +86,19 @@ pub(super) async fn run(order: Order<'_>) -> Result<Finished, CommandError> {
         .kill_on_drop(true)
         .spawn()
         .map_err(CommandError::Start)?;
-    let mut group = Group::led_by(&child);
+    let mut group = ProcessGroupGuard::led_by(&child);
     let stdout = child.stdout.take();
     let stderr = child.stderr.take();
     let mut printed = Vec::new();
-    let mut complained = Vec::new();
+    let mut error_output = Vec::new();
     let status = {
         let output = async {
             match keep {
-                Keep::All(bytes_max) => collect(stdout, &mut printed, bytes_max).await,
-                Keep::End => tail(stdout, &mut printed).await,
+                StdoutCapture::All(bytes_max) => collect(stdout, &mut printed, bytes_max).await,
+                StdoutCapture::End => tail(stdout, &mut printed).await,
             }
         };
-        let read = async { tokio::try_join!(output, tail(stderr, &mut complained)) };
+        let read = async { tokio::try_join!(output, tail(stderr, &mut error_output)) };
         let mut read = pin!(read);
         let mut late = pin!(tokio::time::sleep(timeout));
         let mut all_read = false;
@@ -109,13 +109,17 @@ pub(super) async fn run(order: Order<'_>) -> Result<Finished, CommandError> {
                 () = &mut late => return Err(CommandError::TimedOut(timeout)),
             }
         };
-        group.disband();
+        group.disarm();
         if !all_read && let Ok(read) = tokio::time::timeout(GRACE, read).await {
             read?;
         }
         status
     };
-    Ok(Finished { status, stdout: printed, stderr: String::from_utf8_lossy(&complained).trim().to_owned() })
+    Ok(CommandOutput {
+        status,
+        stdout: printed,
+        stderr: String::from_utf8_lossy(&error_output).trim().to_owned(),
+    })
 }
 
 /// Reads all of a stream, up to a limit.
@@ -145,21 +149,21 @@ async fn tail(stream: Option<impl AsyncRead + Unpin>, into: &mut Vec<u8>) -> Res
 }
 
 /// Guard that kills a command's process group when dropped, unless it was disarmed.
-struct Group(Option<Pid>);
+struct ProcessGroupGuard(Option<Pid>);
 
-impl Group {
+impl ProcessGroupGuard {
     fn led_by(child: &tokio::process::Child) -> Self {
         Self(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)))
     }
 
     /// Disarms the guard, leaving the processes running. Must be called right after reaping the leader, because its
     /// process id may be reused.
-    fn disband(&mut self) {
+    fn disarm(&mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         if let Some(leader) = self.0 {
             // The group may have ended already, which is fine.

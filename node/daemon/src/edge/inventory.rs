@@ -10,21 +10,21 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use driftless_api::{Backend, GROUP_VERSION, Heard, Stopping};
+use driftless_api::{Backend, ClusterReports, GROUP_VERSION, Stopping};
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
-use driftless_fleet::held::Held;
-use driftless_identity::principal::Place;
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::principal::SiteIdentity;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::command::{self, Keep, Order};
-use super::inventory::machines::Printed;
-use super::status::Condition;
+use super::command::{self, CommandSpec, StdoutCapture};
+use super::inventory::machines::ParsedInventory;
+use super::status::EdgeCondition;
 use super::{read, write};
 
 /// Default interval between two inventory scans.
-const EVERY: Duration = Duration::from_secs(60);
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
 /// Time limit of the command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum output of the command, in bytes: some 2,000 Kubernetes nodes.
@@ -37,34 +37,34 @@ const REPORTED_BY: &str = "driftless.dev/reported-by";
 /// The edge's background task that periodically reports the site's machines.
 #[derive(Debug)]
 pub struct Inventory {
-    place: Place,
+    place: SiteIdentity,
     command: Option<String>,
     every: Duration,
-    condition: watch::Sender<Option<Condition>>,
-    pub(super) cluster: watch::Receiver<Heard>,
+    condition: watch::Sender<Option<EdgeCondition>>,
+    pub(super) cluster: watch::Receiver<ClusterReports>,
 }
 
 /// The machines found by one inventory scan, and how far the result can be trusted.
-struct Seen {
+struct InventoryScan {
     /// Machines by name.
     machines: BTreeMap<String, Value>,
     /// Whether the source (command or cluster) returned a result, or the node has no source. If not, existing Machines
     /// are not overwritten.
-    is_answered: bool,
+    has_result: bool,
     /// Whether the result lists all machines and every entry was valid, so that missing Machines may be deleted.
     is_complete: bool,
-    condition: Option<Condition>,
+    condition: Option<EdgeCondition>,
 }
 
 impl Inventory {
     pub(super) fn new(
-        place: Place,
+        place: SiteIdentity,
         command: Option<String>,
         every: Option<Duration>,
-    ) -> (Self, watch::Receiver<Option<Condition>>) {
+    ) -> (Self, watch::Receiver<Option<EdgeCondition>>) {
         let (condition, conditions) = watch::channel(None);
-        let cluster = watch::channel(Heard::default()).1;
-        (Self { place, command, every: every.unwrap_or(EVERY), condition, cluster }, conditions)
+        let cluster = watch::channel(ClusterReports::default()).1;
+        (Self { place, command, every: every.unwrap_or(DEFAULT_INTERVAL), condition, cluster }, conditions)
     }
 
     /// Runs until the node stops.
@@ -82,10 +82,10 @@ impl Inventory {
         self.wait_for_enrolment(backend).await?;
         loop {
             let has_nodes =
-                |heard: &Heard| heard.report.as_ref().is_some_and(|report| report.nodes.is_some());
+                |heard: &ClusterReports| heard.report.as_ref().is_some_and(|report| report.nodes.is_some());
             let mut cluster = self.cluster.clone();
             let awaits_nodes = self.command.is_none() && !has_nodes(&cluster.borrow());
-            self.look(backend).await?;
+            self.reconcile(backend).await?;
             tokio::select! {
                 () = tokio::time::sleep(self.every) => {}
                 true = async { cluster.wait_for(has_nodes).await.is_ok() }, if awaits_nodes => {}
@@ -109,13 +109,13 @@ impl Inventory {
     }
 
     /// Scans the inventory once, writes the changed Machines and updates the `Inventory` condition.
-    pub(super) async fn look(&self, backend: &dyn Backend) -> Result<(), Stopping> {
-        let seen = self.see().await;
+    pub(super) async fn reconcile(&self, backend: &dyn Backend) -> Result<(), Stopping> {
+        let seen = self.scan().await;
         let mut condition = seen.condition;
         let kept: BTreeSet<String> = seen.machines.keys().cloned().collect();
         let machines: Vec<(String, Value)> = seen.machines.into_iter().collect();
         for some in machines.chunks(WRITES_MAX) {
-            if let Err(error) = self.put(backend, some.to_vec(), !seen.is_answered).await? {
+            if let Err(error) = self.put(backend, some.to_vec(), !seen.has_result).await? {
                 condition = Some(failed("WriteFailed", error.to_string()));
             }
         }
@@ -128,7 +128,7 @@ impl Inventory {
         Ok(())
     }
 
-    async fn see(&self) -> Seen {
+    async fn scan(&self) -> InventoryScan {
         let host = json!({
             "apiVersion": GROUP_VERSION, "kind": "Machine",
             "metadata": {"name": self.host_name(), "namespace": self.place.namespace},
@@ -140,25 +140,30 @@ impl Inventory {
             (heard.is_used, heard.report.clone())
         };
         let printed = match (&self.command, report.as_ref().and_then(|report| report.nodes.as_ref())) {
-            (Some(command), _) => self.ask(command).await,
+            (Some(command), _) => self.run_command(command).await,
             (None, Some(nodes)) => {
-                self.read(json!({"kind": "List", "items": nodes}).to_string().into_bytes()).await
+                self.parse(json!({"kind": "List", "items": nodes}).to_string().into_bytes()).await
             }
             // The node that holds the cluster's Lease may have reported more detail about this host.
             (None, None) => {
-                return Seen { machines, is_answered: !has_cluster, is_complete: false, condition: None };
+                return InventoryScan {
+                    machines,
+                    has_result: !has_cluster,
+                    is_complete: false,
+                    condition: None,
+                };
             }
         };
         match printed {
-            Ok(printed) => self.seen(machines, printed),
+            Ok(printed) => self.merge_scan(machines, printed),
             Err(condition) => {
-                Seen { machines, is_answered: false, is_complete: false, condition: Some(condition) }
+                InventoryScan { machines, has_result: false, is_complete: false, condition: Some(condition) }
             }
         }
     }
 
     /// Merges the host's own Machine with the parsed ones. If both describe the host, the parsed one wins.
-    fn seen(&self, mut machines: BTreeMap<String, Value>, printed: Printed) -> Seen {
+    fn merge_scan(&self, mut machines: BTreeMap<String, Value>, printed: ParsedInventory) -> InventoryScan {
         machines.extend(printed.machines);
         let condition = match printed.problem {
             Some(problem) => {
@@ -166,7 +171,7 @@ impl Inventory {
             }
             None => {
                 let source = if self.command.is_some() { "command" } else { "cluster" };
-                Condition::new(
+                EdgeCondition::new(
                     "Inventory",
                     "True",
                     "Reported",
@@ -175,14 +180,14 @@ impl Inventory {
             }
         };
         let is_complete = printed.refused == 0;
-        Seen { machines, is_answered: true, is_complete, condition: Some(condition) }
+        InventoryScan { machines, has_result: true, is_complete, condition: Some(condition) }
     }
 
     /// Runs the command, and parses its output.
-    async fn ask(&self, command: &str) -> Result<Printed, Condition> {
+    async fn run_command(&self, command: &str) -> Result<ParsedInventory, EdgeCondition> {
         let timeout = COMMAND_TIMEOUT;
-        let keep = Keep::All(OUTPUT_BYTES_MAX);
-        let finished = command::run(Order { command, environment: &[], stdin: None, timeout, keep })
+        let keep = StdoutCapture::All(OUTPUT_BYTES_MAX);
+        let finished = command::run(CommandSpec { command, environment: &[], stdin: None, timeout, keep })
             .await
             .map_err(|error| failed("CommandFailed", error.to_string()))?;
         if !finished.status.success() {
@@ -191,10 +196,10 @@ impl Inventory {
             tracing::warn!(%status, stderr, "the inventory command failed; the machines stay as they were");
             return Err(failed("CommandFailed", format!("it ended with {status}; see the node's log")));
         }
-        self.read(finished.stdout).await
+        self.parse(finished.stdout).await
     }
 
-    async fn read(&self, output: Vec<u8>) -> Result<Printed, Condition> {
+    async fn parse(&self, output: Vec<u8>) -> Result<ParsedInventory, EdgeCondition> {
         let place = self.place.clone();
         let printed = tokio::task::spawn_blocking(move || machines::read(&place, &output)).await;
         match printed {
@@ -215,14 +220,14 @@ impl Inventory {
     ) -> Result<Result<(), WriteError>, Stopping> {
         let place = self.place.clone();
         let now_ms = backend.now_ms();
-        let put = move |held: &mut Held| {
+        let put = move |held: &mut NodeReplica| {
             let mut outcome = Ok(());
             for (name, mut machine) in machines {
                 machine["metadata"]["labels"][REPORTED_BY] = json!(place.node);
                 let Ok(document) = Document::new(Kind::Machine, &place.namespace, &name) else { continue };
                 let change =
                     if only_new { ChangeRequest::Create(machine) } else { ChangeRequest::Put(machine) };
-                match held.write(Write::new(document, change, &place.by(), now_ms)) {
+                match held.write(DocumentWrite::new(document, change, &place.by(), now_ms)) {
                     Ok(_) | Err(WriteError::AlreadyExists(_)) => {}
                     Err(error) => outcome = outcome.and(Err(error)),
                 }
@@ -253,9 +258,9 @@ impl Inventory {
         }
         let by = place.by();
         let now_ms = backend.now_ms();
-        let delete = move |held: &mut Held| {
+        let delete = move |held: &mut NodeReplica| {
             gone.into_iter().try_for_each(|document| {
-                held.write(Write::new(document, ChangeRequest::Delete, &by, now_ms)).map(drop)
+                held.write(DocumentWrite::new(document, ChangeRequest::Delete, &by, now_ms)).map(drop)
             })
         };
         write(backend, delete).await
@@ -271,8 +276,8 @@ impl Inventory {
     }
 }
 
-fn failed(reason: &'static str, message: String) -> Condition {
-    Condition::new("Inventory", "False", reason, message)
+fn failed(reason: &'static str, message: String) -> EdgeCondition {
+    EdgeCondition::new("Inventory", "False", reason, message)
 }
 
 pub(super) mod host;

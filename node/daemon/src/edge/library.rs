@@ -5,24 +5,24 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use driftless_api::{Backend, ChangeName, GROUP_VERSION, Operation, StatusError, Stopping};
+use driftless_api::{Backend, ChangeName, GROUP_VERSION, NodeOperation, StatusError, Stopping};
 use driftless_core::name::{Document, Kind, NameError};
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
-use driftless_core::resolve::{Denied, resolve};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
+use driftless_core::resolve::{DeniedOverrideWrite, resolve};
 use driftless_core::store::StoreError;
 use driftless_fleet::catch_up;
-use driftless_fleet::held::Held;
-use driftless_fleet::inputs::{NamespaceInputs, Pins, Relevant, SiteFacts};
+use driftless_fleet::inputs::{NamespaceInputs, PinnedRevisionCache, RelevantObjects, SiteFacts};
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::site_reports::{FIELDS, reports};
-use driftless_identity::Role;
-use driftless_identity::principal::Place;
+use driftless_identity::NodeRole;
+use driftless_identity::principal::SiteIdentity;
 use driftless_store::Store;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
 use super::inventory::machines;
 use super::{Active, Hook, read, write};
-use crate::{Daemon, DaemonError, EdgeOptions, Extras, start_edge_with};
+use crate::{Daemon, DaemonError, EdgeOptions, ExtraOptions, start_edge_with};
 
 /// An edge node that runs inside the calling program.
 ///
@@ -51,7 +51,7 @@ use crate::{Daemon, DaemonError, EdgeOptions, Extras, start_edge_with};
 pub struct Edge {
     daemon: Daemon,
     backend: Arc<dyn Backend>,
-    place: Place,
+    place: SiteIdentity,
     active: Active,
     store: OnceCell<Store>,
 }
@@ -96,7 +96,7 @@ pub enum EdgeError {
     NotYet(&'static str),
     /// The site does not allow this local override.
     #[error("the local override would not stand: {}", denials(.0))]
-    Denied(Vec<Denied>),
+    Denied(Vec<DeniedOverrideWrite>),
 }
 
 /// Builder for an embedded [`Edge`], created by [`Edge::builder`].
@@ -104,7 +104,7 @@ pub enum EdgeError {
 pub struct EdgeBuilder {
     options: EdgeOptions,
     token_file: Option<PathBuf>,
-    extras: Extras,
+    extras: ExtraOptions,
 }
 
 impl EdgeBuilder {
@@ -177,13 +177,13 @@ impl EdgeBuilder {
     }
 
     /// Sets a check command, which reports the application's health and the configuration that it actually runs.
-    pub fn check(mut self, check: super::Check) -> Self {
+    pub fn check(mut self, check: super::HealthCheck) -> Self {
         self.extras.check = Some(check);
         self
     }
 
     /// Sets the disk space limits for the content of releases.
-    pub fn content_limits(mut self, limits: driftless_content::blobs::Limits) -> Self {
+    pub fn content_limits(mut self, limits: driftless_content::blobs::BlobLimits) -> Self {
         self.extras.content = limits;
         self
     }
@@ -200,13 +200,13 @@ impl EdgeBuilder {
             self.options.join = Some(token.trim().to_owned());
         }
         let daemon = start_edge_with(self.options, self.extras).await?;
-        let Role::Edge { namespace, site, node, .. } = daemon.runtime().identity().role.clone() else {
+        let NodeRole::Edge { namespace, site, node, .. } = daemon.runtime().identity().role.clone() else {
             unreachable!("start_edge starts edges");
         };
         let active =
             daemon.runtime().active().expect("an edge always has a watch on its active configuration");
         let backend = Arc::new(daemon.runtime().clone());
-        let place = Place { namespace, site, node };
+        let place = SiteIdentity { namespace, site, node };
         Ok(Edge { backend, place, active, daemon, store: OnceCell::new() })
     }
 }
@@ -218,12 +218,12 @@ impl Edge {
         EdgeBuilder {
             options: EdgeOptions { api, ..EdgeOptions::new("") },
             token_file: None,
-            extras: Extras::default(),
+            extras: ExtraOptions::default(),
         }
     }
 
     /// Returns this node's namespace, site and node name.
-    pub fn place(&self) -> &Place {
+    pub fn place(&self) -> &SiteIdentity {
         &self.place
     }
 
@@ -242,7 +242,7 @@ impl Edge {
     /// waits until the node has received its enrolment from a hub. Async code should use [`Store::tasks`], because the
     /// other methods block their thread.
     pub async fn store(&self) -> Result<Store, driftless_store::Error> {
-        let Place { namespace, site, .. } = &self.place;
+        let SiteIdentity { namespace, site, .. } = &self.place;
         let store = self.store.get_or_try_init(|| self.daemon.runtime().store(namespace, site));
         store.await.cloned()
     }
@@ -254,11 +254,11 @@ impl Edge {
     /// path, or a profile enforces it. The override is durable when this returns, and the edge applies it
     /// afterwards.
     pub async fn put_local_override(&self, values: Value, reason: &str) -> Result<(), EdgeError> {
-        let Place { namespace, site, .. } = self.place.clone();
+        let SiteIdentity { namespace, site, .. } = self.place.clone();
         let document = Document::new(Kind::Override, &namespace, &format!("{site}.local"))?;
         let by = self.place.by();
         let now_ms = self.backend.now_ms();
-        let take_back = values.is_null() || values == json!({});
+        let is_removal = values.is_null() || values == json!({});
         let resource = json!({
             "apiVersion": GROUP_VERSION, "kind": "Override",
             "metadata": {"name": document.name(), "namespace": namespace},
@@ -266,10 +266,10 @@ impl Edge {
         });
         let reason = reason.to_owned();
         let written = write(&*self.backend, move |held| {
-            if let Some(why) = catch_up::waits(held)? {
+            if let Some(why) = catch_up::write_block_reason(held)? {
                 return Err(EdgeError::NotYet(why));
             }
-            let change = match take_back {
+            let change = match is_removal {
                 true if held.get(&document)?.is_none() => return Ok(()),
                 true => ChangeRequest::Delete,
                 false => {
@@ -280,7 +280,7 @@ impl Edge {
                     ChangeRequest::Put(resource)
                 }
             };
-            held.write(Write::new(document, change, &by, now_ms).because(&reason))?;
+            held.write(DocumentWrite::new(document, change, &by, now_ms).because(&reason))?;
             Ok(())
         });
         written.await?
@@ -293,7 +293,7 @@ impl Edge {
         let (name, resource) = machines::machine(&self.place, machine).map_err(EdgeError::Machine)?;
         let document = Document::new(Kind::Machine, &self.place.namespace, &name)?;
         let change = ChangeRequest::Put(resource);
-        let report = Write::new(document, change, &self.place.by(), self.backend.now_ms());
+        let report = DocumentWrite::new(document, change, &self.place.by(), self.backend.now_ms());
         write(&*self.backend, move |held| held.write(report)).await??;
         Ok(())
     }
@@ -308,10 +308,10 @@ impl Edge {
             status = json!({});
         }
         let own = reports(&status).find(|report| report.node == self.place.node);
-        let said = FIELDS.map(|field| own.map_or(Value::Null, |own| own.field(field).clone()));
+        let reported = FIELDS.map(|field| own.map_or(Value::Null, |own| own.field(field).clone()));
         if let Some(status) = status.as_object_mut() {
             status.remove("nodes");
-            for (field, value) in FIELDS.into_iter().zip(said) {
+            for (field, value) in FIELDS.into_iter().zip(reported) {
                 match value {
                     Value::Null => drop(status.remove(field)),
                     value => drop(status.insert(field.to_owned(), value)),
@@ -336,7 +336,7 @@ impl Edge {
     /// Returns the links of this node: `{peers: [{name, state, lagEvents, lagBytes, lagSeconds, reason, …}],
     /// cuts}`.
     pub async fn peers(&self) -> Result<Value, EdgeError> {
-        Ok(self.backend.operate(Operation::Peers).await?)
+        Ok(self.backend.operate(NodeOperation::Peers).await?)
     }
 
     /// Shuts down gracefully: closes the sessions with peers, then the store.
@@ -347,23 +347,27 @@ impl Edge {
 }
 
 /// Returns the parts of a local override that resolution would deny. An unknown site allows nothing.
-fn denied(held: &Held, document: &Document, resource: Value) -> Result<Vec<Denied>, EdgeError> {
+fn denied(
+    held: &NodeReplica,
+    document: &Document,
+    resource: Value,
+) -> Result<Vec<DeniedOverrideWrite>, EdgeError> {
     let namespace = document.namespace();
     let site = document.owner().unwrap_or_default();
     let Some(facts) = SiteFacts::collect(held, &Document::new(Kind::Site, namespace, site)?)? else {
         let object = format!("override/{}", document.name());
         let path = "anything".to_owned();
-        return Ok(vec![Denied { object, path, profile: None }]);
+        return Ok(vec![DeniedOverrideWrite { object, path, profile: None }]);
     };
-    let mut collected = NamespaceInputs::collect_for(held, &facts, &mut Relevant::default())?;
-    collected.with(held, document, Some(resource), &mut Pins::default())?;
+    let mut collected = NamespaceInputs::collect_for(held, &facts, &mut RelevantObjects::default())?;
+    collected.with(held, document, Some(resource), &mut PinnedRevisionCache::default())?;
     let own = format!("override/{}", document.name());
     let denied = resolve(&collected.inputs(&facts)).denied;
     Ok(denied.into_iter().filter(|denied| denied.object == own).collect())
 }
 
-fn denials(denied: &[Denied]) -> String {
-    let line = |denied: &Denied| match &denied.profile {
+fn denials(denied: &[DeniedOverrideWrite]) -> String {
+    let line = |denied: &DeniedOverrideWrite| match &denied.profile {
         Some(profile) => format!("{} is enforced by profile/{profile}", denied.path),
         None => format!("the site allows no local override of {}", denied.path),
     };

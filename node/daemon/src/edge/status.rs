@@ -17,12 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use driftless_api::GROUP_VERSION;
 use driftless_core::authority::{Authority, Enrolment};
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write, WriteError, merge_patch};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError, merge_patch};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
 use driftless_fleet::hubs::capabilities::Announcement;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::site_reports::{FIELDS, RESOLVER, TAKEN_UP, reports};
-use driftless_identity::principal::Place;
+use driftless_identity::principal::SiteIdentity;
 use serde_json::{Map, Value, json};
 
 /// Maximum length of a condition's message, in characters.
@@ -30,7 +30,7 @@ pub(super) const MESSAGE_CHARS_MAX: usize = 512;
 
 /// A Kubernetes-style status condition in an edge's report.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Condition {
+pub struct EdgeCondition {
     /// Type, such as `Applied`.
     pub kind: &'static str,
     /// `True`, `False` or `Unknown`.
@@ -41,7 +41,7 @@ pub struct Condition {
     pub message: String,
 }
 
-impl Condition {
+impl EdgeCondition {
     /// Creates a condition, truncating the message to the maximum length.
     pub(super) fn new(
         kind: &'static str,
@@ -60,21 +60,21 @@ impl Condition {
 
 /// What this node reports in its site's `SiteStatus`.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(super) struct Report {
+pub(super) struct EdgeStatusReport {
     pub(super) active: Option<Value>,
     /// Hash of the desired configuration, if there is one.
     pub(super) desired: Option<String>,
     pub(super) hook: Option<Value>,
-    pub(super) conditions: Vec<Condition>,
+    pub(super) conditions: Vec<EdgeCondition>,
     pub(super) content: Option<Value>,
     pub(super) cluster: Option<Value>,
     /// Expiry times that have passed, by override name.
     pub(super) expired: BTreeMap<String, String>,
     /// Expiry times, past or future, of the overrides that no hub has marked as expired, by override name.
-    pub(super) ends: BTreeMap<String, String>,
+    pub(super) expiry_times: BTreeMap<String, String>,
 }
 
-impl Report {
+impl EdgeStatusReport {
     /// Returns the report as JSON fields, omitting those without a value.
     fn fields(&self) -> Map<String, Value> {
         let mut desired = json!({RESOLVER: Announcement::current()});
@@ -83,7 +83,7 @@ impl Report {
         }
         let mut conditions = self.conditions.clone();
         conditions.sort_by_key(|condition| condition.kind);
-        let conditions: Vec<Value> = conditions.iter().map(Condition::to_json).collect();
+        let conditions: Vec<Value> = conditions.iter().map(EdgeCondition::to_json).collect();
         let values = [
             self.active.clone(),
             Some(desired),
@@ -98,15 +98,20 @@ impl Report {
 
     /// Returns the site's status `before` with this node's report merged in. `others` names the site's other valid
     /// nodes; reports of any further node are dropped.
-    fn told(&self, before: &Map<String, Value>, node: &str, others: &BTreeSet<String>) -> Map<String, Value> {
+    fn merged_into(
+        &self,
+        before: &Map<String, Value>,
+        node: &str,
+        others: &BTreeSet<String>,
+    ) -> Map<String, Value> {
         let mut status = before.clone();
         let mut nodes = match status.remove("nodes") {
             Some(Value::Object(nodes)) => nodes,
             _ => Map::new(),
         };
         nodes.retain(|name, _| others.contains(name));
-        let speaker = status.get("node").and_then(Value::as_str);
-        if speaker.is_some_and(|speaker| others.contains(speaker)) {
+        let primary = status.get("node").and_then(Value::as_str);
+        if primary.is_some_and(|speaker| others.contains(speaker)) {
             nodes.insert(node.to_owned(), Value::Object(self.fields()));
         } else {
             FIELDS.iter().for_each(|field| drop(status.remove(*field)));
@@ -125,9 +130,9 @@ impl Report {
     }
 
     /// Removes the entries of `status.expired` that no longer match an override's expiry time.
-    fn tidy(&self, status: &mut Map<String, Value>) {
+    fn prune_expired(&self, status: &mut Map<String, Value>) {
         let Some(Value::Object(expired)) = status.get_mut("expired") else { return };
-        expired.retain(|name, end| self.ends.get(name).is_some_and(|known| *end == **known));
+        expired.retain(|name, end| self.expiry_times.get(name).is_some_and(|known| *end == **known));
         if expired.is_empty() {
             status.remove("expired");
         }
@@ -136,7 +141,10 @@ impl Report {
 
 /// Reads this node's last `--on-change` outcome from the site's status, and whether that report shows the application
 /// running the active configuration.
-pub(super) fn last_hook(held: &Held, place: &Place) -> Result<(Option<Value>, bool), StoreError> {
+pub(super) fn last_hook(
+    held: &NodeReplica,
+    place: &SiteIdentity,
+) -> Result<(Option<Value>, bool), StoreError> {
     let Ok(document) = Document::new(Kind::SiteStatus, &place.namespace, &place.site) else {
         return Ok((None, true));
     };
@@ -148,7 +156,11 @@ pub(super) fn last_hook(held: &Held, place: &Place) -> Result<(Option<Value>, bo
 
 /// Returns the `SiteStatus` resource updated with `report`, or `None` if it already contains the report. Stale entries
 /// in `status.expired` alone do not cause an update.
-pub(super) fn news(held: &Held, place: &Place, report: &Report) -> Result<Option<Value>, StoreError> {
+pub(super) fn updated_resource(
+    held: &NodeReplica,
+    place: &SiteIdentity,
+    report: &EdgeStatusReport,
+) -> Result<Option<Value>, StoreError> {
     let Ok(document) = Document::new(Kind::SiteStatus, &place.namespace, &place.site) else {
         return Ok(None);
     };
@@ -156,11 +168,11 @@ pub(super) fn news(held: &Held, place: &Place, report: &Report) -> Result<Option
     let current = current.as_ref().map(|view| &*view.resource);
     let nothing = Map::new();
     let before = current.and_then(|resource| resource["status"].as_object()).unwrap_or(&nothing);
-    let mut status = report.told(before, &place.node, &other_nodes(held.authority(), place));
+    let mut status = report.merged_into(before, &place.node, &other_nodes(held.authority(), place));
     if status == *before {
         return Ok(None);
     }
-    report.tidy(&mut status);
+    report.prune_expired(&mut status);
     let mut resource = current.cloned().unwrap_or_else(|| {
         json!({
             "apiVersion": GROUP_VERSION, "kind": document.kind().name(),
@@ -172,16 +184,21 @@ pub(super) fn news(held: &Held, place: &Place, report: &Report) -> Result<Option
 }
 
 /// Writes the node's report to the `SiteStatus`, unless it is unchanged.
-pub(super) fn write(held: &mut Held, place: &Place, report: &Report, now_ms: u64) -> Result<(), WriteError> {
-    let Some(resource) = news(held, place, report)? else { return Ok(()) };
+pub(super) fn write(
+    held: &mut NodeReplica,
+    place: &SiteIdentity,
+    report: &EdgeStatusReport,
+    now_ms: u64,
+) -> Result<(), WriteError> {
+    let Some(resource) = updated_resource(held, place, report)? else { return Ok(()) };
     let Ok(document) = Document::new(Kind::SiteStatus, &place.namespace, &place.site) else { return Ok(()) };
-    held.write(Write::new(document, ChangeRequest::Put(resource), &place.by(), now_ms)).map(drop)
+    held.write(DocumentWrite::new(document, ChangeRequest::Put(resource), &place.by(), now_ms)).map(drop)
 }
 
 /// Records in the site's status which rollout targets the site has activated.
-pub(super) fn write_taken_up(
-    held: &mut Held,
-    place: &Place,
+pub(super) fn write_activated_rollouts(
+    held: &mut NodeReplica,
+    place: &SiteIdentity,
     taken_up: &BTreeMap<String, u64>,
     now_ms: u64,
 ) -> Result<(), WriteError> {
@@ -190,11 +207,11 @@ pub(super) fn write_taken_up(
     for value in [Value::Null, json!(taken_up)] {
         merge_patch(&mut resource, &json!({"status": {TAKEN_UP: value}}));
     }
-    held.write(Write::new(document, ChangeRequest::Put(resource), &place.by(), now_ms)).map(drop)
+    held.write(DocumentWrite::new(document, ChangeRequest::Put(resource), &place.by(), now_ms)).map(drop)
 }
 
 /// Returns the other nodes of the site whose keys were not revoked.
-fn other_nodes(authority: &Authority, place: &Place) -> BTreeSet<String> {
+fn other_nodes(authority: &Authority, place: &SiteIdentity) -> BTreeSet<String> {
     let in_use = authority.enrolled().filter(|(key, _)| !authority.is_revoked(key));
     let nodes = in_use.filter_map(|(_, enrolment)| match enrolment {
         Enrolment::Site { namespace, site, node } => {

@@ -8,26 +8,26 @@ use std::time::Duration;
 
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::{now_ms, now_seconds};
-use driftless_fleet::held::Held;
 use driftless_fleet::hubs::site_addresses;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::{catch_up, own_revocation};
 use driftless_identity::{
-    ApiCertificate, Enrolment, GrantExtras, JoinAsk, JoinExporter, JoinFacts, JoinGrant, JoinRefused,
-    JoinReply, JoinRequest, JoinTarget, NodeIdentity, RenewalGrant, RenewalRequest, Token, TokenPurpose,
-    VerifiedJoin, grant_renewal, hub_resource, verify_join,
+    ApiCertificate, EnrolmentRequest, EnrolmentResources, GrantExtras, JoinExporter, JoinFacts, JoinGrant,
+    JoinRefused, JoinReply, JoinRequest, JoinTarget, JoinToken, NodeIdentity, RenewalGrant, RenewalRequest,
+    TokenPurpose, VerifiedJoin, grant_renewal, hub_resource, verify_join,
 };
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::exchange::{ATTEMPT, ExchangeError, FRAME_BYTES_MAX, exporter};
-use super::second_machine::Existing;
+use super::exchange::{ATTEMPT_TIMEOUT, ExchangeError, FRAME_BYTES_MAX, exporter};
+use super::second_machine::ExistingSite;
 use crate::Runtime;
 use crate::authority::{offline, revoke};
 use crate::credentials::{Credentials, join_tokens};
-use crate::owner::Node;
+use crate::owner::DaemonNode;
 
 /// How long a join request waits at a newly joined hub, which cannot write until its own enrolment has replicated to
 /// it.
@@ -35,7 +35,7 @@ const OWN_ENROLMENT_WAIT: Duration = Duration::from_secs(10);
 
 /// Serves one join, renewal or key revocation request on an accepted connection.
 pub(crate) async fn serve(runtime: &Runtime, connection: quinn::Connection) {
-    let served = timeout(ATTEMPT, answer(runtime, &connection)).await;
+    let served = timeout(ATTEMPT_TIMEOUT, handle_request(runtime, &connection)).await;
     match served {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
@@ -45,13 +45,13 @@ pub(crate) async fn serve(runtime: &Runtime, connection: quinn::Connection) {
     }
 }
 
-async fn answer(runtime: &Runtime, connection: &quinn::Connection) -> Result<(), ExchangeError> {
+async fn handle_request(runtime: &Runtime, connection: &quinn::Connection) -> Result<(), ExchangeError> {
     let (mut send, mut receive) = connection.accept_bi().await?;
     let frame = receive.read_to_end(FRAME_BYTES_MAX).await?;
     let exporter = exporter(connection)?;
     let mut extras = GrantExtras::default();
-    let reply = match JoinAsk::from_frame(&frame) {
-        Ok(JoinAsk::Join(request)) => match runtime.admit(request, exporter).await {
+    let reply = match EnrolmentRequest::from_frame(&frame) {
+        Ok(EnrolmentRequest::Join(request)) => match runtime.admit(request, exporter).await {
             Ok((grant, more)) => {
                 extras = more;
                 JoinReply::Granted(Box::new(grant))
@@ -61,14 +61,15 @@ async fn answer(runtime: &Runtime, connection: &quinn::Connection) -> Result<(),
                 JoinReply::Refused(refused)
             }
         },
-        Ok(JoinAsk::Renew(request)) => match runtime.reissue(request, exporter).await {
+        Ok(EnrolmentRequest::Renew(request)) => match runtime.reissue(request, exporter).await {
             Ok((grant, more)) => {
                 extras = more;
                 JoinReply::Renewed(Box::new(grant))
             }
             Err(refused) => JoinReply::Refused(refused),
         },
-        Ok(JoinAsk::Retire(request)) => match runtime.retire_for(request, &exporter).await {
+        Ok(EnrolmentRequest::Retire(request)) => match runtime.serve_key_revocation(request, &exporter).await
+        {
             Ok(()) => JoinReply::Retired,
             Err(refused) => JoinReply::Refused(refused),
         },
@@ -102,7 +103,7 @@ impl Runtime {
     /// Waits until this hub's replica contains the hub's own enrolment, or the node stops.
     async fn own_enrolment(&self) {
         let mut positions = self.positions();
-        let is_enrolled = |node: &Node| node.replica.authority().is_enrolled(&node.replica.author());
+        let is_enrolled = |node: &DaemonNode| node.replica.authority().is_enrolled(&node.replica.author());
         while !self.owner.read_async(is_enrolled).await.unwrap_or(true) && positions.changed().await.is_ok() {
         }
     }
@@ -143,28 +144,28 @@ fn extras_for(
 }
 
 /// Returns the site addresses to put into an edge's API certificate; empty for a hub.
-fn addresses_of(replica: &Held, target: Option<&JoinTarget>) -> Result<BTreeSet<String>, JoinRefused> {
+fn addresses_of(replica: &NodeReplica, target: Option<&JoinTarget>) -> Result<BTreeSet<String>, JoinRefused> {
     let Some(JoinTarget::Member { namespace, site, .. }) = target else { return Ok(BTreeSet::new()) };
     site_addresses::certified(replica, namespace, site)
         .map_err(|error| JoinRefused::Issue { detail: error.to_string() })
 }
 
 fn admit(
-    replica: &mut Held,
+    replica: &mut NodeReplica,
     (hub, credentials): (&NodeIdentity, &Credentials),
     request: &JoinRequest,
     exporter: &JoinExporter,
     hub_addresses: Vec<String>,
 ) -> Result<(JoinGrant, GrantExtras), JoinRefused> {
     let failed = |error: &dyn std::fmt::Display| JoinRefused::Issue { detail: error.to_string() };
-    if let Some(why) = own_revocation::refuses(replica).map_err(|error| failed(&error))? {
+    if let Some(why) = own_revocation::hub_block_reason(replica).map_err(|error| failed(&error))? {
         return Err(failed(&why));
     }
     // The hub needs all enrolments to know which names are taken.
-    if let Some(why) = catch_up::waits(replica).map_err(|error| failed(&error))? {
+    if let Some(why) = catch_up::write_block_reason(replica).map_err(|error| failed(&error))? {
         return Err(failed(&why));
     }
-    let record = match Token::parse(&request.token) {
+    let record = match JoinToken::parse(&request.token) {
         Ok(token) => join_tokens::load(replica, token.id()).map_err(|error| failed(&error))?,
         Err(_) => None,
     };
@@ -186,13 +187,14 @@ fn admit(
         {
             // Later uses of the token must not undo what operators changed since.
             let labels = if record.uses_left() == record.spec().uses { labels } else { &Default::default() };
-            Existing::at(replica, (namespace, site, Some(node)), labels).map_err(|error| failed(&error))?
+            ExistingSite::at(replica, (namespace, site, Some(node)), labels)
+                .map_err(|error| failed(&error))?
         }
         _ => None,
     };
     let granted = verified.grant(hub, &mut record, &facts, now_seconds());
     if let (Err(JoinRefused::AuthorityNotHere { .. }), JoinTarget::Hub { name }) = (&granted, &target) {
-        offline::note_joining(replica, &record, &key, hub_resource(name, &region, &key))
+        offline::record_pending_join(replica, &record, &key, hub_resource(name, &region, &key))
             .map_err(|error| failed(&error))?;
     }
     let (grant, enrolment) = granted?;
@@ -209,7 +211,11 @@ fn admit(
     Ok((grant, extras))
 }
 
-fn facts(replica: &Held, join: &VerifiedJoin, hub_addresses: Vec<String>) -> Result<JoinFacts, StoreError> {
+fn facts(
+    replica: &NodeReplica,
+    join: &VerifiedJoin,
+    hub_addresses: Vec<String>,
+) -> Result<JoinFacts, StoreError> {
     let key_enrolled_as = enrolled_as(replica, &join.node_key());
     let former_enrolled_as = join.former().and_then(|former| enrolled_as(replica, &former));
     let (site, holder) = match join.target() {
@@ -241,33 +247,37 @@ fn key_of(resource: &Value) -> Option<Author> {
 
 /// Returns the identity under which a key is enrolled, or `None` if it is unknown or revoked, or its enrolment was
 /// invalidated.
-fn enrolled_as(replica: &Held, key: &Author) -> Option<JoinTarget> {
+fn enrolled_as(replica: &NodeReplica, key: &Author) -> Option<JoinTarget> {
     use driftless_core::authority::Enrolment::{Hub, Site};
     let authority = replica.authority();
-    let is_nobody = authority.is_revoked(key) || authority.is_disowned(key);
-    let enrolment = authority.enrolments(key).next().filter(|_| !is_nobody)?;
+    let is_invalid = authority.is_revoked(key) || authority.is_disowned(key);
+    let enrolment = authority.enrolments(key).next().filter(|_| !is_invalid)?;
     Some(match enrolment.clone() {
         Hub { name } => JoinTarget::Hub { name },
         Site { namespace, site, node } => JoinTarget::Member { namespace, site, node },
     })
 }
 
-fn enrol(replica: &mut Held, hub: &NodeIdentity, enrolment: &Enrolment) -> Result<(), WriteError> {
+fn enrol(
+    replica: &mut NodeReplica,
+    hub: &NodeIdentity,
+    enrolment: &EnrolmentResources,
+) -> Result<(), WriteError> {
     let by = hub.principal().to_string();
     match enrolment {
-        Enrolment::Edge { member, site } => {
+        EnrolmentResources::Edge { member, site } => {
             put(replica, member, &by, None)?;
             site.iter().try_for_each(|site| put(replica, site, &by, None))
         }
         // The signed event arrived together with the issuer certificate.
-        Enrolment::Hub { .. } if !revoke::holds_authority(replica) => Ok(()),
-        Enrolment::Hub { hub } => put(replica, hub, &by, Some(Author(replica.fleet().0))),
+        EnrolmentResources::Hub { .. } if !revoke::holds_authority(replica) => Ok(()),
+        EnrolmentResources::Hub { hub } => put(replica, hub, &by, Some(Author(replica.fleet().0))),
     }
 }
 
 /// Writes a resource generated by the node itself, taking kind and name from its content. Panics if they are invalid.
 pub(crate) fn put(
-    replica: &mut Held,
+    replica: &mut NodeReplica,
     resource: &Value,
     by: &str,
     author: Option<Author>,
@@ -276,7 +286,7 @@ pub(crate) fn put(
     let kind = text("/kind").parse::<Kind>().expect("generated resources have a valid kind");
     let document = Document::new(kind, text("/metadata/namespace"), text("/metadata/name"))
         .expect("generated resources have a valid name");
-    let mut write = Write::new(document, ChangeRequest::Put(resource.clone()), by, now_ms());
+    let mut write = DocumentWrite::new(document, ChangeRequest::Put(resource.clone()), by, now_ms());
     write.author = author;
     replica.write(write).map(|_| ())
 }

@@ -6,14 +6,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use driftless_core::authority::List;
+use driftless_core::authority::RevocationList;
 use driftless_core::ids::Author;
 use driftless_fleet::clock::{now_ms, now_seconds};
 use driftless_format::time::rfc3339;
 use driftless_identity::{
-    GrantExtras, JOIN_EXPORTER_LABEL, JOIN_FRAME_BYTES_MAX, JoinAsk, JoinError, JoinExporter, JoinFrameError,
-    JoinRefused, JoinReply, JoinRequest, JoiningNode, NodeIdentity, PeerIdentity, PeerIdentityError,
-    Principal, RenewalError, RenewalRequest, RetireRequest, Role, Token, TokenPurpose, join_client_config,
+    EnrolmentRequest, GrantExtras, JOIN_EXPORTER_LABEL, JOIN_FRAME_BYTES_MAX, JoinError, JoinExporter,
+    JoinFrameError, JoinRefused, JoinReply, JoinRequest, JoinToken, JoiningNode, NodeIdentity, NodeRole,
+    PeerIdentity, PeerIdentityError, Principal, RenewalError, RenewalRequest, RetireRequest, TokenPurpose,
+    join_client_config,
 };
 use driftless_sync::quic::PING_EVERY;
 use tokio::time::timeout;
@@ -23,11 +24,11 @@ use crate::Runtime;
 use crate::links::dial::{self, DialError};
 
 /// Timeout of one enrolment request to one hub.
-pub(super) const ATTEMPT: Duration = Duration::from_secs(15);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Size of the largest frame with its length field, in bytes.
 pub(super) const FRAME_BYTES_MAX: usize = JOIN_FRAME_BYTES_MAX + 4;
 
-type Reply = (JoinReply, GrantExtras);
+type HubReply = (JoinReply, GrantExtras);
 
 /// Reason why a node failed to join. Its keys are kept, so it can retry.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +58,7 @@ pub enum JoinFailure {
 /// `hosts` are the host names of a new hub's API. The identity is durable when this returns.
 pub async fn join(
     node: JoiningNode,
-    token: &Token,
+    token: &JoinToken,
     hubs: &[String],
     name: &str,
     site: Option<&str>,
@@ -68,7 +69,7 @@ pub async fn join(
     // An error of the hub that made the token is more useful than that of another hub.
     let mut other = None;
     for address in addresses {
-        match timeout(ATTEMPT, ask(&node, token, address, name, site)).await {
+        match timeout(ATTEMPT_TIMEOUT, request_join(&node, token, address, name, site)).await {
             Ok(Ok((request, (JoinReply::Granted(grant), extras)))) => {
                 if let Some(pem) = &extras.api_pem {
                     node.keep_api_certificate(pem).map_err(JoinError::from)?;
@@ -95,7 +96,7 @@ pub async fn join(
                 last = format!("the node at this address is of another fleet than the token ({error})");
             }
             Ok(Err(error)) => last = error.to_string(),
-            Err(_) => last = format!("no answer within {} s", ATTEMPT.as_secs()),
+            Err(_) => last = format!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs()),
         }
         tracing::warn!(address, reason = last, "joining failed at this address");
     }
@@ -110,13 +111,13 @@ pub async fn join(
 pub async fn join_again(
     data_dir: &Path,
     node: &NodeIdentity,
-    token: &Token,
+    token: &JoinToken,
     former_is_stolen: bool,
 ) -> Result<NodeIdentity, JoinFailure> {
     let joining = JoiningNode::succeeding(data_dir, node, former_is_stolen).map_err(JoinError::from)?;
     let (name, site) = match &node.role {
-        Role::Hub { name, .. } => (name, None),
-        Role::Edge { site, node, .. } => (node, Some(site.as_str())),
+        NodeRole::Hub { name, .. } => (name, None),
+        NodeRole::Edge { site, node, .. } => (node, Some(site.as_str())),
     };
     join(joining, token, &[], name, site, &node.hosts).await
 }
@@ -147,13 +148,13 @@ pub(super) enum ExchangeError {
     Frame(#[from] JoinFrameError),
 }
 
-async fn ask(
+async fn request_join(
     node: &JoiningNode,
-    token: &Token,
+    token: &JoinToken,
     address: &str,
     name: &str,
     site: Option<&str>,
-) -> Result<(JoinRequest, Reply), ExchangeError> {
+) -> Result<(JoinRequest, HubReply), ExchangeError> {
     let tls = join_client_config(&token.fleet()).map_err(DialError::from)?;
     let endpoint = dial::client_endpoint()?;
     let connection = dial::dial(&endpoint, address, tls, PING_EVERY).await?;
@@ -172,7 +173,7 @@ async fn ask(
         return Err(ExchangeError::Clock { time: rfc3339(now_ms()) });
     }
     let request = node.request(token, name, site, &exporter(&connection)?);
-    let reply = exchange(&connection, &JoinAsk::Join(request.clone())).await?;
+    let reply = exchange(&connection, &EnrolmentRequest::Join(request.clone())).await?;
     connection.close(0u32.into(), b"done");
     endpoint.wait_idle().await;
     Ok((request, reply))
@@ -201,8 +202,8 @@ pub(crate) async fn renew(
 ) -> Result<GrantExtras, RenewFailure> {
     let mut last = "no address is known".to_owned();
     for address in addresses {
-        let ask = |exporter: &JoinExporter| JoinAsk::Renew(RenewalRequest::new(identity, exporter));
-        match timeout(ATTEMPT, ask_as_member(identity, address, ask)).await {
+        let ask = |exporter: &JoinExporter| EnrolmentRequest::Renew(RenewalRequest::new(identity, exporter));
+        match timeout(ATTEMPT_TIMEOUT, request_as_member(identity, address, ask)).await {
             Ok(Ok((hub, (JoinReply::Renewed(grant), extras)))) => {
                 let mut renewed = identity.clone();
                 renewed.take_renewal(&grant)?;
@@ -221,7 +222,7 @@ pub(crate) async fn renew(
                 last = "the hub's answer does not fit the request".to_owned()
             }
             Ok(Err(error)) => last = error.to_string(),
-            Err(_) => last = format!("no answer within {} s", ATTEMPT.as_secs()),
+            Err(_) => last = format!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs()),
         }
     }
     Err(RenewFailure::Unreachable(last))
@@ -231,10 +232,10 @@ pub(crate) async fn renew(
 /// key's events that stay valid.
 ///
 /// The `given` hubs are tried first and then all others, because only a hub with the authority key can revoke.
-pub(crate) async fn ask_to_retire(
+pub(crate) async fn request_key_revocation(
     runtime: &Runtime,
     former: Author,
-    lists: &[List],
+    lists: &[RevocationList],
     given: &[String],
 ) -> Result<(), RenewFailure> {
     let identity = runtime.identity();
@@ -243,7 +244,7 @@ pub(crate) async fn ask_to_retire(
     let own = runtime.own_addresses();
     let known = addresses.iter().chain(&identity.hub_addresses).filter(|address| !given.contains(address));
     for address in given.iter().chain(known).filter(|address| !own.contains(address)) {
-        match retire_at(&identity, address, former, lists).await {
+        match request_revocation_at(&identity, address, former, lists).await {
             Ok(()) => return Ok(()),
             Err(failure) => last = failure,
         }
@@ -251,19 +252,19 @@ pub(crate) async fn ask_to_retire(
     Err(last)
 }
 
-async fn retire_at(
+async fn request_revocation_at(
     identity: &NodeIdentity,
     address: &str,
     former: Author,
-    lists: &[List],
+    lists: &[RevocationList],
 ) -> Result<(), RenewFailure> {
     let mut retired = Ok(());
     for list in lists {
         let ask = |exporter: &JoinExporter| {
-            JoinAsk::Retire(RetireRequest::new(identity, former, list.clone(), exporter))
+            EnrolmentRequest::Retire(RetireRequest::new(identity, former, list.clone(), exporter))
         };
-        let reply = async { ask_as_member(identity, address, ask).await.map(|(_, (reply, _))| reply) };
-        match timeout(ATTEMPT, reply).await {
+        let reply = async { request_as_member(identity, address, ask).await.map(|(_, (reply, _))| reply) };
+        match timeout(ATTEMPT_TIMEOUT, reply).await {
             Ok(Ok(JoinReply::Retired)) => {}
             // A hub without the authority key stores each list for offline signing, so keep sending the rest.
             Ok(Ok(JoinReply::Refused(refused @ JoinRefused::AuthorityNotHere { .. }))) => {
@@ -277,7 +278,10 @@ async fn retire_at(
             }
             Ok(Err(error)) => return Err(RenewFailure::Unreachable(error.to_string())),
             Err(_) => {
-                return Err(RenewFailure::Unreachable(format!("no answer within {} s", ATTEMPT.as_secs())));
+                return Err(RenewFailure::Unreachable(format!(
+                    "no answer within {} s",
+                    ATTEMPT_TIMEOUT.as_secs()
+                )));
             }
         }
     }
@@ -286,11 +290,11 @@ async fn retire_at(
 
 /// Sends a request that is authenticated by the node's key instead of a token. Returns the hub's identity and its
 /// reply.
-async fn ask_as_member(
+async fn request_as_member(
     identity: &NodeIdentity,
     address: &str,
-    ask: impl FnOnce(&JoinExporter) -> JoinAsk,
-) -> Result<(PeerIdentity, Reply), ExchangeError> {
+    ask: impl FnOnce(&JoinExporter) -> EnrolmentRequest,
+) -> Result<(PeerIdentity, HubReply), ExchangeError> {
     let tls = join_client_config(&identity.fleet).map_err(DialError::from)?;
     let endpoint = dial::client_endpoint()?;
     let connection = dial::dial(&endpoint, address, tls, PING_EVERY).await?;
@@ -301,7 +305,7 @@ async fn ask_as_member(
     Ok((hub, reply))
 }
 
-async fn exchange(connection: &quinn::Connection, ask: &JoinAsk) -> Result<Reply, ExchangeError> {
+async fn exchange(connection: &quinn::Connection, ask: &EnrolmentRequest) -> Result<HubReply, ExchangeError> {
     let (mut send, mut receive) = connection.open_bi().await?;
     send.write_all(&ask.to_frame()).await?;
     // A newly opened stream can always be finished.

@@ -6,30 +6,30 @@
 
 use std::time::Duration;
 
-use driftless_core::authority::{Enrolment, List};
+use driftless_core::authority::{Enrolment, RevocationList};
 use driftless_core::ids::Author;
 use driftless_core::store::StoreError;
 use driftless_fleet::catch_up;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::{JoinRefused, RetireRequest};
 use tokio::time::sleep;
 
 use super::exchange;
 use crate::Runtime;
-use crate::authority::refused::Refused;
-use crate::authority::revoke::{self, Revocation};
+use crate::authority::refused::RevokeError;
+use crate::authority::revoke::{self, KeyRevocation};
 
 /// Initial and maximum backoff between revocation requests.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3_600));
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3_600));
 
 /// A former key of the node, and the events that it wrote.
-type Former = (Author, Vec<List>);
+type FormerKey = (Author, Vec<RevocationList>);
 
 /// Requests the revocation of each former key of this node, retrying until none is left. The `given` hub addresses are
 /// tried first.
-pub(crate) async fn retire_former_keys(runtime: Runtime, given: Vec<String>) {
+pub(crate) async fn revoke_former_keys(runtime: Runtime, given: Vec<String>) {
     let mut positions = runtime.positions();
-    let mut pause = PAUSE.0;
+    let mut pause = BACKOFF.0;
     loop {
         let Ok(former) = runtime.owner.read_async(|node| former_keys(&node.replica)).await else { return };
         let former = match former {
@@ -40,10 +40,10 @@ pub(crate) async fn retire_former_keys(runtime: Runtime, given: Vec<String>) {
             Ok(None) | Err(_) => return,
         };
         let Some((key, lists)) = former.into_iter().next() else { return };
-        match runtime.retire_own(key, lists, &given).await {
+        match runtime.revoke_own_former_key(key, lists, &given).await {
             Ok(()) => {
                 tracing::warn!(%key, "this node's former key is revoked; its earlier writes stay valid");
-                pause = PAUSE.0;
+                pause = BACKOFF.0;
             }
             Err(why) => {
                 tracing::warn!(
@@ -52,7 +52,7 @@ pub(crate) async fn retire_former_keys(runtime: Runtime, given: Vec<String>) {
                      revoke it; trying again"
                 );
                 sleep(pause).await;
-                pause = (pause * 2).min(PAUSE.1);
+                pause = (pause * 2).min(BACKOFF.1);
             }
         }
     }
@@ -60,11 +60,11 @@ pub(crate) async fn retire_former_keys(runtime: Runtime, given: Vec<String>) {
 
 /// Returns this node's unrevoked former keys with their events, or `None` while the node has not received its enrolment
 /// or may be missing some of its own events.
-fn former_keys(replica: &Held) -> Result<Option<Vec<Former>>, StoreError> {
+fn former_keys(replica: &NodeReplica) -> Result<Option<Vec<FormerKey>>, StoreError> {
     let own = replica.author();
     let authority = replica.authority();
     let names: Vec<&Enrolment> = authority.counted(&own).collect();
-    if names.is_empty() || catch_up::waits(replica)?.is_some() {
+    if names.is_empty() || catch_up::write_block_reason(replica)?.is_some() {
         return Ok(None);
     }
     // If the fleet's documents name another key for this node, that key is a successor and must not be revoked.
@@ -78,7 +78,7 @@ fn former_keys(replica: &Held) -> Result<Option<Vec<Former>>, StoreError> {
 
 /// Returns the name under which both keys are enrolled, provided that `node_key` is its current key. This prevents the
 /// holder of the former key from revoking the new one.
-fn shared_name(replica: &Held, node_key: &Author, former: &Author) -> Option<Enrolment> {
+fn shared_name(replica: &NodeReplica, node_key: &Author, former: &Author) -> Option<Enrolment> {
     let authority = replica.authority();
     let mut names = authority.counted(node_key).filter(|_| !authority.is_revoked(node_key));
     let name = names.find(|name| authority.enrolments(former).any(|other| other == *name))?;
@@ -86,34 +86,42 @@ fn shared_name(replica: &Held, node_key: &Author, former: &Author) -> Option<Enr
 }
 
 impl Runtime {
-    async fn retire_own(&self, former: Author, lists: Vec<List>, given: &[String]) -> Result<(), String> {
+    async fn revoke_own_former_key(
+        &self,
+        former: Author,
+        lists: Vec<RevocationList>,
+        given: &[String],
+    ) -> Result<(), String> {
         let identity = self.identity();
         if identity.is_hub() {
             let issued_stands = !identity.stolen_keys.contains(&former);
-            match self.retire(identity.author(), former, lists.clone(), issued_stands).await {
+            match self.revoke_former_key(identity.author(), former, lists.clone(), issued_stands).await {
                 // Another hub may hold the authority's key.
                 Err(JoinRefused::AuthorityNotHere { .. }) => {}
                 retired => return retired.map_err(|refused| refused.to_string()),
             }
         }
-        exchange::ask_to_retire(self, former, &lists, given).await.map_err(|failure| failure.to_string())
+        exchange::request_key_revocation(self, former, &lists, given)
+            .await
+            .map_err(|failure| failure.to_string())
     }
 
     /// Revokes another node's former key, after verifying that the requester has the new key.
-    pub(crate) async fn retire_for(
+    pub(crate) async fn serve_key_revocation(
         &self,
         request: RetireRequest,
         exporter: &driftless_identity::JoinExporter,
     ) -> Result<(), JoinRefused> {
         request.verify(exporter)?;
-        self.retire(request.node_key, request.former, vec![request.list], request.issued_stands).await
+        self.revoke_former_key(request.node_key, request.former, vec![request.list], request.issued_stands)
+            .await
     }
 
-    async fn retire(
+    async fn revoke_former_key(
         &self,
         node_key: Author,
         former: Author,
-        mut lists: Vec<List>,
+        mut lists: Vec<RevocationList>,
         issued_stands: bool,
     ) -> Result<(), JoinRefused> {
         let hub = self.identity().display_name();
@@ -135,10 +143,10 @@ impl Runtime {
                 }
                 *part = part.said_by(&node_key);
             }
-            let revocation = Revocation { key: former, name, lists, issued_stands };
+            let revocation = KeyRevocation { key: former, name, lists, issued_stands };
             let by = revocation.holder().to_string();
             revoke::write(replica, &revocation, &by).map_err(|refused| match refused {
-                Refused::NoAuthority => JoinRefused::AuthorityNotHere { hub },
+                RevokeError::NoAuthority => JoinRefused::AuthorityNotHere { hub },
                 refused => JoinRefused::Issue { detail: refused.to_string() },
             })
         });

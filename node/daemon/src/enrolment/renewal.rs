@@ -22,14 +22,14 @@ use crate::links::endpoint;
 use crate::options::api_url;
 
 /// Interval at which the certificates are checked.
-const LOOK: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay after a renewal attempt. After a failure, reconnecting to a hub ends it early.
-const AGAIN: Duration = Duration::from_secs(3_600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Minimum interval between two checks of the site's addresses.
-const ADDRESSES_LOOK: Duration = Duration::from_secs(2);
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BoxedRenewalError = Box<dyn std::error::Error + Send + Sync>;
 
 /// State shared by the tasks that renew a node's certificates.
 #[derive(Debug)]
@@ -38,32 +38,32 @@ pub(crate) struct Renewals {
     /// Whether an edge needs an early renewal, to learn the correct time or to get its API-only certificate.
     is_wanted: AtomicBool,
     /// Lock that a task holds while it replaces the certificates.
-    turn: Mutex<()>,
+    replace_lock: Mutex<()>,
 }
 
 impl Renewals {
     pub(crate) fn new(data_dir: &Path, is_wanted: bool) -> Self {
-        Self { data_dir: data_dir.to_owned(), is_wanted: is_wanted.into(), turn: Mutex::default() }
+        Self { data_dir: data_dir.to_owned(), is_wanted: is_wanted.into(), replace_lock: Mutex::default() }
     }
 }
 
 /// Runs the loop that renews this node's certificates when they are due. An edge uses the `given` hub addresses, if
 /// any.
-pub(crate) async fn keep_certificates(runtime: Runtime, given: Vec<String>) {
+pub(crate) async fn renew_when_due(runtime: Runtime, given: Vec<String>) {
     let mut is_linked = runtime.time().is_linked.subscribe();
     loop {
         if !runtime.is_renewal_due() {
-            sleep(LOOK).await;
+            sleep(CHECK_INTERVAL).await;
             continue;
         }
         is_linked.mark_unchanged();
         if renew(&runtime, &runtime.uplink_addresses(&given).await).await {
-            sleep(AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
             continue;
         }
         let found_hub = async { while is_linked.changed().await.is_ok() && !*is_linked.borrow() {} };
         // The next attempt follows either way.
-        let _ = timeout(AGAIN, found_hub).await;
+        let _ = timeout(RETRY_INTERVAL, found_hub).await;
     }
 }
 
@@ -86,9 +86,12 @@ pub(crate) async fn follow_addresses(runtime: Runtime, given: Vec<String>) {
             let is_repeated = tried.as_ref().is_some_and(|(last, _)| *last == wanted);
             renew(&runtime, &runtime.uplink_addresses(&given).await).await;
             named = named_addresses(&runtime);
-            tried = Some((wanted.clone(), Instant::now() + if is_repeated { AGAIN } else { LOOK }));
+            tried = Some((
+                wanted.clone(),
+                Instant::now() + if is_repeated { RETRY_INTERVAL } else { CHECK_INTERVAL },
+            ));
         }
-        sleep(ADDRESSES_LOOK).await;
+        sleep(ADDRESS_CHECK_INTERVAL).await;
         if wanted == named && positions.changed().await.is_err() {
             return;
         }
@@ -142,8 +145,8 @@ pub(crate) async fn renew(runtime: &Runtime, addresses: &[String]) -> bool {
     renewed.is_ok()
 }
 
-async fn replace_certificates(runtime: &Runtime, addresses: &[String]) -> Result<(), Failure> {
-    let Renewals { data_dir, is_wanted, turn } = runtime.renewals();
+async fn replace_certificates(runtime: &Runtime, addresses: &[String]) -> Result<(), BoxedRenewalError> {
+    let Renewals { data_dir, is_wanted, replace_lock: turn } = runtime.renewals();
     let mut identity = (*runtime.identity()).clone();
     let mut api = None;
     if identity.is_hub() {
@@ -158,7 +161,7 @@ async fn replace_certificates(runtime: &Runtime, addresses: &[String]) -> Result
             );
         }
         time::correct(identity.issued_at());
-        runtime.time().keep().await;
+        runtime.time().save().await;
     }
     let _turn = turn.lock().await;
     if NodeIdentity::load(data_dir)?.author() != identity.author() {
@@ -167,7 +170,7 @@ async fn replace_certificates(runtime: &Runtime, addresses: &[String]) -> Result
     identity.save(data_dir)?;
     api.map_or(Ok(()), |api| api.save(data_dir))?;
     let (api, clock) = (ApiCertificate::load(data_dir, &identity)?, &runtime.time().clock);
-    runtime.accept_with(endpoint::Accepting::new(&identity, clock, runtime.ping_every())?);
+    runtime.accept_with(endpoint::AcceptConfigs::new(&identity, clock, runtime.ping_every())?);
     runtime.serve_api_with(https_server_config_with(&identity, api.as_ref(), clock)?);
     write_admin_kubeconfig(data_dir, &identity, &api_url(runtime.api_address()))?;
     runtime.set_identity(identity);

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use driftless_core::authority::Enrolment;
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_ms;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use serde_json::json;
 
 /// Maximum number of machines, and of labels, that a warning lists.
@@ -19,7 +19,7 @@ const NAMED_MAX: usize = 8;
 
 /// An existing site that a join token targets: its other machines, and the labels that the token would change.
 #[derive(Debug)]
-pub(crate) struct Existing {
+pub(crate) struct ExistingSite {
     site: Document,
     /// The site's other machines.
     nodes: Vec<String>,
@@ -27,11 +27,11 @@ pub(crate) struct Existing {
     labels: BTreeMap<String, (String, Option<String>)>,
 }
 
-impl Existing {
+impl ExistingSite {
     /// Reads the site from the replica, or returns `None` if it does not exist. `own` is the joining machine's name, if
     /// known.
     pub(crate) fn at(
-        replica: &Held,
+        replica: &NodeReplica,
         (namespace, name, own): (&str, &str, Option<&str>),
         labels: &BTreeMap<String, String>,
     ) -> Result<Option<Self>, StoreError> {
@@ -74,13 +74,14 @@ impl Existing {
     }
 
     /// Writes the token's labels to the site.
-    pub(crate) fn label(&self, replica: &mut Held, by: &str) -> Result<(), WriteError> {
+    pub(crate) fn label(&self, replica: &mut NodeReplica, by: &str) -> Result<(), WriteError> {
         if self.labels.is_empty() {
             return Ok(());
         }
         let labels: BTreeMap<_, _> = self.labels.iter().map(|(key, (value, _))| (key, value)).collect();
         let change = ChangeRequest::MergePatch(json!({"metadata": {"labels": labels}}));
-        let write = Write::new(self.site.clone(), change, by, now_ms()).because("labels of a join token");
+        let write =
+            DocumentWrite::new(self.site.clone(), change, by, now_ms()).because("labels of a join token");
         replica.write(write).map(drop)
     }
 }

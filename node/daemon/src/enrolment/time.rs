@@ -17,22 +17,22 @@ use crate::Runtime;
 
 const FILE: &str = "clock.json";
 /// Minimum interval in seconds between periodic writes of `clock.json`.
-const KEPT_EVERY: u64 = 3_600;
+const SAVE_INTERVAL_SECS: u64 = 3_600;
 /// Minimum age in seconds of `clock.json` for it to be rewritten when the uplink is lost; limits writes on a flapping
 /// link.
-const KEPT_AFTER_LOSS: u64 = 60;
+const SAVE_AFTER_LOSS_SECS: u64 = 60;
 
 /// The content of `clock.json`. All times are in Unix seconds.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Kept {
+struct ClockRecord {
     hub_heard: u64,
     /// When the record was written, by the node's corrected clock. `machine` is the same instant by the system clock.
     time: u64,
     machine: u64,
 }
 
-impl Kept {
+impl ClockRecord {
     fn now(hub_heard: u64) -> Self {
         Self { hub_heard, time: now_seconds(), machine: machine_ms() / 1_000 }
     }
@@ -57,24 +57,24 @@ impl Kept {
 
 /// A node's clock for certificate validation, and its record of hub contact. A hub always trusts its system clock.
 #[derive(Debug)]
-pub(crate) struct Time {
+pub(crate) struct NodeTime {
     pub(crate) clock: TlsClock,
     /// Whether any node of the site has an uplink to a hub.
     pub(crate) is_linked: watch::Sender<bool>,
     /// Whether the node started with an estimated time because its system clock seemed wrong.
     pub(crate) is_guessed: bool,
-    kept: Mutex<Kept>,
+    saved: Mutex<ClockRecord>,
     path: PathBuf,
 }
 
-impl Time {
+impl NodeTime {
     /// Loads `clock.json` at an edge, and corrects this process's clock if the system clock seems wrong.
     pub(crate) fn at_start(data_dir: &Path, identity: &NodeIdentity) -> Self {
         let (path, clock) = (data_dir.join(FILE), TlsClock::new(now_seconds));
         let (mut kept, mut is_guessed) = (None, false);
         if !identity.is_hub() {
             kept = read(&path);
-            let now = Kept::now(0);
+            let now = ClockRecord::now(0);
             let time =
                 kept.unwrap_or_default().time_at(now.machine, (identity.not_before, identity.issued_at()));
             // A node that has just joined already has the time from its new certificate.
@@ -85,13 +85,13 @@ impl Time {
             clock.set_hub_heard(kept.map_or(now_seconds().min(identity.not_after), |kept| kept.hub_heard));
         }
         let kept = Mutex::new(kept.unwrap_or_default());
-        Self { clock, is_linked: watch::Sender::new(false), is_guessed, kept, path }
+        Self { clock, is_linked: watch::Sender::new(false), is_guessed, saved: kept, path }
     }
 
     /// Saves the current time state to `clock.json`. A failure is only logged.
-    pub(crate) async fn keep(&self) {
-        let mut kept = self.kept.lock().await;
-        *kept = Kept::now(self.clock.hub_heard().unwrap_or(0));
+    pub(crate) async fn save(&self) {
+        let mut kept = self.saved.lock().await;
+        *kept = ClockRecord::now(self.clock.hub_heard().unwrap_or(0));
         let (path, text) = (self.path.clone(), json!(*kept).to_string());
         let written = tokio::task::spawn_blocking(move || files::write_private(&path, text.as_bytes())).await;
         if let Err(error) = written.map_err(io::Error::other).and_then(|written| written) {
@@ -100,7 +100,7 @@ impl Time {
     }
 }
 
-fn read(path: &Path) -> Option<Kept> {
+fn read(path: &Path) -> Option<ClockRecord> {
     match std::fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
         Ok(kept) => Some(kept),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -125,7 +125,7 @@ pub(crate) fn correct(time: u64) {
 
 /// Returns a condition for the node's status if the machine's clock is wrong.
 pub(crate) fn condition() -> Option<Value> {
-    Kept::now(0).is_corrected().then(|| {
+    ClockRecord::now(0).is_corrected().then(|| {
         let (machine, time) = (rfc3339(machine_ms()), rfc3339(now_ms()));
         let message =
             format!("the machine's clock says {machine}, and the node goes by {time}: set the clock");
@@ -135,7 +135,7 @@ pub(crate) fn condition() -> Option<Value> {
 
 impl Runtime {
     /// Records whether the edge's site has an uplink, and saves `clock.json` when due. Called once per second.
-    pub(crate) async fn note_link(&self, is_linked: bool) {
+    pub(crate) async fn record_uplink_state(&self, is_linked: bool) {
         let time = self.time();
         let was_linked = *time.is_linked.borrow();
         time.is_linked.send_if_modified(|known| std::mem::replace(known, is_linked) != is_linked);
@@ -144,11 +144,12 @@ impl Runtime {
             // certificates acceptable until it has renewed.
             time.clock.set_hub_heard(now_seconds().min(self.identity().not_after));
         }
-        let (kept, now) = (*time.kept.lock().await, Kept::now(0));
+        let (kept, now) = (*time.saved.lock().await, ClockRecord::now(0));
         let age = now.time.abs_diff(kept.time);
         let changes = is_linked || now.is_corrected() || kept.hub_heard == 0;
-        if (changes && age >= KEPT_EVERY) || (was_linked && !is_linked && age >= KEPT_AFTER_LOSS) {
-            time.keep().await;
+        if (changes && age >= SAVE_INTERVAL_SECS) || (was_linked && !is_linked && age >= SAVE_AFTER_LOSS_SECS)
+        {
+            time.save().await;
         }
     }
 }
@@ -158,14 +159,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_trusts_the_machine_unless_its_clock_was_wrong_and_still_is_or_went_back() {
+    fn startup_trusts_the_system_clock_unless_still_wrong_or_reset() {
         let (time, day, in_2099) = (1_790_000_000, 86_400, 4_070_000_000);
         let certificate = (time - day - 3_600, time - day);
-        let kept = |machine| Kept { hub_heard: time, time, machine };
+        let kept = |machine| ClockRecord { hub_heard: time, time, machine };
         for (kept, machine, expected) in [
             (kept(time), time + 400 * day, time + 400 * day),
             (kept(time), 30, time),
-            (Kept::default(), 30, time - day),
+            (ClockRecord::default(), 30, time - day),
             (kept(500), 30, time),
             (kept(500), 500 + day, time + day),
             (kept(500), time + day, time + day),

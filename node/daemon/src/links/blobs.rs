@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use driftless_content::registry::copying::{self, FOLLOW, Position};
-use driftless_content::transfer::{self, Client};
+use driftless_content::transfer::{self, BlobPeer};
 use driftless_core::name::Scope;
 use driftless_fleet::hubs::content_quota;
 use driftless_sync::proto::{PeerKind, SessionId};
@@ -25,7 +25,7 @@ use crate::Runtime;
 const SITES_SERVED_MAX: usize = 1_024;
 
 /// Delay before retrying after another hub closes the repository replication stream, as older releases always do.
-const FOLLOW_AGAIN: Duration = Duration::from_secs(60);
+const FOLLOW_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Longest wait for the replica to catch up with another hub, before this hub copies that hub's content anyway.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,8 +38,8 @@ pub(crate) type Stream = Join<RecvStream, SendStream>;
 #[derive(Debug)]
 pub(crate) struct BlobLinks {
     /// The links over which this node may fetch. A hub fetches from no site.
-    pub(crate) sources: watch::Sender<BTreeMap<SessionId, Link>>,
-    places: Semaphore,
+    pub(crate) sources: watch::Sender<BTreeMap<SessionId, BlobLink>>,
+    serving_permits: Semaphore,
     /// Replication position in each other hub's feed of repository changes.
     followed: Mutex<BTreeMap<PeerKind, Position>>,
     rate_limit: Option<NonZeroU64>,
@@ -47,39 +47,39 @@ pub(crate) struct BlobLinks {
 
 /// A link to a peer that serves blobs.
 #[derive(Debug, Clone)]
-pub(crate) struct Link {
+pub(crate) struct BlobLink {
     pub(crate) peer: PeerKind,
     pub(crate) connection: Connection,
 }
 
 /// Guard that keeps a link registered as a blob source until it is dropped.
-struct Listed<'a>(&'a BlobLinks, SessionId);
+struct BlobSourceGuard<'a>(&'a BlobLinks, SessionId);
 
 /// The peer of a link in its role as a blob client, with its rate limit.
-struct Served<'a>(&'a Link, Option<NonZeroU64>);
+struct BlobPeerClient<'a>(&'a BlobLink, Option<NonZeroU64>);
 
 impl BlobLinks {
     pub(crate) fn new(rate_limit: Option<NonZeroU64>) -> Self {
         Self {
             sources: watch::Sender::default(),
-            places: Semaphore::new(SITES_SERVED_MAX),
+            serving_permits: Semaphore::new(SITES_SERVED_MAX),
             followed: Mutex::default(),
             rate_limit,
         }
     }
 }
 
-impl<'a> Listed<'a> {
-    fn new(links: &'a BlobLinks, session: SessionId, link: &Link) -> Self {
+impl<'a> BlobSourceGuard<'a> {
+    fn new(links: &'a BlobLinks, session: SessionId, link: &BlobLink) -> Self {
         links.sources.send_modify(|sources| drop(sources.insert(session, link.clone())));
         Self(links, session)
     }
 }
 
-impl Link {
+impl BlobLink {
     /// Opens a lowest-priority stream for fetching from the peer.
     pub(crate) async fn open(&self) -> Result<Stream, ConnectionError> {
-        self.connection.open_bi().await.map(lowest)
+        self.connection.open_bi().await.map(with_lowest_priority)
     }
 }
 
@@ -87,32 +87,32 @@ impl Link {
 pub(super) async fn carry(
     runtime: &Runtime,
     session: SessionId,
-    link: Link,
+    link: BlobLink,
     offered: oneshot::Receiver<()>,
 ) -> Infallible {
     if offered.await.is_ok() {
         let links = runtime.blob_links();
         let is_between_hubs = link.peer.is_hub() && runtime.identity().is_hub();
         link.connection.set_max_concurrent_bi_streams((2 + u32::from(is_between_hubs)).into());
-        let _listed = (!runtime.identity().is_hub()).then(|| Listed::new(links, session, &link));
+        let _listed = (!runtime.identity().is_hub()).then(|| BlobSourceGuard::new(links, session, &link));
         // The boxes keep the task of an idle link small.
         if is_between_hubs {
             Box::pin(between_hubs(runtime, session, &link)).await;
         }
         while let Ok(stream) = link.connection.accept_bi().await {
-            note_end(&link, Box::pin(serve(runtime, &link, lowest(stream))).await);
+            log_transfer_end(&link, Box::pin(serve(runtime, &link, with_lowest_priority(stream))).await);
         }
     }
     std::future::pending().await
 }
 
 /// Serves blobs and repositories to another hub, and copies its repositories, until the connection ends.
-async fn between_hubs(runtime: &Runtime, session: SessionId, link: &Link) {
+async fn between_hubs(runtime: &Runtime, session: SessionId, link: &BlobLink) {
     let (blobs, mut for_blobs) = mpsc::channel(1);
     let (changes, mut for_changes) = mpsc::channel(1);
     let accept = async {
         while let Ok(stream) = link.connection.accept_bi().await {
-            let (mut receive, send) = lowest(stream).into_inner();
+            let (mut receive, send) = with_lowest_priority(stream).into_inner();
             let passed = match receive.read_u8().await {
                 Ok(FOLLOW) => changes.send(tokio::io::join(receive, send)).await.is_ok(),
                 Ok(kind) => blobs
@@ -126,7 +126,7 @@ async fn between_hubs(runtime: &Runtime, session: SessionId, link: &Link) {
     };
     let serve_blobs = async {
         while let Some(stream) = for_blobs.recv().await {
-            note_end(link, serve(runtime, link, stream).await);
+            log_transfer_end(link, serve(runtime, link, stream).await);
         }
     };
     let serve_changes = async {
@@ -137,7 +137,7 @@ async fn between_hubs(runtime: &Runtime, session: SessionId, link: &Link) {
             next = tokio::select! {
                 newer = for_changes.recv() => newer,
                 ended = copying::serve(&runtime.content().repositories, run, stream) => {
-                    note_end(link, ended);
+                    log_transfer_end(link, ended);
                     for_changes.recv().await
                 }
             };
@@ -145,7 +145,7 @@ async fn between_hubs(runtime: &Runtime, session: SessionId, link: &Link) {
     };
     let copy = async {
         learn_quotas(runtime, session, link).await;
-        let _listed = Listed::new(runtime.blob_links(), session, link);
+        let _listed = BlobSourceGuard::new(runtime.blob_links(), session, link);
         follow(runtime, link).await;
     };
     tokio::select! {
@@ -159,7 +159,7 @@ async fn between_hubs(runtime: &Runtime, session: SessionId, link: &Link) {
 /// Waits until the replica has caught up over a session, and updates the quotas from it.
 ///
 /// A new or returning hub may not know all namespaces yet, and would let the first one that it copies take their shares.
-async fn learn_quotas(runtime: &Runtime, session: SessionId, link: &Link) {
+async fn learn_quotas(runtime: &Runtime, session: SessionId, link: &BlobLink) {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     // A heuristic: the first frame of a backlog may be in flight at one poll, but rarely at two in a row.
     let mut polls_caught_up = 0;
@@ -183,34 +183,34 @@ async fn learn_quotas(runtime: &Runtime, session: SessionId, link: &Link) {
 }
 
 /// Copies the repositories of another hub, until the connection ends.
-async fn follow(runtime: &Runtime, link: &Link) {
-    let mut following = Following::of(runtime.blob_links(), &link.peer);
+async fn follow(runtime: &Runtime, link: &BlobLink) {
+    let mut following = FollowCursor::of(runtime.blob_links(), &link.peer);
     while let Ok(stream) = link.open().await {
         let Err(error) =
             copying::follow(&runtime.content().repositories, &mut following.position, stream).await;
         if link.connection.close_reason().is_none() && error.kind() != std::io::ErrorKind::UnexpectedEof {
             tracing::warn!(peer = %link.peer, %error, "the hub cannot copy repositories, and tries again");
         }
-        sleep(FOLLOW_AGAIN).await;
+        sleep(FOLLOW_RETRY_INTERVAL).await;
     }
 }
 
 /// Guard for the position in another hub's feed of repository changes. Saves it on drop, so that the next link resumes
 /// there.
-struct Following<'a> {
+struct FollowCursor<'a> {
     links: &'a BlobLinks,
     peer: &'a PeerKind,
     position: Position,
 }
 
-impl<'a> Following<'a> {
+impl<'a> FollowCursor<'a> {
     fn of(links: &'a BlobLinks, peer: &'a PeerKind) -> Self {
         let position = links.followed.lock().unwrap_or_else(PoisonError::into_inner).get(peer).copied();
         Self { links, peer, position: position.unwrap_or_default() }
     }
 }
 
-impl Drop for Following<'_> {
+impl Drop for FollowCursor<'_> {
     fn drop(&mut self) {
         self.links
             .followed
@@ -220,7 +220,7 @@ impl Drop for Following<'_> {
     }
 }
 
-fn note_end(link: &Link, ended: std::io::Result<()>) {
+fn log_transfer_end(link: &BlobLink, ended: std::io::Result<()>) {
     if let Err(error) = ended {
         tracing::debug!(peer = %link.peer, %error, "a transfer of content ended");
     }
@@ -228,24 +228,24 @@ fn note_end(link: &Link, ended: std::io::Result<()>) {
 
 async fn serve(
     runtime: &Runtime,
-    link: &Link,
+    link: &BlobLink,
     stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> std::io::Result<()> {
     let links = runtime.blob_links();
-    let place = links.places.try_acquire();
-    if place.is_err() && !link.peer.is_hub() {
+    let permit = links.serving_permits.try_acquire();
+    if permit.is_err() && !link.peer.is_hub() {
         return transfer::refuse(stream).await;
     }
-    transfer::serve(runtime.content(), &Served(link, links.rate_limit), stream).await
+    transfer::serve(runtime.content(), &BlobPeerClient(link, links.rate_limit), stream).await
 }
 
-fn lowest((send, receive): (SendStream, RecvStream)) -> Stream {
+fn with_lowest_priority((send, receive): (SendStream, RecvStream)) -> Stream {
     // A stream that is closed already fails at its first use.
     let _ = send.set_priority(i32::MIN);
     tokio::io::join(receive, send)
 }
 
-impl Client for Served<'_> {
+impl BlobPeer for BlobPeerClient<'_> {
     fn may_hold(&self, namespace: &str) -> bool {
         // A peer may replicate a namespace's catalog exactly if it may replicate the namespace's profiles.
         self.0.peer.may_hold(&Scope::profiles(namespace))
@@ -268,7 +268,7 @@ impl Client for Served<'_> {
     }
 }
 
-impl Drop for Listed<'_> {
+impl Drop for BlobSourceGuard<'_> {
     fn drop(&mut self) {
         self.0.sources.send_modify(|sources| drop(sources.remove(&self.1)));
     }

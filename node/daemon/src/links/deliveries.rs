@@ -7,17 +7,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use driftless_core::owner::{Handle, Stopped};
+use driftless_core::owner::{Handle, WriterStopped};
 use driftless_core::store::StoreError;
-use driftless_fleet::hub_answers::{Deliveries, HubName, Silence, Told};
-use driftless_sync::proto::{Answer, EventPlace, PeerKind, Question, SessionId, SiteReach};
+use driftless_fleet::hub_answers::{Deliveries, HubName, HubResponse, HubUnavailable};
+use driftless_sync::proto::{
+    EventLocator, PeerKind, PropagationQuery, PropagationResponse, SessionId, SiteReach,
+};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::owner::Node;
+use crate::owner::DaemonNode;
 
 /// Timeout for a hub's response to one query.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of result pages requested from one hub; enough for the number of sites that a hub is designed for.
 const PAGES_MAX: usize = 20;
 
@@ -26,7 +28,7 @@ const PAGES_MAX: usize = 20;
 pub enum ConvergenceError {
     /// The node is shutting down.
     #[error(transparent)]
-    Stopped(#[from] Stopped),
+    Stopped(#[from] WriterStopped),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -34,9 +36,9 @@ pub enum ConvergenceError {
 
 /// Returns the delivery state of one event at the other hubs, and at the nodes of `site` (or of all sites).
 pub(crate) async fn deliveries(
-    owner: &Handle<Node>,
+    owner: &Handle<DaemonNode>,
     own: HubName,
-    place: EventPlace,
+    place: EventLocator,
     site: Option<(String, String)>,
 ) -> Result<Deliveries, ConvergenceError> {
     let asked = place.clone();
@@ -46,62 +48,63 @@ pub(crate) async fn deliveries(
         hubs.map(|hubs| (holds, hubs))
     });
     let (holds, hubs) = here.await??;
-    let question = Question::Deliveries { place, site, after: Default::default() };
-    let sites = ask_all(owner, own, question, |answer| match answer {
-        Answer::Deliveries { peers, .. } => Some(peers),
-        Answer::Reach { .. } | Answer::Busy => None,
+    let question = PropagationQuery::Deliveries { place, site, after: Default::default() };
+    let sites = query_all_hubs(owner, own, question, |answer| match answer {
+        PropagationResponse::Deliveries { peers, .. } => Some(peers),
+        PropagationResponse::Reach { .. } | PropagationResponse::Busy => None,
     });
     Ok(Deliveries { holds, hubs, sites: sites.await? })
 }
 
 /// Returns each hub's report of which sites have stored which of the given events.
 pub(crate) async fn reach(
-    owner: &Handle<Node>,
+    owner: &Handle<DaemonNode>,
     own: HubName,
-    places: Vec<EventPlace>,
-) -> Result<Vec<Told<Vec<SiteReach>>>, ConvergenceError> {
-    let question = Question::Reach { places, after: Default::default() };
-    ask_all(owner, own, question, |answer| match answer {
-        Answer::Reach { sites, .. } => Some(sites),
-        Answer::Deliveries { .. } | Answer::Busy => None,
+    places: Vec<EventLocator>,
+) -> Result<Vec<HubResponse<Vec<SiteReach>>>, ConvergenceError> {
+    let question = PropagationQuery::Reach { places, after: Default::default() };
+    query_all_hubs(owner, own, question, |answer| match answer {
+        PropagationResponse::Reach { sites, .. } => Some(sites),
+        PropagationResponse::Deliveries { .. } | PropagationResponse::Busy => None,
     })
     .await
 }
 
 /// Runs a query on this node and, in parallel, on every other hub of the fleet.
-async fn ask_all<T: Send + 'static>(
-    owner: &Handle<Node>,
+async fn query_all_hubs<T: Send + 'static>(
+    owner: &Handle<DaemonNode>,
     own: HubName,
-    question: Question,
-    entries: fn(Answer) -> Option<Vec<T>>,
-) -> Result<Vec<Told<Vec<T>>>, ConvergenceError> {
+    question: PropagationQuery,
+    entries: fn(PropagationResponse) -> Option<Vec<T>>,
+) -> Result<Vec<HubResponse<Vec<T>>>, ConvergenceError> {
     let name = own.name.clone();
     let others = owner.read_async(move |node| other_hubs(node, &name)).await?;
-    let mut told = vec![Told { said: Ok(ask_here(owner, question.clone(), entries).await?), hub: own }];
+    let mut responses =
+        vec![HubResponse { said: Ok(query_locally(owner, question.clone(), entries).await?), hub: own }];
     let mut asked = JoinSet::new();
     for (hub, link) in others {
         match link {
             Ok(session) => {
                 let owner = owner.clone();
                 let question = question.clone();
-                asked.spawn(
-                    async move { Told { hub, said: ask_hub(&owner, session, question, entries).await } },
-                );
+                asked.spawn(async move {
+                    HubResponse { hub, said: query_hub(&owner, session, question, entries).await }
+                });
             }
-            Err(silence) => told.push(Told { hub, said: Err(silence) }),
+            Err(silence) => responses.push(HubResponse { hub, said: Err(silence) }),
         }
     }
     while let Some(answer) = asked.join_next().await {
-        told.extend(answer);
+        responses.extend(answer);
     }
-    told[1..].sort_by(|a, b| a.hub.cmp(&b.hub));
-    Ok(told)
+    responses[1..].sort_by(|a, b| a.hub.cmp(&b.hub));
+    Ok(responses)
 }
 
-async fn ask_here<T>(
-    owner: &Handle<Node>,
-    question: Question,
-    entries: fn(Answer) -> Option<Vec<T>>,
+async fn query_locally<T>(
+    owner: &Handle<DaemonNode>,
+    question: PropagationQuery,
+    entries: fn(PropagationResponse) -> Option<Vec<T>>,
 ) -> Result<Vec<T>, ConvergenceError> {
     let mut found = vec![];
     let mut next = Some(question);
@@ -115,38 +118,39 @@ async fn ask_here<T>(
     Ok(found)
 }
 
-async fn ask_hub<T>(
-    owner: &Handle<Node>,
+async fn query_hub<T>(
+    owner: &Handle<DaemonNode>,
     session: SessionId,
-    question: Question,
-    entries: fn(Answer) -> Option<Vec<T>>,
-) -> Result<Vec<T>, Silence> {
+    question: PropagationQuery,
+    entries: fn(PropagationResponse) -> Option<Vec<T>>,
+) -> Result<Vec<T>, HubUnavailable> {
     let mut found = vec![];
     let mut next = Some(question);
     for _ in 0..PAGES_MAX {
         let Some(question) = next else { break };
         let asked = question.clone();
         let pending = owner.write_async(move |node| node.inquire(session, asked)).await;
-        let pending = pending.map_err(|_| Silence::Late)?.ok_or(Silence::Busy)?;
-        let answered = timeout(ANSWER_WITHIN, pending).await.map_err(|_| Silence::Late)?;
-        let answer = answered.map_err(|_| Silence::Late)?;
+        let pending = pending.map_err(|_| HubUnavailable::Late)?.ok_or(HubUnavailable::Busy)?;
+        let answered = timeout(QUERY_TIMEOUT, pending).await.map_err(|_| HubUnavailable::Late)?;
+        let answer = answered.map_err(|_| HubUnavailable::Late)?;
         next = question.next(&answer);
-        found.extend(entries(answer).ok_or(Silence::Busy)?);
+        found.extend(entries(answer).ok_or(HubUnavailable::Busy)?);
     }
     Ok(found)
 }
 
 /// Returns the other hubs of the fleet, each with its session or the reason why it has none. Empty at an edge.
-fn other_hubs(node: &Node, own: &str) -> Vec<(HubName, Result<SessionId, Silence>)> {
+fn other_hubs(node: &DaemonNode, own: &str) -> Vec<(HubName, Result<SessionId, HubUnavailable>)> {
     if !node.engine.is_hub() {
         return vec![];
     }
-    let mut hubs: BTreeMap<HubName, Result<SessionId, Silence>> = BTreeMap::new();
+    let mut hubs: BTreeMap<HubName, Result<SessionId, HubUnavailable>> = BTreeMap::new();
     for hub in crate::known_hubs(&node.replica) {
         if hub.name != own {
             let kind = PeerKind::Hub { name: hub.name.clone(), region: hub.region.clone() };
             let reason = "no session since this node started".to_owned();
-            let silence = Silence::NotConnected { for_ms: None, reason, cut: node.engine.is_cut(&kind) };
+            let silence =
+                HubUnavailable::NotConnected { for_ms: None, reason, cut: node.engine.is_cut(&kind) };
             hubs.insert(HubName { name: hub.name, region: hub.region }, Err(silence));
         }
     }
@@ -162,11 +166,11 @@ fn other_hubs(node: &Node, own: &str) -> Vec<(HubName, Result<SessionId, Silence
             }
             (false, Some(_)) => {
                 let reason = "the session is being opened".to_owned();
-                *entry.1 = Err(Silence::NotConnected { for_ms: Some(since), reason, cut });
+                *entry.1 = Err(HubUnavailable::NotConnected { for_ms: Some(since), reason, cut });
             }
             (false, None) => {
                 let reason = peer.reason.unwrap_or_default();
-                *entry.1 = Err(Silence::NotConnected { for_ms: Some(since), reason, cut });
+                *entry.1 = Err(HubUnavailable::NotConnected { for_ms: Some(since), reason, cut });
             }
         }
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use driftless_core::ids::FleetId;
 use driftless_identity::{PeerIdentity, PeerIdentityError, QUIC_SERVER_NAME, TlsError};
-use driftless_sync::quic::{self, Side};
+use driftless_sync::quic::{self, ConnectionSide};
 use rustls_pki_types::CertificateDer;
 use tokio::time::timeout;
 
-use super::{HANDSHAKE, OUT_OF_DATE, UNKNOWN_AUTHORITY};
+use super::{HANDSHAKE_TIMEOUT, OUT_OF_DATE, UNKNOWN_AUTHORITY};
 
 /// Reason why a node was not reached.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +39,7 @@ pub(crate) enum DialError {
     #[error("{0}")]
     Connection(#[from] quinn::ConnectionError),
     /// The handshake exceeded its time limit.
-    #[error("no answer within {} s", HANDSHAKE.as_secs())]
+    #[error("no answer within {} s", HANDSHAKE_TIMEOUT.as_secs())]
     Timeout,
 }
 
@@ -78,7 +78,7 @@ pub(crate) async fn dial(
 ) -> Result<quinn::Connection, DialError> {
     let unknown = |source| DialError::Address { address: address.to_owned(), source };
     let mut config = quic::client_config(tls)?;
-    config.transport_config(Arc::new(quic::transport(Side::Dialled, ping_every)));
+    config.transport_config(Arc::new(quic::transport(ConnectionSide::Dialled, ping_every)));
     let is_v6 = endpoint.local_addr()?.is_ipv6();
     let mut outcome = Err(unknown(std::io::ErrorKind::NotFound.into()));
     for found in tokio::net::lookup_host(address).await.map_err(unknown)? {
@@ -88,7 +88,7 @@ pub(crate) async fn dial(
             _ => found,
         };
         let connecting = endpoint.connect_with(config.clone(), target, QUIC_SERVER_NAME)?;
-        outcome = match timeout(HANDSHAKE, connecting).await {
+        outcome = match timeout(HANDSHAKE_TIMEOUT, connecting).await {
             Ok(connected) => connected.map_err(DialError::from),
             Err(_) => Err(DialError::Timeout),
         };

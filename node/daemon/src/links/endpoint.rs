@@ -4,9 +4,9 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use driftless_core::ids::Boot;
+use driftless_core::ids::WriterEpoch;
 use driftless_identity::{NodeIdentity, TlsClock, quic_server_config_with};
-use driftless_sync::quic::{self, Side};
+use driftless_sync::quic::{self, ConnectionSide};
 use quinn::{Connecting, ConnectionError, Incoming};
 
 use crate::DaemonError;
@@ -22,24 +22,24 @@ const SEGMENTING_MAX: usize = 1_024;
 
 /// QUIC server configurations with the node's current certificates, with and without segmentation offload.
 #[derive(Debug, Clone)]
-pub(crate) struct Accepting {
+pub(crate) struct AcceptConfigs {
     pub(crate) usual: quinn::ServerConfig,
-    crowded: Arc<quinn::ServerConfig>,
+    unsegmented: Arc<quinn::ServerConfig>,
 }
 
-impl Accepting {
+impl AcceptConfigs {
     pub(crate) fn new(
         identity: &NodeIdentity,
         clock: &TlsClock,
         ping_every: Duration,
     ) -> Result<Self, DaemonError> {
-        let transport = || quic::transport(Side::Accepted, ping_every);
+        let transport = || quic::transport(ConnectionSide::Accepted, ping_every);
         let mut usual = quic::server_config(quic_server_config_with(identity, clock)?)?;
         usual.transport_config(Arc::new(transport()));
         let (mut crowded, mut unsegmented) = (usual.clone(), transport());
         unsegmented.enable_segmentation_offload(false);
         crowded.transport_config(Arc::new(unsegmented));
-        Ok(Self { usual, crowded: Arc::new(crowded) })
+        Ok(Self { usual, unsegmented: Arc::new(crowded) })
     }
 
     /// Starts the handshake of an incoming connection, choosing the configuration by the number of `open` connections.
@@ -47,7 +47,7 @@ impl Accepting {
         if open < SEGMENTING_MAX {
             incoming.accept()
         } else {
-            incoming.accept_with(Arc::clone(&self.crowded))
+            incoming.accept_with(Arc::clone(&self.unsegmented))
         }
     }
 }
@@ -55,8 +55,8 @@ impl Accepting {
 /// Opens the node's QUIC endpoint. It resets connections that peers still have from before a restart.
 pub(crate) fn open(
     identity: &NodeIdentity,
-    boot: Boot,
-    accepting: &Accepting,
+    boot: WriterEpoch,
+    accepting: &AcceptConfigs,
     socket: UdpSocket,
     address: SocketAddr,
 ) -> Result<quinn::Endpoint, DaemonError> {

@@ -8,23 +8,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use driftless_api::Presence;
+use driftless_api::SitePresence;
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
 use driftless_fleet::clock::now_ms;
 use driftless_sync::proto::{self, Lease, PeerId, PeerState, PeerStatus, SiteLag};
 
 use crate::Runtime;
-use crate::owner::Node;
+use crate::owner::DaemonNode;
 
 /// Interval at which presence is read from the engine.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between two refreshes triggered by API requests.
-const LOOK_AGAIN: Duration = Duration::from_millis(40);
+const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(40);
 
 /// A snapshot of the presence of all sites and hubs.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Presences {
+pub(crate) struct CachedPresence {
     known: proto::Presence,
     /// Durable log position when the snapshot was taken.
     position: u64,
@@ -32,7 +32,7 @@ pub(crate) struct Presences {
     engine_ms: u64,
     wall_ms: u64,
     /// Sites that have or had a session with this node.
-    links: BTreeMap<Scope, Link>,
+    links: BTreeMap<Scope, SiteLinkState>,
     /// Replication lag of sites as reported by other hubs, by hub name.
     lags: BTreeMap<String, Arc<SiteLag>>,
     /// Last-seen time of each connected hub, in Unix milliseconds.
@@ -43,48 +43,48 @@ pub(crate) struct Presences {
 
 /// State of a site's sessions with this node.
 #[derive(Debug, Clone, Default)]
-struct Link {
+struct SiteLinkState {
     synced: Option<bool>,
     why: Option<String>,
     cut_by_operator: bool,
     since_ms: u64,
     /// Last-seen time of the site while it is connected, in Unix milliseconds.
-    heard_ms: Option<u64>,
+    last_seen_ms: Option<u64>,
 }
 
 /// Reads presence from the engine for as long as the node runs.
 pub(crate) async fn watch(runtime: Runtime) {
     loop {
-        let read = runtime.owner.read_async(|node| (Presences::of(node), node.engine.site_has_uplink()));
+        let read = runtime.owner.read_async(|node| (CachedPresence::of(node), node.engine.site_has_uplink()));
         let Ok((presences, is_linked)) = read.await else { return };
         runtime.set_presences(presences);
         if runtime.local().site.is_some() {
-            runtime.note_link(is_linked).await;
+            runtime.record_uplink_state(is_linked).await;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 impl Runtime {
     /// Refreshes the presence snapshot if there has been a commit since it was taken, because sites may no longer be in
     /// sync.
-    pub(crate) async fn look_again(&self) {
+    pub(crate) async fn refresh_presence(&self) {
         let position = *self.positions().borrow();
-        let _turn = self.turn_to_look().await;
+        let _turn = self.lock_presence_refresh().await;
         let last = self.presences();
         if last.position >= position {
             return;
         }
         let ago = Duration::from_millis(now_ms().saturating_sub(last.wall_ms));
-        tokio::time::sleep(LOOK_AGAIN.saturating_sub(ago)).await;
-        if let Ok(presences) = self.owner.read_async(Presences::of).await {
+        tokio::time::sleep(REFRESH_INTERVAL_MIN.saturating_sub(ago)).await;
+        if let Ok(presences) = self.owner.read_async(CachedPresence::of).await {
             self.set_presences(presences);
         }
     }
 }
 
-impl Presences {
-    pub(crate) fn of(node: &Node) -> Self {
+impl CachedPresence {
+    pub(crate) fn of(node: &DaemonNode) -> Self {
         let wall_ms = now_ms();
         let engine_ms = node.now_ms();
         let position = node.replica.position();
@@ -106,7 +106,7 @@ impl Presences {
                 link.synced = peer.session.map(|_| peer.state == PeerState::InSync && peer.lag_events == 0);
                 link.why = why_not_synced(&peer);
             }
-            link.heard_ms = link.heard_ms.max(heard_ms);
+            link.last_seen_ms = link.last_seen_ms.max(heard_ms);
             link.cut_by_operator |= node.engine.is_cut(&peer.peer.kind);
         }
         let connected_ms = presences.hubs.values().copied().max();
@@ -120,20 +120,20 @@ impl Presences {
     }
 
     /// Returns the presence of a site.
-    pub(crate) fn site(&self, namespace: &str, site: &str) -> Presence {
+    pub(crate) fn site(&self, namespace: &str, site: &str) -> SitePresence {
         let scope = Scope::site(namespace, site);
         let link = self.links.get(&scope).cloned().unwrap_or_default();
         let Some(heard) = self.known.site(&scope) else {
             let why = "no hub that this node has spoken with has heard the site";
-            return Presence {
+            return SitePresence {
                 why: Some(why.to_owned()),
                 cut_by_operator: link.cut_by_operator,
-                ..Presence::default()
+                ..SitePresence::default()
             };
         };
-        let presence = Presence {
+        let presence = SitePresence {
             last_seen_ms: Some(match heard.hub {
-                None => link.heard_ms.unwrap_or_else(|| self.wall(heard.lease)),
+                None => link.last_seen_ms.unwrap_or_else(|| self.wall(heard.lease)),
                 Some(_) => self.wall(heard.lease),
             }),
             is_connected: heard.lease.is_connected(),
@@ -144,7 +144,7 @@ impl Presences {
             why: None,
         };
         match &presence.hub {
-            None => Presence { synced: link.synced, why: link.why, ..presence },
+            None => SitePresence { synced: link.synced, why: link.why, ..presence },
             Some(hub) if heard.lease.is_connected() => {
                 let synced = self.lags.get(hub).map(|lag| lag.is_synced(&scope));
                 let why = match synced {
@@ -154,9 +154,11 @@ impl Presences {
                         "connected to {hub}, which does not report whether its sites are in sync"
                     )),
                 };
-                Presence { synced, why, ..presence }
+                SitePresence { synced, why, ..presence }
             }
-            Some(hub) => Presence { why: Some(format!("last heard by {hub}; not connected")), ..presence },
+            Some(hub) => {
+                SitePresence { why: Some(format!("last heard by {hub}; not connected")), ..presence }
+            }
         }
     }
 

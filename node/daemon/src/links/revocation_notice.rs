@@ -21,9 +21,9 @@ use crate::Runtime;
 /// Maximum size of a notice in bytes. The revocation of a hub that wrote to 10,000 sites needs a tenth of this.
 const NOTICE_BYTES_MAX: usize = 8 << 20;
 /// Time limit for sending a notice; nodes of earlier versions never accept one.
-const WITHIN: Duration = Duration::from_secs(3);
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum time between two notices to one key, because each costs a search of the fleet's log.
-const AGAIN_AFTER: Duration = Duration::from_secs(10);
+const NOTICE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Maximum number of keys with a recent notice.
 const REMEMBERED_MAX: usize = 1_024;
 
@@ -36,7 +36,7 @@ impl Notices {
     /// Returns whether the rate limit allows a notice for `key` now, and if so records it as sent.
     fn is_due(&self, key: &Author) -> bool {
         let mut given = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        given.retain(|_, at| at.elapsed() < AGAIN_AFTER);
+        given.retain(|_, at| at.elapsed() < NOTICE_INTERVAL_MIN);
         if given.contains_key(key) || given.len() >= REMEMBERED_MAX {
             return false;
         }
@@ -46,7 +46,7 @@ impl Notices {
 }
 
 /// Sends a refused peer the signed revocation of its key, if it was refused as revoked or decommissioned.
-pub(crate) async fn give(runtime: &Runtime, connection: &quinn::Connection, key: Author, why: &Reason) {
+pub(crate) async fn send(runtime: &Runtime, connection: &quinn::Connection, key: Author, why: &Reason) {
     if !matches!(why, Reason::Revoked | Reason::Decommissioned) || !runtime.notices().is_due(&key) {
         return;
     }
@@ -60,7 +60,7 @@ pub(crate) async fn give(runtime: &Runtime, connection: &quinn::Connection, key:
         }
         Err(_) => return,
     };
-    let given = timeout(WITHIN, async {
+    let given = timeout(NOTICE_TIMEOUT, async {
         let mut stream = connection.open_uni().await?;
         for record in &records {
             let length = u32::try_from(record.len()).expect("a record is bounded");
@@ -80,19 +80,21 @@ pub(crate) async fn give(runtime: &Runtime, connection: &quinn::Connection, key:
 
 /// Redials immediately after a peer claimed that this node's key is revoked, so that the next refusal delivers the
 /// proof.
-pub(crate) fn ask(runtime: &Runtime) {
+pub(crate) fn request(runtime: &Runtime) {
     if runtime.notices().is_due(&runtime.identity().author()) {
-        runtime.tell_healed();
+        runtime.redial_now();
     }
 }
 
 /// Waits for a revocation notice for this node's key on a connection, and stores it if it is valid.
-pub(crate) async fn take(runtime: &Runtime, connection: &quinn::Connection) {
+pub(crate) async fn receive(runtime: &Runtime, connection: &quinn::Connection) {
     let Ok(mut stream) = connection.accept_uni().await else { return };
-    let Ok(Ok(bytes)) = timeout(WITHIN, stream.read_to_end(NOTICE_BYTES_MAX)).await else { return };
+    let Ok(Ok(bytes)) = timeout(NOTICE_TIMEOUT, stream.read_to_end(NOTICE_BYTES_MAX)).await else { return };
     let Some(records) = records(&bytes) else { return };
-    let taken =
-        runtime.owner.write_async(move |node| own_revocation::note(&mut node.replica, &records)).await;
+    let taken = runtime
+        .owner
+        .write_async(move |node| own_revocation::record_revocation(&mut node.replica, &records))
+        .await;
     match taken {
         Ok(Ok(true)) => {
             tracing::error!(
@@ -122,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_notice_that_was_cut_is_none() {
+    fn truncated_notice_is_rejected() {
         let whole = [&[0, 0, 0, 2, 7, 8][..], &[0, 0, 0, 0], &[0, 0, 0, 1, 9]].concat();
         assert_eq!(records(&whole), Some(vec![vec![7, 8], vec![], vec![9]]));
         for end in [1, 3, 5, 7, 11, 14] {

@@ -16,28 +16,28 @@ const SITES: &str = "sites";
 
 /// Cumulative traffic counters per peer.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic(Mutex<Links>);
+pub(crate) struct LinkTraffic(Mutex<TrafficTable>);
 
 #[derive(Debug, Default)]
-struct Links {
-    ended: BTreeMap<String, Bytes>,
+struct TrafficTable {
+    ended: BTreeMap<String, LinkByteCounts>,
     open: BTreeMap<SessionId, (String, Connection)>,
 }
 
 /// Bytes of UDP payload sent and received, excluding IP and UDP headers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Bytes {
+pub(crate) struct LinkByteCounts {
     pub(crate) sent: u64,
     pub(crate) received: u64,
 }
 
 /// Guard that includes a connection in the traffic counters, and adds its final totals when dropped.
-pub(crate) struct Counted<'a> {
+pub(crate) struct TrafficGuard<'a> {
     runtime: &'a Runtime,
     session: SessionId,
 }
 
-impl<'a> Counted<'a> {
+impl<'a> TrafficGuard<'a> {
     /// Starts counting a connection's traffic under the name of `hub`, or under `sites` if the peer is an edge.
     pub(crate) fn begin(
         runtime: &'a Runtime,
@@ -51,7 +51,7 @@ impl<'a> Counted<'a> {
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for TrafficGuard<'_> {
     fn drop(&mut self) {
         let mut links = self.runtime.traffic().links();
         if let Some((peer, connection)) = links.open.remove(&self.session) {
@@ -60,9 +60,9 @@ impl Drop for Counted<'_> {
     }
 }
 
-impl Traffic {
+impl LinkTraffic {
     /// Returns the traffic totals by hub name, with all edges summed under `sites`.
-    pub(crate) fn by_peer(&self) -> BTreeMap<String, Bytes> {
+    pub(crate) fn by_peer(&self) -> BTreeMap<String, LinkByteCounts> {
         let links = self.links();
         let mut by_peer = links.ended.clone();
         for (peer, connection) in links.open.values() {
@@ -71,12 +71,12 @@ impl Traffic {
         by_peer
     }
 
-    fn links(&self) -> MutexGuard<'_, Links> {
+    fn links(&self) -> MutexGuard<'_, TrafficTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Bytes {
+impl LinkByteCounts {
     fn add(&mut self, connection: &Connection) {
         let stats = connection.stats();
         self.sent += stats.udp_tx.bytes;

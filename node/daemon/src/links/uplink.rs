@@ -15,55 +15,55 @@ use std::time::Duration;
 
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind};
-use driftless_identity::{ALPN_SYNC, Role, quic_client_config_with};
+use driftless_identity::{ALPN_SYNC, NodeRole, quic_client_config_with};
 use driftless_sync::proto::SessionId;
-use driftless_sync::quic::Side;
+use driftless_sync::quic::ConnectionSide;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Backoff, DialError, KnownHub, SETTLED};
+use super::{Backoff, DialError, KnownHub, STABLE_SESSION};
 use crate::Runtime;
 use crate::enrolment::renewal;
 
 /// Initial and maximum backoff between attempts to fail back to the home region.
-const HOMEWARD: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(20));
+const FAILBACK_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(20));
 /// Maximum backoff while no hub responds. It can be short, since such an attempt costs a few packets and itself takes
 /// ten seconds.
-const UNANSWERED: Duration = Duration::from_secs(2);
+const UNREACHABLE_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Fraction of the ping interval over which edges spread their reconnects after losing a hub, to avoid a thundering
 /// herd.
-const SPREAD: f64 = 0.2;
+const RECONNECT_SPREAD: f64 = 0.2;
 /// Interval at which an edge checks whether another node of its site has the uplink.
-const LOOK: Duration = Duration::from_secs(1);
+const STANDBY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum random delay before a standby node takes over the site's uplink.
-const TAKE_OVER: Duration = Duration::from_secs(2);
+const TAKEOVER_JITTER: Duration = Duration::from_secs(2);
 /// Timeout for a new session to complete its handshake and become live.
 const LIVE_WITHIN: Duration = Duration::from_secs(15);
 /// Interval at which the edge checks whether the session is live.
-const LIVE_LOOK: Duration = Duration::from_millis(50);
+const LIVE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for closing a session gracefully.
-const FAREWELL: Duration = Duration::from_secs(3);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum interval between two cross-checks, in which an edge briefly syncs with a hub other than its uplink's.
-const ASK_AROUND: Duration = Duration::from_secs(600);
+const CROSS_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How long a cross-check session stays open, so that the other hub can send new events.
-const TOLD_WITHIN: Duration = Duration::from_secs(5);
+const CROSS_CHECK_DURATION: Duration = Duration::from_secs(5);
 
 /// A live session with a hub. Dropping it ends the session.
-struct Uplink {
+struct UplinkSession {
     session: SessionId,
     hub: Author,
     address: String,
     since: Instant,
     /// The one task that runs the session.
-    carried: JoinSet<String>,
+    task: JoinSet<String>,
 }
 
 /// The hubs that an edge may use for its uplink, with the site's region preferences.
 #[derive(Debug, Default)]
-struct Map {
+struct UplinkCandidates {
     hubs: Vec<KnownHub>,
     /// Addresses that the node received when it joined.
     joined_by: Vec<String>,
@@ -73,7 +73,7 @@ struct Map {
 
 /// A hub address whose last session ended, and which is therefore tried later than others.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Avoid {
+struct DemotedAddress {
     address: String,
     /// Whether it ranks behind the hubs of all regions, or only behind those of its own region.
     everywhere: bool,
@@ -88,9 +88,9 @@ enum NoUplink {
 }
 
 /// Maintains the site's uplink for as long as the node runs, using only the `given` addresses if there are any.
-pub(crate) async fn keep(runtime: Runtime, given: Vec<String>) {
-    let mut backoff = Backoff::new(super::PAUSE);
-    let mut home = Backoff::new(HOMEWARD);
+pub(crate) async fn maintain(runtime: Runtime, given: Vec<String>) {
+    let mut backoff = Backoff::new(super::REDIAL_BACKOFF);
+    let mut home = Backoff::new(FAILBACK_BACKOFF);
     let mut healed = runtime.healed();
     let mut failures = BTreeSet::new();
     let mut avoid = None;
@@ -99,24 +99,24 @@ pub(crate) async fn keep(runtime: Runtime, given: Vec<String>) {
         let addresses = runtime.uplinks(&given, avoid.as_ref()).await;
         match first_live(&runtime, addresses, &mut failures).await {
             Ok(mut uplink) => {
-                let has_moved = stay(&runtime, &given, &mut uplink, &mut home).await;
-                let settled = uplink.since.elapsed() >= SETTLED;
-                avoid = Some(Avoid { address: uplink.address, everywhere: !settled });
+                let has_moved = supervise(&runtime, &given, &mut uplink, &mut home).await;
+                let was_stable = uplink.since.elapsed() >= STABLE_SESSION;
+                avoid = Some(DemotedAddress { address: uplink.address, everywhere: !was_stable });
                 // If the home hub fails soon after a failback, the edge fails over again immediately, and retries its
                 // home region less often.
-                if settled || has_moved {
+                if was_stable || has_moved {
                     backoff.reset();
                     failures.clear();
                 }
-                if settled {
+                if was_stable {
                     home.reset();
                     // All edges of a restarted hub notice the loss within one ping interval, so spread out their
                     // reconnects.
-                    sleep(runtime.ping_every().mul_f64(SPREAD * super::random_fraction())).await;
+                    sleep(runtime.ping_every().mul_f64(RECONNECT_SPREAD * super::random_fraction())).await;
                     continue;
                 }
             }
-            Err(NoUplink::Unanswered) => backoff.shorten(UNANSWERED),
+            Err(NoUplink::Unanswered) => backoff.shorten(UNREACHABLE_BACKOFF_MAX),
             Err(NoUplink::Refused) => {}
         }
         backoff.wait_or_healed(&mut healed).await;
@@ -128,16 +128,16 @@ pub(crate) async fn keep(runtime: Runtime, given: Vec<String>) {
 ///
 /// A compromised hub could hide its own revocation from its sites. Another hub delivers the revocation, and the edge
 /// then closes its session with the revoked hub.
-pub(crate) async fn ask_around(runtime: Runtime, given: Vec<String>) {
+pub(crate) async fn cross_check_hubs(runtime: Runtime, given: Vec<String>) {
     let mut healed = runtime.healed();
     loop {
-        let pause = ASK_AROUND.mul_f64(0.5 + super::random_fraction() / 2.0);
+        let pause = CROSS_CHECK_INTERVAL.mul_f64(0.5 + super::random_fraction() / 2.0);
         tokio::select! {
             () = sleep(pause) => {}
             Ok(()) = healed.changed() => {}
         }
-        for address in runtime.not_followed(&given).await {
-            match ask(&runtime, &address).await {
+        for address in runtime.cross_check_addresses(&given).await {
+            match cross_check(&runtime, &address).await {
                 Ok(()) => break,
                 Err(error) => tracing::debug!(address, error, "no other hub can be asked there"),
             }
@@ -145,16 +145,16 @@ pub(crate) async fn ask_around(runtime: Runtime, given: Vec<String>) {
     }
 }
 
-async fn ask(runtime: &Runtime, address: &str) -> Result<(), String> {
-    let connection = Uplink::dial(runtime, address).await.map_err(|error| error.to_string())?;
+async fn cross_check(runtime: &Runtime, address: &str) -> Result<(), String> {
+    let connection = UplinkSession::dial(runtime, address).await.map_err(|error| error.to_string())?;
     let hub =
         super::dial::peer_of(&connection, &runtime.identity().fleet).map_err(|error| error.to_string())?;
     if runtime.is_connected(Some(hub.key)).await {
         connection.close(0u32.into(), b"");
         return Err("this node follows that hub".to_owned());
     }
-    let mut other = Uplink::begin(runtime, address, connection).await?;
-    sleep(TOLD_WITHIN).await;
+    let mut other = UplinkSession::begin(runtime, address, connection).await?;
+    sleep(CROSS_CHECK_DURATION).await;
     other.end(runtime).await;
     Ok(())
 }
@@ -167,9 +167,9 @@ async fn stand_by(runtime: &Runtime) {
         if !std::mem::replace(&mut waited, true) {
             tracing::info!("another node of the site has the uplink");
         }
-        sleep(LOOK).await;
+        sleep(STANDBY_POLL_INTERVAL).await;
         if !runtime.has_uplink_elsewhere().await {
-            sleep(TAKE_OVER.mul_f64(super::random_fraction())).await;
+            sleep(TAKEOVER_JITTER.mul_f64(super::random_fraction())).await;
         }
     }
 }
@@ -182,14 +182,14 @@ async fn first_live(
     runtime: &Runtime,
     addresses: Vec<String>,
     failures: &mut BTreeSet<String>,
-) -> Result<Uplink, NoUplink> {
+) -> Result<UplinkSession, NoUplink> {
     let mut why = NoUplink::Unanswered;
     let mut disagreeing = vec![];
     for address in addresses {
-        let (error, closed) = match Uplink::dial(runtime, &address).await {
+        let (error, closed) = match UplinkSession::dial(runtime, &address).await {
             Ok(connection) => {
                 why = NoUplink::Refused;
-                match Uplink::begin(runtime, &address, connection.clone()).await {
+                match UplinkSession::begin(runtime, &address, connection.clone()).await {
                     Ok(uplink) => return Ok(uplink),
                     Err(error) => (error, connection.close_reason().map(DialError::from)),
                 }
@@ -218,12 +218,12 @@ async fn first_live(
     Err(why)
 }
 
-async fn after_renewal(runtime: &Runtime, address: String) -> Option<Uplink> {
+async fn after_renewal(runtime: &Runtime, address: String) -> Option<UplinkSession> {
     // The future is boxed, as it is large and rare.
     if !Box::pin(renewal::renew(runtime, std::slice::from_ref(&address))).await {
         return None;
     }
-    let opened = Uplink::open(runtime, &address).await;
+    let opened = UplinkSession::open(runtime, &address).await;
     opened
         .inspect_err(|error| tracing::warn!(address, error, "no uplink there, despite new certificates"))
         .ok()
@@ -231,22 +231,27 @@ async fn after_renewal(runtime: &Runtime, address: String) -> Option<Uplink> {
 
 /// Holds the uplink until it ends or another node of the site has one, failing back to the home region when possible.
 /// Returns whether it failed back.
-async fn stay(runtime: &Runtime, given: &[String], uplink: &mut Uplink, home: &mut Backoff) -> bool {
+async fn supervise(
+    runtime: &Runtime,
+    given: &[String],
+    uplink: &mut UplinkSession,
+    home: &mut Backoff,
+) -> bool {
     let mut has_moved = false;
     loop {
         let hub = uplink.hub;
         let address = uplink.address.clone();
         let found = tokio::select! {
-            reason = uplink.carried.join_next() => {
+            reason = uplink.task.join_next() => {
                 tracing::debug!(address = uplink.address, ?reason, "the uplink ended");
                 return has_moved;
             }
-            () = elsewhere(runtime) => {
+            () = wait_for_uplink_elsewhere(runtime) => {
                 tracing::info!("another node of the site has the uplink; this one ends its own");
                 uplink.end(runtime).await;
                 return has_moved;
             }
-            found = homeward(runtime, given, (hub, &address), home) => found,
+            found = fail_back(runtime, given, (hub, &address), home) => found,
         };
         tracing::info!(
             from = uplink.address,
@@ -259,30 +264,30 @@ async fn stay(runtime: &Runtime, given: &[String], uplink: &mut Uplink, home: &m
     }
 }
 
-async fn elsewhere(runtime: &Runtime) {
+async fn wait_for_uplink_elsewhere(runtime: &Runtime) {
     while !runtime.has_uplink_elsewhere().await {
-        sleep(LOOK).await;
+        sleep(STANDBY_POLL_INTERVAL).await;
     }
 }
 
 /// Retries with backoff until it has a live session with a hub that is preferred over `hub` at `address`, and returns
 /// it.
-async fn homeward(
+async fn fail_back(
     runtime: &Runtime,
     given: &[String],
     (hub, address): (Author, &str),
     backoff: &mut Backoff,
-) -> Uplink {
+) -> UplinkSession {
     let mut healed = runtime.healed();
     loop {
         backoff.wait_or_healed(&mut healed).await;
         let nearer = if given.is_empty() {
-            runtime.uplink_map().await.nearer(&hub, &runtime.identity().author())
+            runtime.uplink_candidates().await.failback_addresses(&hub, &runtime.identity().author())
         } else {
             given.iter().take_while(|given| *given != address).cloned().collect()
         };
         for address in nearer {
-            match Uplink::open(runtime, &address).await {
+            match UplinkSession::open(runtime, &address).await {
                 Ok(uplink) => return uplink,
                 Err(error) => tracing::debug!(address, error, "no hub of the home region can be reached yet"),
             }
@@ -290,7 +295,7 @@ async fn homeward(
     }
 }
 
-impl Uplink {
+impl UplinkSession {
     /// Opens a session, and waits until it is live. The error gives the reason.
     async fn open(runtime: &Runtime, address: &str) -> Result<Self, String> {
         let connection = Self::dial(runtime, address).await.map_err(|error| error.to_string())?;
@@ -304,25 +309,27 @@ impl Uplink {
 
     async fn begin(runtime: &Runtime, address: &str, connection: quinn::Connection) -> Result<Self, String> {
         let (opened, session) = oneshot::channel();
-        let mut carried = JoinSet::new();
+        let mut task = JoinSet::new();
         let own = runtime.clone();
-        carried.spawn(async move { super::session(&own, &connection, Side::Dialled, Some(opened)).await });
+        task.spawn(
+            async move { super::session(&own, &connection, ConnectionSide::Dialled, Some(opened)).await },
+        );
         let live = async {
             let (session, hub) = session.await.ok()?;
             while !runtime.owner.read_async(move |node| node.engine.is_live(session)).await.ok()? {
-                sleep(LIVE_LOOK).await;
+                sleep(LIVE_POLL_INTERVAL).await;
             }
             Some((session, hub))
         };
         tokio::select! {
             live = timeout(LIVE_WITHIN, live) => match live {
                 Ok(Some((session, hub))) => {
-                    Ok(Self { session, hub, address: address.to_owned(), since: Instant::now(), carried })
+                    Ok(Self { session, hub, address: address.to_owned(), since: Instant::now(), task })
                 }
                 Ok(None) => Err("the session did not begin".to_owned()),
                 Err(_) => Err(format!("no greeting within {} s", LIVE_WITHIN.as_secs())),
             },
-            ended = carried.join_next() => {
+            ended = task.join_next() => {
                 Err(ended.and_then(Result::ok).unwrap_or_else(|| "the session ended".to_owned()))
             }
         }
@@ -333,16 +340,16 @@ impl Uplink {
         let session = self.session;
         // If the node is stopping, it closes its sessions itself.
         let _ = runtime.owner.write_async(move |node| node.end_moved(session)).await;
-        let _ = timeout(FAREWELL, self.carried.join_next()).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.task.join_next()).await;
     }
 }
 
-impl Map {
+impl UplinkCandidates {
     /// Returns addresses in the order in which the edge tries them.
-    fn addresses<'a>(&'a self, own: &Author, avoid: Option<&Avoid>) -> Vec<String> {
+    fn addresses<'a>(&'a self, own: &Author, avoid: Option<&DemotedAddress>) -> Vec<String> {
         let rank_of = |hub: &KnownHub| match self.fallback.iter().position(|region| *region == hub.region) {
             _ if hub.region == self.region => Some(0),
-            Some(place) => Some(place + 2),
+            Some(position) => Some(position + 2),
             None => self.fallback.is_empty().then_some(2),
         };
         let known = |(hub, rank): (&'a KnownHub, usize)| {
@@ -367,7 +374,7 @@ impl Map {
     }
 
     /// Returns the addresses of the home region's hubs if `hub` is in another region; otherwise none.
-    fn nearer(&self, hub: &Author, own: &Author) -> Vec<String> {
+    fn failback_addresses(&self, hub: &Author, own: &Author) -> Vec<String> {
         if self.is_away(hub) { self.at_home(own) } else { vec![] }
     }
 
@@ -385,7 +392,7 @@ impl Map {
 }
 
 /// Returns the configured addresses in order, except that one whose last session failed early comes last.
-fn in_turn(given: &[String], avoid: Option<&Avoid>) -> Vec<String> {
+fn ordered_addresses(given: &[String], avoid: Option<&DemotedAddress>) -> Vec<String> {
     let is_last = |address: &String| avoid.is_some_and(|avoid| avoid.everywhere && avoid.address == *address);
     let mut given = given.to_vec();
     given.sort_by_key(is_last);
@@ -407,11 +414,11 @@ impl Runtime {
         self.uplinks(given, None).await
     }
 
-    async fn uplinks(&self, given: &[String], avoid: Option<&Avoid>) -> Vec<String> {
+    async fn uplinks(&self, given: &[String], avoid: Option<&DemotedAddress>) -> Vec<String> {
         if given.is_empty() {
-            self.uplink_map().await.addresses(&self.identity().author(), avoid)
+            self.uplink_candidates().await.addresses(&self.identity().author(), avoid)
         } else {
-            in_turn(given, avoid)
+            ordered_addresses(given, avoid)
         }
     }
 
@@ -419,7 +426,7 @@ impl Runtime {
     /// connected to some hub.
     ///
     /// Any `given` addresses are returned unfiltered, because only dialling reveals which hub is behind them.
-    async fn not_followed(&self, given: &[String]) -> Vec<String> {
+    async fn cross_check_addresses(&self, given: &[String]) -> Vec<String> {
         let hubs = self.owner.read_async(move |node| {
             let mut hubs = node.hubs_to_dial();
             let known = hubs.len();
@@ -445,10 +452,10 @@ impl Runtime {
 
     /// Reads the known hubs from the fleet's documents and the node's identity. If the store fails, there are
     /// none, and the node stops soon after.
-    async fn uplink_map(&self) -> Map {
+    async fn uplink_candidates(&self) -> UplinkCandidates {
         let identity = self.identity();
         let joined_by = identity.hub_addresses.clone();
-        let (Role::Edge { region, .. } | Role::Hub { region, .. }) = &identity.role;
+        let (NodeRole::Edge { region, .. } | NodeRole::Hub { region, .. }) = &identity.role;
         let region = region.clone();
         let own = self.local().site.clone();
         let map = self.owner.read_async(move |node| {
@@ -456,11 +463,12 @@ impl Runtime {
                 own.and_then(|(namespace, site)| Document::new(Kind::Site, &namespace, &site).ok());
             let view = document.and_then(|document| node.replica.get(&document).ok().flatten());
             let spec = view.as_ref().and_then(|view| view.resource.get("spec"));
-            let said = spec.and_then(|spec| spec.get("region")?.as_str()).filter(|region| !region.is_empty());
+            let declared =
+                spec.and_then(|spec| spec.get("region")?.as_str()).filter(|region| !region.is_empty());
             let fallback = spec.and_then(|spec| spec.get("fallbackRegions")?.as_array());
             let fallback = fallback.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned);
-            Map {
-                region: said.map_or(region, str::to_owned),
+            UplinkCandidates {
+                region: declared.map_or(region, str::to_owned),
                 fallback: fallback.collect(),
                 hubs: node.hubs_to_dial(),
                 joined_by,
@@ -474,7 +482,7 @@ impl Runtime {
 mod tests {
     use super::*;
 
-    fn map(fallback: &[&str]) -> Map {
+    fn map(fallback: &[&str]) -> UplinkCandidates {
         let hub = |name: &str, region: &str| KnownHub {
             name: name.to_owned(),
             region: region.to_owned(),
@@ -482,7 +490,7 @@ mod tests {
             addresses: vec![name.to_owned()],
             api: String::new(),
         };
-        Map {
+        UplinkCandidates {
             hubs: vec![hub("ap-1", "ap"), hub("eu-1", "eu"), hub("eu-2", "eu"), hub("us-1", "us")],
             joined_by: vec!["us-1".to_owned(), "seed".to_owned()],
             region: "eu".to_owned(),
@@ -507,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hubs_of_a_region_share_its_nodes() {
+    fn edges_are_spread_over_the_hubs_of_a_region() {
         let first = |node: u8| map(&[]).addresses(&Author([node; 32]), None)[0].clone();
         let of_first = (0..200).filter(|node| first(*node) == "eu-1").count();
         assert!((60..140).contains(&of_first), "{of_first} of 200");
@@ -517,15 +525,15 @@ mod tests {
     fn a_hub_that_has_just_failed_is_tried_later() {
         let own = Author([7; 32]);
         let first = map(&["us"]).addresses(&own, None)[0].clone();
-        let avoid = |everywhere| Avoid { address: first.clone(), everywhere };
+        let avoid = |everywhere| DemotedAddress { address: first.clone(), everywhere };
         let tried = map(&["us"]).addresses(&own, Some(&avoid(false)));
         assert_eq!(tried[1], first, "after its neighbour, before other regions: {tried:?}");
         let tried = map(&["us"]).addresses(&own, Some(&avoid(true)));
         assert_eq!(tried.last(), Some(&first), "a hub that takes no session to the end is tried last");
         let given = ["b", "a", "c"].map(str::to_owned);
-        let avoid = |everywhere| Avoid { address: "b".to_owned(), everywhere };
-        assert_eq!(in_turn(&given, Some(&avoid(false))), given);
-        assert_eq!(in_turn(&given, Some(&avoid(true))), ["a", "c", "b"]);
+        let avoid = |everywhere| DemotedAddress { address: "b".to_owned(), everywhere };
+        assert_eq!(ordered_addresses(&given, Some(&avoid(false))), given);
+        assert_eq!(ordered_addresses(&given, Some(&avoid(true))), ["a", "c", "b"]);
     }
 
     #[test]

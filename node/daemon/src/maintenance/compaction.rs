@@ -9,23 +9,23 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use driftless_api::{Metric, MetricKind, StatusError};
-use driftless_core::store::{DiskStore, Rewriting, Store as _, StoreError};
+use driftless_core::store::{CompactionStatus, DiskStore, Store as _, StoreError};
 use driftless_fleet::clock::now_ms;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use serde_json::{Value, json};
 
 use crate::Runtime;
-use crate::owner::Node;
+use crate::owner::DaemonNode;
 
 /// How long the backup from before a format or engine migration is kept, so that operators can roll back.
-const BACKUP_KEPT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const BACKUP_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Interval at which the node checks the age of backups.
-const LOOK_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
+const BACKUP_CHECK_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// Delay in milliseconds before a failed rewrite of the store is retried.
-const AGAIN_MS: u64 = 60 * 60 * 1_000;
+const REWRITE_RETRY_MS: u64 = 60 * 60 * 1_000;
 
-impl Node {
+impl DaemonNode {
     /// Takes one step of rewriting the store, if that is in progress or due.
     pub(crate) fn rewrite_if_due(&mut self) {
         if self.now_ms() >= self.rewrites.due_at_ms
@@ -35,12 +35,12 @@ impl Node {
         }
     }
 
-    fn rewrite(&mut self, is_wanted: bool) -> Result<Rewriting, StoreError> {
+    fn rewrite(&mut self, is_wanted: bool) -> Result<CompactionStatus, StoreError> {
         let outcome = self.replica.rewrite_store(is_wanted);
         if outcome.is_err() {
-            self.rewrites.due_at_ms = self.now_ms() + AGAIN_MS;
+            self.rewrites.due_at_ms = self.now_ms() + REWRITE_RETRY_MS;
         }
-        if matches!(outcome, Ok(Rewriting::Done)) {
+        if matches!(outcome, Ok(CompactionStatus::Done)) {
             self.rewrites.done += 1;
             tracing::info!(bytes = self.replica.store().space().disk_bytes, "the store was compacted");
         }
@@ -50,16 +50,16 @@ impl Node {
     /// Runs one compaction step, or fails if free disk space is below the reserve. A store error stops the node.
     fn compact_some<R>(
         &mut self,
-        step: impl FnOnce(&mut Held) -> Result<R, StoreError>,
+        step: impl FnOnce(&mut NodeReplica) -> Result<R, StoreError>,
     ) -> Result<R, StatusError> {
-        self.look_at_room();
+        self.check_disk_space();
         if let Some(no_room) = self.replica.no_room() {
-            return Err(StatusError::no_room(no_room.to_string()));
+            return Err(StatusError::insufficient_storage(no_room.to_string()));
         }
         step(&mut self.replica).map_err(|error| {
-            let told = StatusError::internal(&error);
-            self.note(Err(error));
-            told
+            let status = StatusError::internal(&error);
+            self.record_store_error(Err(error));
+            status
         })
     }
 }
@@ -76,23 +76,24 @@ impl Runtime {
         let before = space().await?;
         // Fix the position now, so that concurrent writes cannot prolong the compaction.
         let begun =
-            |node: &Node| (node.replica.position(), node.replica.scopes().cloned().collect::<Vec<_>>());
+            |node: &DaemonNode| (node.replica.position(), node.replica.scopes().cloned().collect::<Vec<_>>());
         let (position, scopes) = self.owner.read_async(begun).await.map_err(stopped)?;
-        let settle = move |node: &mut Node| node.compact_some(|replica| replica.settle_until(position));
+        let settle =
+            move |node: &mut DaemonNode| node.compact_some(|replica| replica.flush_segments_until(position));
         while self.owner.write_async(settle).await.map_err(stopped)?? {}
         for scope in scopes {
             let drop_covered =
-                move |node: &mut Node| node.compact_some(|replica| replica.compact_scope(&scope));
+                move |node: &mut DaemonNode| node.compact_some(|replica| replica.compact_scope(&scope));
             self.owner.write_async(drop_covered).await.map_err(stopped)??;
         }
         let mut is_wanted = true;
         loop {
             let step = self.owner.write_async(move |node| node.rewrite(is_wanted)).await.map_err(stopped)?;
             match step {
-                Ok(Rewriting::UnderWay) => is_wanted = false,
-                Ok(Rewriting::Idle | Rewriting::Done) => break,
+                Ok(CompactionStatus::UnderWay) => is_wanted = false,
+                Ok(CompactionStatus::Idle | CompactionStatus::Done) => break,
                 Err(error @ StoreError::NoRoomToRewrite { .. }) => {
-                    return Err(StatusError::no_room(error.to_string()));
+                    return Err(StatusError::insufficient_storage(error.to_string()));
                 }
                 Err(error) => return Err(StatusError::internal(error)),
             }
@@ -101,7 +102,7 @@ impl Runtime {
     }
 }
 
-pub(crate) fn metrics(node: &Node) -> Vec<Metric> {
+pub(crate) fn metrics(node: &DaemonNode) -> Vec<Metric> {
     let help = "Times that compaction rewrote the store without its garbage.";
     vec![Metric::one("driftless_store_rewrites", help, MetricKind::Counter, node.rewrites.done as f64)]
 }
@@ -112,14 +113,14 @@ pub(crate) async fn remove_backups(store: PathBuf) {
         if let Err(error) = remove_older(&store, now_ms()) {
             tracing::warn!(%error, store = %store.display(), "the backup of the store from before its migration cannot be removed");
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(BACKUP_CHECK_INTERVAL).await;
     }
 }
 
 fn remove_older(store: &Path, now_ms: u64) -> std::io::Result<()> {
     for backup in DiskStore::backups(store)? {
         let made = backup.metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-        if Duration::from_millis(now_ms).saturating_sub(made) > BACKUP_KEPT {
+        if Duration::from_millis(now_ms).saturating_sub(made) > BACKUP_RETENTION {
             std::fs::remove_dir_all(&backup)?;
             tracing::info!(backup = %backup.display(), "the backup of the store from before its migration was removed");
         }
@@ -133,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_goes_after_a_week_and_the_store_stays() {
+    fn backup_is_removed_after_a_week() {
         let dir = tempfile::tempdir().unwrap();
         let backup = dir.path().join("before-format-2");
         let generation = dir.path().join("generation.1");

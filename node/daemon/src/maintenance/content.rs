@@ -11,11 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use driftless_content::blobs::{BlobError, Blobs};
+use driftless_content::blobs::{BlobError, BlobStore};
 use driftless_content::oci::{Descriptor, Platforms};
 use driftless_content::on_disk;
-use driftless_content::plan::{Covered, Holding, Need, Obstacle, Planner, Trust, Wishes};
-use driftless_content::release::{Release, Version};
+use driftless_content::plan::{
+    Obstacle, PlanInputs, Planner, ReleaseBlob, ReleaseContentStatus, ReleaseNeed, Trust,
+};
+use driftless_content::release::{AppVersion, ReleaseContent};
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::hubs;
 use tokio::sync::watch;
@@ -25,7 +27,7 @@ use crate::Runtime;
 use fetch::Fetcher;
 
 /// Longest time between two rounds of a node that has content.
-const ROUND_EVERY: Duration = Duration::from_secs(60);
+const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 /// Pause after a round that failed.
 const RETRY: Duration = Duration::from_secs(5);
 /// Time budget for scrubbing per round; no further blob is started after it.
@@ -33,21 +35,21 @@ const SCRUB_STEP: Duration = Duration::from_secs(1);
 
 /// The content that a node should store, and the restrictions on fetching it.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Wanted {
-    pub(crate) wishes: Wishes,
+pub(crate) struct DesiredContent {
+    pub(crate) wishes: PlanInputs,
     /// The releases that may start to count as running: see [`Planner::plan_admitting`].
-    pub(crate) admitted: Vec<Arc<Release>>,
+    pub(crate) admitted: Vec<Arc<ReleaseContent>>,
     /// Kinds of need whose downloads must wait for a window, each with the reason.
-    pub(crate) delays: BTreeMap<Need, String>,
+    pub(crate) delays: BTreeMap<ReleaseNeed, String>,
     /// The namespaces whose catalog a hub cannot read: see [`Planner::set_unreadable`].
     pub(crate) unreadable: BTreeSet<String>,
 }
 
 /// Runs the content management loop until the node stops. Evicts nothing until the desired content is known.
-pub(crate) async fn keep(
+pub(crate) async fn run(
     runtime: Runtime,
     mut planner: Planner,
-    mut wanted: watch::Receiver<Option<Arc<Wanted>>>,
+    mut wanted: watch::Receiver<Option<Arc<DesiredContent>>>,
     scrub_within: Duration,
 ) {
     if runtime.identity().is_hub() {
@@ -61,7 +63,7 @@ pub(crate) async fn keep(
     while let Ok(Some(now)) = wanted.wait_for(Option::is_some).await.map(|now| now.clone()) {
         blobs_changed.mark_unchanged();
         let links = sources.borrow_and_update().clone();
-        let pushed = pushed_elsewhere(&content.blobs);
+        let pushed = missing_registry_blobs(&content.blobs);
         let is_idle =
             now.wishes.releases.is_empty() && content.blobs.namespaces().is_empty() && pushed.is_empty();
         let mut planned = Ok(vec![]);
@@ -83,17 +85,17 @@ pub(crate) async fn keep(
                 continue;
             }
         };
-        fetcher.take_news(&now, links);
+        fetcher.update(&now, links);
         let due = mark_obstacles(&runtime, &mut holdings, &now, &fetcher);
         let holdings = Arc::new(holdings);
         let shown = Some(Arc::clone(&holdings));
         content.holdings.send_if_modified(|last| std::mem::replace(last, shown) != *last);
-        tell_fleet(&runtime, &holdings).await;
+        publish_availability(&runtime, &holdings).await;
         let tried = Instant::now();
         if fetcher.fetch(content, due.iter().map(|at| &holdings[*at]).chain(&pushed)).await {
             continue;
         }
-        let round = Instant::now() + ROUND_EVERY.min(scrub_within / 4);
+        let round = Instant::now() + ROUND_INTERVAL.min(scrub_within / 4);
         tokio::select! {
             Ok(()) = wanted.changed() => {}
             Ok(()) = blobs_changed.changed() => {}
@@ -106,29 +108,29 @@ pub(crate) async fn keep(
 
 /// Returns the repository blobs that this hub lacks, as one synthetic pinned release per namespace so that the fetcher
 /// downloads them.
-fn pushed_elsewhere(blobs: &Blobs) -> Vec<Holding> {
-    let mut missing: BTreeMap<String, Vec<Covered>> = BTreeMap::new();
+fn missing_registry_blobs(blobs: &BlobStore) -> Vec<ReleaseContentStatus> {
+    let mut missing: BTreeMap<String, Vec<ReleaseBlob>> = BTreeMap::new();
     for id in blobs.missing_for_registry() {
         let descriptor = Descriptor { media_type: String::new(), digest: id.digest, size: None };
-        missing.entry(id.namespace().to_owned()).or_default().push(Covered {
+        missing.entry(id.namespace().to_owned()).or_default().push(ReleaseBlob {
             descriptor,
             is_held: false,
             held_bytes: 0,
         });
     }
     let holding = |(namespace, blobs)| {
-        let release = Release {
+        let release = ReleaseContent {
             name: String::new(),
-            version: Version { namespace, app: String::new(), version: String::new() },
+            version: AppVersion { namespace, app: String::new(), version: String::new() },
             created_ms: 0,
             artifacts: vec![],
             platforms: Platforms::new(),
             is_pinned: true,
             held_by: BTreeMap::new(),
         };
-        Holding {
+        ReleaseContentStatus {
             release: Arc::new(release),
-            need: Need::Pinned,
+            need: ReleaseNeed::Pinned,
             blobs,
             obstacle: None,
             trust: Trust::Unasked,
@@ -138,7 +140,7 @@ fn pushed_elsewhere(blobs: &Blobs) -> Vec<Holding> {
 }
 
 /// Verifies the digests of the blobs that are due, given the scrub's start time and the period of a full pass.
-fn scrub_some(blobs: &Blobs, (started_ms, within_ms): (u64, u64)) {
+fn scrub_some(blobs: &BlobStore, (started_ms, within_ms): (u64, u64)) {
     let begun = Instant::now();
     for id in blobs.due(started_ms, within_ms, now_ms()).iter().take_while(|_| begun.elapsed() < SCRUB_STEP) {
         if let Err(error @ BlobError::Disk(_)) = blobs.check(id, now_ms(), now_ms()) {
@@ -150,8 +152,8 @@ fn scrub_some(blobs: &Blobs, (started_ms, within_ms): (u64, u64)) {
 /// Records why each incomplete release is blocked, and returns the indices of those that may be fetched now.
 fn mark_obstacles(
     runtime: &Runtime,
-    holdings: &mut [Holding],
-    wanted: &Wanted,
+    holdings: &mut [ReleaseContentStatus],
+    wanted: &DesiredContent,
     fetcher: &Fetcher,
 ) -> Vec<usize> {
     let is_hub = runtime.identity().is_hub();
@@ -160,7 +162,7 @@ fn mark_obstacles(
         if holding.is_complete() || holding.obstacle.is_some() {
             continue;
         }
-        holding.obstacle = if !is_hub && holding.need >= Need::Before {
+        holding.obstacle = if !is_hub && holding.need >= ReleaseNeed::Before {
             Some(Obstacle::Unneeded)
         } else if let Some(why) = wanted.delays.get(&holding.need) {
             Some(Obstacle::Waits(why.clone()))
@@ -173,12 +175,13 @@ fn mark_obstacles(
 }
 
 /// At a hub, records in each Release whether this hub stores its complete content. Does nothing at an edge.
-async fn tell_fleet(runtime: &Runtime, holdings: &[Holding]) {
+async fn publish_availability(runtime: &Runtime, holdings: &[ReleaseContentStatus]) {
     let identity = runtime.identity();
     let hub = identity.display_name();
-    let is_news =
-        |holding: &&Holding| holding.release.holders().any(|name| name == hub) != holding.is_complete();
-    let news = holdings.iter().filter(|_| identity.is_hub()).filter(is_news);
+    let has_changed = |holding: &&ReleaseContentStatus| {
+        holding.release.holders().any(|name| name == hub) != holding.is_complete()
+    };
+    let news = holdings.iter().filter(|_| identity.is_hub()).filter(has_changed);
     let news: Vec<_> = news.map(|holding| (Arc::clone(&holding.release), holding.is_complete())).collect();
     if news.is_empty() {
         return;
@@ -186,7 +189,7 @@ async fn tell_fleet(runtime: &Runtime, holdings: &[Holding]) {
     let by = identity.principal().to_string();
     let written = runtime.owner.write_async(move |node| {
         news.iter().try_for_each(|(release, holds)| {
-            hubs::content::note(&mut node.replica, release, (&hub, *holds), (&by, now_ms()))
+            hubs::content::record_holder(&mut node.replica, release, (&hub, *holds), (&by, now_ms()))
         })
     });
     // The writer thread logs why it stopped.

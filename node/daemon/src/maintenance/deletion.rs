@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Replica, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, Replica, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::deletion::is_due;
-use driftless_fleet::follower::Follower;
+use driftless_fleet::follower::ChangeCursor;
 
 use crate::Runtime;
 
 /// Interval between two scans for deletions to complete.
-const BEAT: Duration = Duration::from_secs(1);
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of documents read per scan, which delays requests by a few milliseconds at most.
-const DOCUMENTS_PER_LOOK: usize = 256;
+const DOCUMENTS_PER_SCAN: usize = 256;
 /// Kinds that clients write, and that can therefore have finalizers.
 const KINDS: [Kind; 9] = [
     Kind::Profile,
@@ -36,11 +36,11 @@ const KINDS: [Kind; 9] = [
 /// Completes deletions whose finalizers are gone, for as long as the hub runs.
 pub(crate) async fn watch(runtime: Runtime) {
     let by = runtime.identity().principal().to_string();
-    let mut marks = Marks::default();
+    let mut marks = DeletionScanner::default();
     loop {
-        tokio::time::sleep(BEAT).await;
+        tokio::time::sleep(SCAN_INTERVAL).await;
         let mut turn = std::mem::take(&mut marks);
-        let looked = runtime.owner.read_async(move |node| (turn.look(&node.replica), turn)).await;
+        let looked = runtime.owner.read_async(move |node| (turn.scan(&node.replica), turn)).await;
         let Ok((due, turn)) = looked else { return };
         marks = turn;
         let due = due.unwrap_or_else(|error| {
@@ -63,15 +63,15 @@ pub(crate) async fn watch(runtime: Runtime) {
 
 /// Queue of changed documents that have not yet been checked for a deletion to complete.
 #[derive(Debug, Default)]
-struct Marks {
+struct DeletionScanner {
     open: BTreeSet<Document>,
-    follower: Follower,
+    follower: ChangeCursor,
 }
 
-impl Marks {
+impl DeletionScanner {
     /// Reads some changed documents, and returns those whose deletion is to be completed.
-    fn look(&mut self, replica: &Replica) -> Result<Vec<Document>, StoreError> {
-        match self.follower.look(replica).documents {
+    fn scan(&mut self, replica: &Replica) -> Result<Vec<Document>, StoreError> {
+        match self.follower.poll(replica).documents {
             Some(changed) => {
                 self.open.extend(changed.filter(|document| KINDS.contains(&document.kind())).cloned());
             }
@@ -81,7 +81,7 @@ impl Marks {
             }
         }
         let mut due = vec![];
-        for _ in 0..DOCUMENTS_PER_LOOK {
+        for _ in 0..DOCUMENTS_PER_SCAN {
             let Some(document) = self.open.pop_first() else { break };
             match replica.get(&document) {
                 Err(error @ StoreError::Damaged { key: Some(_), .. }) => {
@@ -99,6 +99,6 @@ fn complete(replica: &mut Replica, document: &Document, by: &str) -> Result<(), 
     if !replica.get(document)?.is_some_and(|view| is_due(&view.resource)) {
         return Ok(());
     }
-    let write = Write::new(document.clone(), ChangeRequest::Delete, by, now_ms());
+    let write = DocumentWrite::new(document.clone(), ChangeRequest::Delete, by, now_ms());
     replica.write(write.because("the last finalizer is gone")).map(drop)
 }

@@ -6,13 +6,13 @@
 //! It resumes automatically once free space exceeds the reserve by a margin, which prevents flapping.
 
 use driftless_api::{Metric, MetricKind};
-use driftless_core::store::DiskRoom;
+use driftless_core::store::FreeDiskSpace;
 use serde_json::{Value, json};
 
-use crate::owner::Node;
+use crate::owner::DaemonNode;
 
 /// Returns the `DiskFull` condition while the node refuses writes for lack of disk space.
-pub(crate) fn condition(node: &Node) -> Option<Value> {
+pub(crate) fn condition(node: &DaemonNode) -> Option<Value> {
     let no_room = node.replica.no_room()?;
     Some(json!({
         "type": "DiskFull",
@@ -22,7 +22,7 @@ pub(crate) fn condition(node: &Node) -> Option<Value> {
     }))
 }
 
-pub(crate) fn metrics(node: &Node) -> Vec<Metric> {
+pub(crate) fn metrics(node: &DaemonNode) -> Vec<Metric> {
     let gauge = |name, help, value| Metric::one(name, help, MetricKind::Gauge, value);
     let is_short = f64::from(u8::from(node.replica.no_room().is_some()));
     let mut metrics = vec![gauge(
@@ -30,7 +30,7 @@ pub(crate) fn metrics(node: &Node) -> Vec<Metric> {
         "Whether the node refuses writes because the disk is full.",
         is_short,
     )];
-    if let Some(DiskRoom { free_bytes, reserve_bytes }) = node.room().measured {
+    if let Some(FreeDiskSpace { free_bytes, reserve_bytes }) = node.disk_space().measured {
         let help = "Bytes that are free on the disk of the store.";
         metrics.push(gauge("driftless_disk_free_bytes", help, free_bytes as f64));
         let help = "Free bytes below which the node refuses writes.";

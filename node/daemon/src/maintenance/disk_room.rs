@@ -2,20 +2,20 @@
 
 use std::path::PathBuf;
 
-use driftless_core::store::{DiskRoom, NoRoom};
+use driftless_core::store::{FreeDiskSpace, LowDiskSpace};
 
 /// Free space above which the periodic check suffices, so that writes need no check of their own.
 const PLENTY_BYTES: u64 = 2 << 30;
 
 /// Monitor of the free space on the disk that holds a store.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct DiskSpaceMonitor {
     /// Directory of the store; `None` for a store in memory.
     dir: Option<PathBuf>,
-    pub(super) measured: Option<DiskRoom>,
+    pub(super) measured: Option<FreeDiskSpace>,
 }
 
-impl Room {
+impl DiskSpaceMonitor {
     pub(crate) fn new(dir: Option<PathBuf>) -> Self {
         Self { dir, measured: None }
     }
@@ -27,13 +27,17 @@ impl Room {
 
     /// Measures the free space, and returns the shortage if it is below the reserve. `was_short` is the previous
     /// result, for hysteresis. A disk that cannot be measured counts as having enough space.
-    pub(crate) fn look(&mut self, was_short: bool) -> Option<NoRoom> {
+    pub(crate) fn check(&mut self, was_short: bool) -> Option<LowDiskSpace> {
         self.measured = None;
         let dir = self.dir.clone()?;
-        let measured = DiskRoom::of(&dir)?;
+        let measured = FreeDiskSpace::of(&dir)?;
         self.measured = Some(measured);
-        let DiskRoom { free_bytes, reserve_bytes } = measured;
-        is_short(free_bytes, reserve_bytes, was_short).then_some(NoRoom { dir, free_bytes, reserve_bytes })
+        let FreeDiskSpace { free_bytes, reserve_bytes } = measured;
+        is_short(free_bytes, reserve_bytes, was_short).then_some(LowDiskSpace {
+            dir,
+            free_bytes,
+            reserve_bytes,
+        })
     }
 }
 
@@ -51,7 +55,7 @@ mod tests {
     use super::is_short;
 
     #[test]
-    fn the_reserve_is_left_with_a_margin() {
+    fn writes_resume_only_above_reserve_plus_margin() {
         const RESERVE_BYTES: u64 = 16 << 20;
         assert!(!is_short(RESERVE_BYTES, RESERVE_BYTES, false));
         assert!(is_short(RESERVE_BYTES - 1, RESERVE_BYTES, false));

@@ -6,17 +6,17 @@
 use std::time::Duration;
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Replica, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, Replica, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_ms;
-use driftless_fleet::follower::Follower;
+use driftless_fleet::follower::ChangeCursor;
 use driftless_fleet::override_expiry::Expiries;
 use serde_json::json;
 
 use crate::Runtime;
 
 /// Interval at which the hub checks for expired overrides.
-const BEAT: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum delay in milliseconds before a hub records an expiry. Each hub derives its own delay from its key.
 const SPREAD_MS: u64 = 5_000;
 
@@ -24,11 +24,11 @@ const SPREAD_MS: u64 = 5_000;
 pub(crate) async fn watch(runtime: Runtime) {
     let by = runtime.identity().principal().to_string();
     let delay_ms = u64::from(runtime.identity().author().0[0]) * SPREAD_MS / 255;
-    let mut watch = Watch::default();
+    let mut watch = ExpiryTracker::default();
     loop {
-        tokio::time::sleep(BEAT).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let mut turn = std::mem::take(&mut watch);
-        let looked = runtime.owner.read_async(move |node| (turn.look(&node.replica), turn)).await;
+        let looked = runtime.owner.read_async(move |node| (turn.refresh(&node.replica), turn)).await;
         let Ok((outcome, turn)) = looked else { return };
         watch = turn;
         if let Err(error) = outcome {
@@ -44,8 +44,10 @@ pub(crate) async fn watch(runtime: Runtime) {
         for (document, expires_at) in due {
             let by = by.clone();
             let over = document.clone();
-            let said = runtime.owner.write_async(move |node| say(&mut node.replica, &over, &expires_at, &by));
-            match said.await {
+            let recorded = runtime
+                .owner
+                .write_async(move |node| record_expiry(&mut node.replica, &over, &expires_at, &by));
+            match recorded.await {
                 // A hub that has not received its enrolment yet tries again later.
                 Ok(Ok(()) | Err(WriteError::Forbidden(_))) => {}
                 Ok(Err(error)) => {
@@ -60,15 +62,15 @@ pub(crate) async fn watch(runtime: Runtime) {
 
 /// Cache of the overrides' expiry times, reloaded whenever an override changes.
 #[derive(Debug, Default)]
-struct Watch {
+struct ExpiryTracker {
     expiries: Expiries,
-    follower: Follower,
+    follower: ChangeCursor,
 }
 
-impl Watch {
-    fn look(&mut self, replica: &Replica) -> Result<(), StoreError> {
+impl ExpiryTracker {
+    fn refresh(&mut self, replica: &Replica) -> Result<(), StoreError> {
         let mut follower = self.follower;
-        let changed = follower.look(replica).documents;
+        let changed = follower.poll(replica).documents;
         if changed.is_none_or(|mut changed| changed.any(|document| document.kind() == Kind::Override)) {
             self.expiries = Expiries::collect(replica, None, None)?;
         }
@@ -78,13 +80,18 @@ impl Watch {
 }
 
 /// Marks an override as expired, unless its `expiresAt` has changed or another hub has already done so.
-fn say(replica: &mut Replica, document: &Document, expires_at: &str, by: &str) -> Result<(), WriteError> {
+fn record_expiry(
+    replica: &mut Replica,
+    document: &Document,
+    expires_at: &str,
+    by: &str,
+) -> Result<(), WriteError> {
     let Some(view) = replica.get(document)? else { return Ok(()) };
     let spec = &view.resource["spec"];
     if spec["expiresAt"] != expires_at || spec["expired"] == expires_at {
         return Ok(());
     }
     let change = ChangeRequest::MergePatch(json!({"spec": {"expired": expires_at}}));
-    let write = Write::new(document.clone(), change, by, now_ms()).because("expiresAt has passed");
+    let write = DocumentWrite::new(document.clone(), change, by, now_ms()).because("expiresAt has passed");
     replica.write(write).map(drop)
 }

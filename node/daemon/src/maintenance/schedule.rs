@@ -2,36 +2,38 @@
 
 use std::time::Duration;
 
-use super::{ASK_AGAIN, EVENTS_PER_STEP, IDLE, SETTLE_AGAIN, STEP_MAX, STEP_MIN, milliseconds};
+use super::{
+    EVENTS_PER_STEP, FULL_FLUSH_INTERVAL, IDLE, REPAIR_RETRY_INTERVAL, STEP_MAX, STEP_MIN, milliseconds,
+};
 
 /// Schedule of scrubbing, repair and flushing. Times are milliseconds of the engine's clock.
 #[derive(Debug)]
-pub(crate) struct Upkeep {
+pub(crate) struct MaintenanceSchedule {
     /// Target period of a full scrub, as far as [`STEP_MIN`] allows.
     round: Duration,
     scrub_at_ms: u64,
-    ask_at_ms: u64,
+    repair_at_ms: u64,
     /// Log position at the last round; `idle_since_ms` is when it last changed.
     position: u64,
     idle_since_ms: u64,
-    settle_all_at_ms: u64,
+    full_flush_at_ms: u64,
 }
 
-impl Upkeep {
+impl MaintenanceSchedule {
     pub(crate) fn new(round: Duration) -> Self {
-        Self { round, scrub_at_ms: 0, ask_at_ms: 0, position: 0, idle_since_ms: 0, settle_all_at_ms: 0 }
+        Self { round, scrub_at_ms: 0, repair_at_ms: 0, position: 0, idle_since_ms: 0, full_flush_at_ms: 0 }
     }
 
     /// Returns the tasks that are due now.
-    pub(crate) fn due(&mut self, now_ms: u64, position: u64, scopes: usize) -> Due {
+    pub(crate) fn due(&mut self, now_ms: u64, position: u64, scopes: usize) -> DueMaintenance {
         if self.position != position {
             (self.position, self.idle_since_ms) = (position, now_ms);
         }
-        let due = Due {
+        let due = DueMaintenance {
             scrub: now_ms >= self.scrub_at_ms,
-            ask: now_ms >= self.ask_at_ms,
-            settle: now_ms >= self.idle_since_ms + milliseconds(IDLE),
-            settle_all: now_ms >= self.settle_all_at_ms,
+            repair: now_ms >= self.repair_at_ms,
+            flush: now_ms >= self.idle_since_ms + milliseconds(IDLE),
+            flush_all: now_ms >= self.full_flush_at_ms,
         };
         if due.scrub {
             // Each scope takes one step for its log and one for its documents, and more if it is large.
@@ -43,25 +45,25 @@ impl Upkeep {
     }
 
     /// Records that the shared log is fully flushed, and schedules the next full flush.
-    pub(crate) fn settled(&mut self, now_ms: u64) {
-        self.settle_all_at_ms = now_ms + milliseconds(SETTLE_AGAIN);
+    pub(crate) fn record_flush(&mut self, now_ms: u64) {
+        self.full_flush_at_ms = now_ms + milliseconds(FULL_FLUSH_INTERVAL);
     }
 
     /// Records that missing events were requested from peers, and schedules the next request.
-    pub(crate) fn asked(&mut self, now_ms: u64) {
-        self.ask_at_ms = now_ms + milliseconds(ASK_AGAIN);
+    pub(crate) fn record_repair_request(&mut self, now_ms: u64) {
+        self.repair_at_ms = now_ms + milliseconds(REPAIR_RETRY_INTERVAL);
     }
 }
 
 /// The maintenance tasks that are due in one round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Due {
+pub(crate) struct DueMaintenance {
     pub(crate) scrub: bool,
-    pub(crate) ask: bool,
+    pub(crate) repair: bool,
     /// Whether the node is idle, so that part of a long shared log may be flushed to segments.
-    pub(crate) settle: bool,
+    pub(crate) flush: bool,
     /// Whether an idle node should flush the shared log even if it is short.
-    pub(crate) settle_all: bool,
+    pub(crate) flush_all: bool,
 }
 
 /// Count of completed store rewrites since the node started, and the backoff after a failed one.

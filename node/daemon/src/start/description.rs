@@ -7,8 +7,8 @@ use driftless_core::capability::Capability;
 use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
 use driftless_core::replica::WriteError;
 use driftless_fleet::catch_up;
-use driftless_fleet::held::Held;
 use driftless_fleet::hubs::capabilities::Announcement;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::hub_status_resource;
 use serde::Deserialize;
 use serde_json::json;
@@ -34,7 +34,7 @@ pub(super) struct PublishedAddresses {
 
 impl PublishedAddresses {
     /// Reads the status of a hub. A damaged status counts as missing, so that the hub starts and can repair it.
-    pub(super) fn of(replica: &Held, hub: &str) -> Option<Self> {
+    pub(super) fn of(replica: &NodeReplica, hub: &str) -> Option<Self> {
         let status = replica.get(&Document::new(Kind::HubStatus, FLEET_NAMESPACE, hub).ok()?);
         let status =
             status.inspect_err(|error| tracing::warn!(%error, "the hub cannot read its earlier addresses"));
@@ -43,7 +43,7 @@ impl PublishedAddresses {
 }
 
 /// Returns the addresses that an earlier start of a hub was given with `advertise`.
-pub(super) fn remembered_addresses(replica: &Held, hub: &str) -> Option<Vec<String>> {
+pub(super) fn remembered_addresses(replica: &NodeReplica, hub: &str) -> Option<Vec<String>> {
     let PublishedAddresses { addresses, advertise } = PublishedAddresses::of(replica, hub)?;
     // Without the setting, every release publishes exactly one IP address.
     let is_automatic = matches!(&addresses[..], [only] if only.parse::<SocketAddr>().is_ok());
@@ -60,7 +60,7 @@ pub(super) async fn describe_hub(runtime: Runtime, name: String, advertise: Adve
         let (api, by) = (runtime.api_address(), runtime.identity().principal().to_string());
         let written = runtime.owner.write_async(move |node| -> Result<_, WriteError> {
             let addresses = write_status(&mut node.replica, &name, &advertise, api, &by)?;
-            Ok((addresses, catch_up::waits(&node.replica)?.is_some()))
+            Ok((addresses, catch_up::write_block_reason(&node.replica)?.is_some()))
         });
         match written.await {
             Ok(Ok((_, true))) => tokio::time::sleep(CATCH_UP_POLL).await,
@@ -82,7 +82,7 @@ pub(super) async fn describe_hub(runtime: Runtime, name: String, advertise: Adve
 
 /// Writes the hub's status, and returns the addresses in it.
 fn write_status(
-    replica: &mut Held,
+    replica: &mut NodeReplica,
     name: &str,
     advertise: &Advertise,
     api: SocketAddr,
@@ -91,7 +91,7 @@ fn write_status(
     let remembered = remembered_addresses(replica, name);
     let addresses = advertise.addresses(remembered.clone());
     let Announcement { version, capabilities } = Announcement::current();
-    let mut resource = hub_status_resource(name, &addresses, &told_api_url(api, &addresses), &version);
+    let mut resource = hub_status_resource(name, &addresses, &published_api_url(api, &addresses), &version);
     resource["spec"]["capabilities"] = json!(capabilities);
     // Release 0.2.0 reads these two capabilities as flags.
     for flag in [Capability::Entries, Capability::Rollouts] {
@@ -107,7 +107,7 @@ fn write_status(
 
 /// Returns the API's URL for the fleet's documents. If the API listens on all addresses, the URL has the host
 /// by which others reach the node.
-fn told_api_url(api: SocketAddr, advertised: &[String]) -> String {
+fn published_api_url(api: SocketAddr, advertised: &[String]) -> String {
     let host = advertised.first().and_then(|address| address.rsplit_once(':'));
     match host {
         Some((host, _)) if api.ip().is_unspecified() => format!("https://{host}:{}", api.port()),

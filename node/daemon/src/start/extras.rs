@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use driftless_content::Content;
-use driftless_content::blobs::{Blobs, Limits};
+use driftless_content::ContentStore;
+use driftless_content::blobs::{BlobLimits, BlobStore};
 use driftless_content::plan::Planner;
 use tokio::sync::watch;
 
 use super::DaemonError;
-use crate::edge::Check;
-use crate::maintenance::content::Wanted;
+use crate::edge::HealthCheck;
+use crate::maintenance::content::DesiredContent;
 
 /// Directory of the blobs within the data directory.
 const CONTENT_DIR: &str = "content";
@@ -19,11 +19,11 @@ const CONTENT_DIR: &str = "content";
 /// would break programs that construct them.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
-pub struct Extras {
+pub struct ExtraOptions {
     /// The health and drift check command of an edge.
-    pub check: Option<Check>,
+    pub check: Option<HealthCheck>,
     /// Disk space limits for the content of releases.
-    pub content: Limits,
+    pub content: BlobLimits,
     /// Whether the operator set a hub's region explicitly. Any region other than `default` counts as explicit.
     pub is_region_explicit: bool,
     /// The namespace that an edge must belong to; by default, that of its token.
@@ -31,17 +31,17 @@ pub struct Extras {
 }
 
 /// A node's opened content store and planner, before the task that manages them is started.
-pub(super) struct Keeping {
-    pub(super) content: Content,
+pub(super) struct ContentSetup {
+    pub(super) content: ContentStore,
     pub(super) planner: Planner,
-    pub(super) wanted: watch::Sender<Option<Arc<Wanted>>>,
+    pub(super) wanted: watch::Sender<Option<Arc<DesiredContent>>>,
 }
 
-impl Keeping {
-    pub(super) fn open(data_dir: &Path, limits: Limits) -> Result<Self, DaemonError> {
+impl ContentSetup {
+    pub(super) fn open(data_dir: &Path, limits: BlobLimits) -> Result<Self, DaemonError> {
         let path = data_dir.join(CONTENT_DIR);
         let failed = |source| DaemonError::File { path: path.clone(), source };
-        let content = Blobs::open(&path, limits).and_then(Content::open).map_err(failed)?;
+        let content = BlobStore::open(&path, limits).and_then(ContentStore::open).map_err(failed)?;
         let planner = Planner::open(Arc::clone(&content.blobs)).map_err(failed)?;
         Ok(Self { content, planner, wanted: watch::Sender::default() })
     }

@@ -6,12 +6,12 @@
 //! so a node enrolled by one of them only logs a warning: its unit file may always have been wrong.
 
 use driftless_core::store::{StoreEngine, StoreError};
-use driftless_fleet::held::Held;
-use driftless_identity::{NodeIdentity, Role, Token, TokenPurpose};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::{JoinToken, NodeIdentity, NodeRole, TokenPurpose};
 use serde::{Deserialize, Serialize};
 
 use super::DaemonError;
-use super::extras::Extras;
+use super::extras::ExtraOptions;
 use crate::options::{DEFAULT_REGION, EdgeOptions, HubOptions};
 
 /// Name of the local record that holds the [`StartRecord`].
@@ -49,7 +49,7 @@ pub(crate) struct StartRecord {
 }
 
 impl<'a> FixedSettings<'a> {
-    pub(super) fn of_hub(options: &'a HubOptions, extras: &Extras) -> Self {
+    pub(super) fn of_hub(options: &'a HubOptions, extras: &ExtraOptions) -> Self {
         let is_explicit = extras.is_region_explicit || options.region != DEFAULT_REGION;
         let region = is_explicit.then_some(options.region.as_str());
         Self {
@@ -61,7 +61,7 @@ impl<'a> FixedSettings<'a> {
         }
     }
 
-    pub(super) fn of_edge(options: &'a EdgeOptions, extras: &'a Extras) -> Self {
+    pub(super) fn of_edge(options: &'a EdgeOptions, extras: &'a ExtraOptions) -> Self {
         Self {
             name: options.node.as_deref(),
             namespace: extras.namespace.as_deref(),
@@ -72,7 +72,7 @@ impl<'a> FixedSettings<'a> {
     }
 
     /// Refuses a join token that contradicts the settings. The hub checks the site.
-    pub(super) fn check_token(&self, token: &Token) -> Result<(), DaemonError> {
+    pub(super) fn check_token(&self, token: &JoinToken) -> Result<(), DaemonError> {
         let spec = token.spec();
         let differs = |flag: &str, given: Option<&str>, of_token: &str| {
             let given = given.filter(|given| *given != of_token)?;
@@ -95,8 +95,10 @@ impl<'a> FixedSettings<'a> {
     /// Compares the settings with the identity of an earlier start, and returns both.
     pub(super) fn compare(&self, identity: NodeIdentity) -> (NodeIdentity, StartCheck) {
         let pairs = match &identity.role {
-            Role::Hub { name, region } => vec![("name", self.name, name), ("region", self.region, region)],
-            Role::Edge { namespace, site, node, .. } => {
+            NodeRole::Hub { name, region } => {
+                vec![("name", self.name, name), ("region", self.region, region)]
+            }
+            NodeRole::Edge { namespace, site, node, .. } => {
                 vec![
                     ("namespace", self.namespace, namespace),
                     ("site", self.site, site),
@@ -115,17 +117,17 @@ impl<'a> FixedSettings<'a> {
     /// Returns a contradiction if a later start has a join token of another fleet. Other tokens are only logged,
     /// because operators reuse one file for the tokens of several nodes.
     fn compare_token(&self, identity: &NodeIdentity) -> Option<String> {
-        let token = Token::parse(self.join?).ok()?;
+        let token = JoinToken::parse(self.join?).ok()?;
         if token.fleet() != identity.fleet {
             return Some(
                 "--join has a token of another fleet than the one that this node belongs to".to_owned(),
             );
         }
         let is_for_this_node = match (&token.spec().purpose, &identity.role) {
-            (TokenPurpose::Hub, Role::Hub { region, .. }) => token.spec().region == *region,
+            (TokenPurpose::Hub, NodeRole::Hub { region, .. }) => token.spec().region == *region,
             (
                 TokenPurpose::Edge { namespace: allowed, site: sites, .. },
-                Role::Edge { namespace, site, .. },
+                NodeRole::Edge { namespace, site, .. },
             ) => allowed == namespace && sites.allows(site),
             _ => false,
         };
@@ -145,7 +147,7 @@ impl<'a> FixedSettings<'a> {
 impl StartCheck {
     /// Fails on settings that contradict the identity (or only warns, for a node enrolled by an older release), and
     /// updates the [`StartRecord`].
-    pub(super) fn enforce(self, replica: &mut Held, engine: StoreEngine) -> Result<(), DaemonError> {
+    pub(super) fn enforce(self, replica: &mut NodeReplica, engine: StoreEngine) -> Result<(), DaemonError> {
         let before = StartRecord::read(replica);
         let is_strict = matches!(self, Self::First) || before.is_strict;
         if let Self::Later(contradictions) = self
@@ -174,7 +176,7 @@ impl StartCheck {
 
 impl StartRecord {
     /// Reads the record. A missing or damaged one gives the default, so that it never prevents a start.
-    pub(super) fn read(replica: &Held) -> Self {
+    pub(super) fn read(replica: &NodeReplica) -> Self {
         let bytes =
             replica.local(RECORD).inspect_err(|error| tracing::warn!(%error, "the start record is damaged"));
         bytes.ok().flatten().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()

@@ -7,14 +7,16 @@
 use std::path::{Path, PathBuf};
 
 use driftless_api::{IDENTITY_PREFIX, KEPT_RECORDS, RECORD_PREFIX, check_maker};
-use driftless_core::ids::Boot;
-use driftless_core::replica::{Config, OpenError, Replica};
+use driftless_core::ids::WriterEpoch;
+use driftless_core::replica::{OpenError, Replica, ReplicaConfig};
 use driftless_core::store::{DiskOptions, DiskStore, Store, StoreEngine, StoreError};
 use driftless_fleet::catch_up;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::files::{keep_private, sync_directory_of};
 use driftless_identity::{IdentityError, NodeIdentity};
-use driftless_sync::bundle::{Head, ImportError, Importer, PROVISIONAL_RECORD, Part, Purpose, Record};
+use driftless_sync::bundle::{
+    AuxiliaryRecord, BundleHeader, BundlePart, ImportError, Importer, PROVISIONAL_RECORD, Purpose,
+};
 use driftless_sync::proto::{Interest, PeerKind};
 use ed25519_dalek::SigningKey;
 
@@ -98,16 +100,16 @@ pub struct Restoration {
     /// Whether the directory had an identity before.
     has_identity: bool,
     /// The snapshot's header and the parts before its first events, buffered because they determine the store's engine.
-    preamble: Option<(Head, Vec<Part>)>,
-    filling: Option<Filling>,
+    preamble: Option<(BundleHeader, Vec<BundlePart>)>,
+    filling: Option<SnapshotImport>,
     /// Whether there is partial data to remove after a failure.
     begun: bool,
 }
 
-struct Filling {
-    replica: Held,
+struct SnapshotImport {
+    replica: NodeReplica,
     importer: Importer,
-    head: Head,
+    head: BundleHeader,
     files: Vec<(String, Vec<u8>)>,
     /// `None` for a snapshot of an older release.
     local_state: Option<LocalState>,
@@ -139,9 +141,9 @@ impl Restoration {
     }
 
     /// Imports the next part of the snapshot.
-    pub fn take(&mut self, part: Part) -> Result<(), RestoreError> {
+    pub fn take(&mut self, part: BundlePart) -> Result<(), RestoreError> {
         if let Some((_, parts)) = &mut self.preamble
-            && matches!(part, Part::Scope(_) | Part::Record(_))
+            && matches!(part, BundlePart::Scope(_) | BundlePart::Record(_))
         {
             parts.push(part);
             return Ok(());
@@ -150,13 +152,13 @@ impl Restoration {
             self.open_store(head, parts)?;
         }
         match (part, &mut self.filling) {
-            (Part::Head(head), None) => self.begin(*head),
-            (Part::Record(record), Some(_))
+            (BundlePart::Head(head), None) => self.begin(*head),
+            (BundlePart::Record(record), Some(_))
                 if self.has_identity && record.name.starts_with(IDENTITY_PREFIX) =>
             {
                 Err(self.other_identity("it has an identity, and the snapshot brings one"))
             }
-            (Part::Record(record), Some(filling)) if record.name != PROVISIONAL_RECORD => {
+            (BundlePart::Record(record), Some(filling)) if record.name != PROVISIONAL_RECORD => {
                 filling.record(record)
             }
             (part, Some(filling)) => {
@@ -173,7 +175,7 @@ impl Restoration {
         }
     }
 
-    fn begin(&mut self, head: Head) -> Result<(), RestoreError> {
+    fn begin(&mut self, head: BundleHeader) -> Result<(), RestoreError> {
         if head.purpose != Purpose::Snapshot {
             return Err(RestoreError::NotASnapshot);
         }
@@ -192,7 +194,7 @@ impl Restoration {
     }
 
     /// Creates the store with the engine that the snapshot's creator used, and imports the buffered parts.
-    fn open_store(&mut self, head: Head, parts: Vec<Part>) -> Result<(), RestoreError> {
+    fn open_store(&mut self, head: BundleHeader, parts: Vec<BundlePart>) -> Result<(), RestoreError> {
         let local_state = local_state(&parts)?;
         let engine = local_state.as_ref().and_then(|state| state.start.engine.parse::<StoreEngine>().ok());
         let dir = self.dir.join(UNFINISHED);
@@ -205,12 +207,16 @@ impl Restoration {
         let mut boot = [0; 16];
         getrandom::fill(&mut seed)?;
         getrandom::fill(&mut boot)?;
-        let config =
-            Config { fleet: head.fleet, key: SigningKey::from_bytes(&seed), boot: Boot::of_hub(boot) };
+        let config = ReplicaConfig {
+            fleet: head.fleet,
+            key: SigningKey::from_bytes(&seed),
+            boot: WriterEpoch::of_hub(boot),
+        };
         let mut replica = Replica::open(store, config)?;
         let mut importer = Importer::new(Interest::All);
-        importer.take(Part::Head(Box::new(head.clone())), &mut replica)?;
-        self.filling = Some(Filling { replica, importer, head, files: vec![], local_state, uncommitted: 0 });
+        importer.take(BundlePart::Head(Box::new(head.clone())), &mut replica)?;
+        self.filling =
+            Some(SnapshotImport { replica, importer, head, files: vec![], local_state, uncommitted: 0 });
         parts.into_iter().try_for_each(|part| self.take(part))
     }
 
@@ -222,7 +228,7 @@ impl Restoration {
     /// Completes the restore, and also returns notes for the operator on what the snapshot did not restore.
     pub fn finish_with_notes(mut self) -> Result<(Restored, Vec<String>), RestoreError> {
         let Some(filling) = self.filling.take() else { return Err(RestoreError::NotASnapshot) };
-        let Filling { mut replica, importer, head, files, local_state, .. } = filling;
+        let SnapshotImport { mut replica, importer, head, files, local_state, .. } = filling;
         replica.commit()?;
         let has_identity = self.has_identity || !files.is_empty();
         let notes = self.notes(&replica, &head.maker, has_identity, local_state.is_some());
@@ -232,13 +238,13 @@ impl Restoration {
             state.restore(&mut replica, has_makers_key)?;
         }
         if !self.alone {
-            catch_up::note(&mut replica)?;
+            catch_up::mark_restored(&mut replica)?;
         }
         let outcome = importer.outcome(&replica);
         if outcome.missing_count > 0 {
             return Err(RestoreError::Incomplete { missing: outcome.missing_count });
         }
-        replica.settle()?;
+        replica.flush_to_segments()?;
         replica.flush_store()?;
         drop(replica);
         let store = self.dir.join("store");
@@ -260,7 +266,7 @@ impl Restoration {
 
     fn notes(
         &self,
-        replica: &Held,
+        replica: &NodeReplica,
         maker: &PeerKind,
         has_identity: bool,
         has_local_state: bool,
@@ -300,8 +306,8 @@ impl Restoration {
     }
 }
 
-impl Filling {
-    fn record(&mut self, record: Record) -> Result<(), RestoreError> {
+impl SnapshotImport {
+    fn record(&mut self, record: AuxiliaryRecord) -> Result<(), RestoreError> {
         if let Some(name) = record.name.strip_prefix(IDENTITY_PREFIX) {
             self.files.push((name.to_owned(), record.value));
         } else if let Some(name) = record.name.strip_prefix(RECORD_PREFIX)
@@ -325,9 +331,9 @@ impl Drop for Restoration {
 }
 
 /// Decodes the local state among the records of a snapshot.
-fn local_state(parts: &[Part]) -> Result<Option<LocalState>, StoreError> {
+fn local_state(parts: &[BundlePart]) -> Result<Option<LocalState>, StoreError> {
     let chunks = parts.iter().filter_map(|part| match part {
-        Part::Record(record) if record.name == snapshot_records::NAME => Some(&record.value[..]),
+        BundlePart::Record(record) if record.name == snapshot_records::NAME => Some(&record.value[..]),
         _ => None,
     });
     let bytes = chunks.collect::<Vec<_>>().concat();
@@ -338,7 +344,7 @@ fn local_state(parts: &[Part]) -> Result<Option<LocalState>, StoreError> {
     })
 }
 
-fn hub_notes(replica: &Held, name: &str, has_local_state: bool) -> Vec<String> {
+fn hub_notes(replica: &NodeReplica, name: &str, has_local_state: bool) -> Vec<String> {
     let addresses = match (remembered_addresses(replica, name), PublishedAddresses::of(replica, name)) {
         (Some(kept), _) => Some(format!("The hub keeps advertising {}.", kept.join(", "))),
         (None, Some(published)) => Some(format!(

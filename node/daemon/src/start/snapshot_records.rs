@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use driftless_api::{IDENTITY_PREFIX, StatusError};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::ApiCertificate;
-use driftless_sync::bundle::{RECORD_BYTES_MAX, Record};
+use driftless_sync::bundle::{AuxiliaryRecord, RECORD_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::fixed_settings::{self, StartRecord};
@@ -33,7 +33,7 @@ pub(super) struct LocalState {
 }
 
 impl LocalState {
-    fn read(replica: &Held, people: String) -> Result<Self, StoreError> {
+    fn read(replica: &NodeReplica, people: String) -> Result<Self, StoreError> {
         let mut tokens = BTreeMap::new();
         for name in replica.local_names(access_tokens::PREFIX)? {
             let record = String::from_utf8_lossy(&replica.local(&name)?.unwrap_or_default()).into_owned();
@@ -44,7 +44,7 @@ impl LocalState {
 
     /// Writes the records to a restored store. Token records do not name their issuer, so they are restored only if the
     /// node has the key of the snapshot's creator.
-    pub(super) fn restore(self, replica: &mut Held, has_makers_key: bool) -> Result<(), StoreError> {
+    pub(super) fn restore(self, replica: &mut NodeReplica, has_makers_key: bool) -> Result<(), StoreError> {
         let start = serde_json::to_vec(&self.start).expect("strings and booleans are valid JSON");
         replica.set_local(fixed_settings::RECORD, Some(start))?;
         replica.set_local(people::RECORD, Some(self.people.into_bytes()))?;
@@ -57,7 +57,10 @@ impl LocalState {
 
 impl Runtime {
     /// Returns the daemon's records for a snapshot. With keys, they include an edge's API-only certificate.
-    pub(crate) async fn snapshot_records(&self, with_keys: bool) -> Result<Vec<Record>, StatusError> {
+    pub(crate) async fn snapshot_records(
+        &self,
+        with_keys: bool,
+    ) -> Result<Vec<AuxiliaryRecord>, StatusError> {
         let people = self.encode_people().await;
         let state = self.owner.read_async(move |node| LocalState::read(&node.replica, people)).await;
         let state = state.map_err(|error| StatusError::unavailable(error.to_string()))?;
@@ -70,14 +73,15 @@ impl Runtime {
                 RECORDS_MAX * RECORD_BYTES_MAX
             )));
         }
-        let record = |chunk: &[u8]| Record { name: NAME.to_owned(), value: chunk.to_vec() };
-        let mut records: Vec<Record> = bytes.chunks(RECORD_BYTES_MAX).map(record).collect();
+        let record = |chunk: &[u8]| AuxiliaryRecord { name: NAME.to_owned(), value: chunk.to_vec() };
+        let mut records: Vec<AuxiliaryRecord> = bytes.chunks(RECORD_BYTES_MAX).map(record).collect();
         if with_keys {
             let certificate = ApiCertificate::load(&self.renewals().data_dir, &self.identity());
             let certificate = certificate.map_err(|error| StatusError::internal(error.to_string()))?;
             let file = certificate.map(|certificate| certificate.file());
-            records
-                .extend(file.map(|(name, value)| Record { name: format!("{IDENTITY_PREFIX}{name}"), value }));
+            records.extend(
+                file.map(|(name, value)| AuxiliaryRecord { name: format!("{IDENTITY_PREFIX}{name}"), value }),
+            );
         }
         Ok(records)
     }

@@ -12,7 +12,7 @@ use driftless_fleet::clock::now_ms;
 use driftless_sync::proto::{Backlog, PeerState, PeerStatus};
 use serde_json::{Value, json};
 
-use crate::owner::Node;
+use crate::owner::DaemonNode;
 
 /// Maximum number of peers whose backlog is read at a time.
 const BACKLOGS_MAX: usize = 64;
@@ -30,7 +30,7 @@ pub(crate) struct Lag {
 }
 
 /// Returns the backlogs of peers, up to the limits: hubs first, then the peers with the largest lag.
-pub(crate) fn lags(node: &Node, peers: &[PeerStatus], now_ms: u64) -> BTreeMap<Author, Lag> {
+pub(crate) fn lags(node: &DaemonNode, peers: &[PeerStatus], now_ms: u64) -> BTreeMap<Author, Lag> {
     let mut behind: Vec<&PeerStatus> = peers.iter().filter(|peer| peer.lag_events > 0).collect();
     behind.sort_by_key(|peer| (!peer.peer.kind.is_hub(), std::cmp::Reverse(peer.lag_events)));
     let mut lags = BTreeMap::new();
@@ -64,7 +64,7 @@ pub(crate) fn add_to_row(row: &mut Value, lag: Option<&Lag>) {
 }
 
 /// Returns metrics: the number of peers by kind and state, and the lag of hubs and of lagging peers.
-pub(crate) fn metrics(node: &Node) -> Vec<Metric> {
+pub(crate) fn metrics(node: &DaemonNode) -> Vec<Metric> {
     let peers = newest(node.engine.peers());
     let lags = lags(node, &peers, now_ms());
     let mut counts: BTreeMap<(&str, &str), f64> = BTreeMap::new();
@@ -113,7 +113,7 @@ pub(crate) fn metrics(node: &Node) -> Vec<Metric> {
 }
 
 /// Returns whether a site has moved to another hub, which knows the site's lag.
-fn is_elsewhere(node: &Node, peer: &PeerStatus) -> bool {
+fn is_elsewhere(node: &DaemonNode, peer: &PeerStatus) -> bool {
     let heard = |site: Scope| node.engine.presence().site(&site).map(|heard| heard.lease.is_connected());
     peer.peer.kind.own_scope().and_then(heard).unwrap_or_default()
 }
@@ -125,9 +125,9 @@ fn is_elsewhere(node: &Node, peer: &PeerStatus) -> bool {
 fn newest(peers: Vec<PeerStatus>) -> Vec<PeerStatus> {
     let mut newest: BTreeMap<String, PeerStatus> = BTreeMap::new();
     for peer in peers {
-        let place = |peer: &PeerStatus| (peer.session.is_some(), peer.since_ms);
+        let recency = |peer: &PeerStatus| (peer.session.is_some(), peer.since_ms);
         let name = peer.peer.kind.to_string();
-        if newest.get(&name).is_none_or(|other| place(other) <= place(&peer)) {
+        if newest.get(&name).is_none_or(|other| recency(other) <= recency(&peer)) {
             newest.insert(name, peer);
         }
     }
@@ -139,7 +139,7 @@ fn kind(peer: &PeerStatus) -> &'static str {
 }
 
 /// Returns the state of a peer in one word for operators.
-pub(crate) fn state(node: &Node, peer: &PeerStatus) -> &'static str {
+pub(crate) fn state(node: &DaemonNode, peer: &PeerStatus) -> &'static str {
     match &peer.state {
         _ if node.engine.is_cut(&peer.peer.kind) => "CutByOperator",
         PeerState::Greeting => "Greeting",

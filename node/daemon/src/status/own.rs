@@ -6,7 +6,7 @@ use driftless_sync::proto::{PeerKind, PeerStatus};
 
 use super::process;
 use crate::Runtime;
-use crate::owner::Node;
+use crate::owner::DaemonNode;
 
 impl Runtime {
     /// Returns the metrics that can be collected without involving the writer thread.
@@ -57,7 +57,7 @@ impl Runtime {
 }
 
 /// Returns the gauge that shows, for each other hub of the fleet, whether this hub has a session with it.
-pub(crate) fn hub_links(node: &Node, own: &str) -> Metric {
+pub(crate) fn hub_links(node: &DaemonNode, own: &str) -> Metric {
     let peers = node.engine.peers();
     let is_connected = |hub: &str| {
         let is_it = |peer: &PeerStatus| matches!(&peer.peer.kind, PeerKind::Hub { name, .. } if name == hub);

@@ -3,14 +3,14 @@
 use driftless_api::{Metric, MetricKind, StatusError, node_of};
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::rfc3339;
-use driftless_sync::proto::{Refused, RefusedFor};
+use driftless_sync::proto::{RefusalRow, RefusedFor};
 use serde_json::{Value, json};
 
 use crate::Runtime;
-use crate::owner::Node;
+use crate::owner::DaemonNode;
 
 /// How long a refusal keeps the `Refused` condition raised, in milliseconds.
-const NEW_MS: u64 = 60 * 60 * 1_000;
+const RECENT_MS: u64 = 60 * 60 * 1_000;
 
 impl Runtime {
     /// Returns `{items: [{last, first, times, peer, author, authorKey, authorProven, scope, kind, namespace,
@@ -25,7 +25,7 @@ impl Runtime {
     }
 }
 
-fn row_json(node: &Node, row: &Refused) -> Value {
+fn row_json(node: &DaemonNode, row: &RefusalRow) -> Value {
     let now = now_ms();
     let engine_now = node.now_ms();
     let wall = |engine_ms: u64| rfc3339(now.saturating_sub(engine_now.saturating_sub(engine_ms)));
@@ -48,8 +48,8 @@ fn row_json(node: &Node, row: &Refused) -> Value {
 }
 
 /// Returns the `Refused` condition if there was a refusal within the last hour.
-pub(crate) fn condition(node: &Node) -> Option<Value> {
-    let since_ms = node.now_ms().saturating_sub(NEW_MS);
+pub(crate) fn condition(node: &DaemonNode) -> Option<Value> {
+    let since_ms = node.now_ms().saturating_sub(RECENT_MS);
     let mut rows = node.engine.refused().rows();
     rows.retain(|row| row.last_ms >= since_ms);
     let last = rows.first()?;
@@ -68,7 +68,7 @@ pub(crate) fn condition(node: &Node) -> Option<Value> {
     }))
 }
 
-pub(crate) fn metric(node: &Node) -> Metric {
+pub(crate) fn metric(node: &DaemonNode) -> Metric {
     let sample =
         |(reason, times): (RefusedFor, u64)| (vec![("reason", reason.name().to_owned())], times as f64);
     Metric {

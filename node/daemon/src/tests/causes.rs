@@ -8,7 +8,7 @@ use driftless_api::*;
 use driftless_core::name::{Document, Kind};
 use serde_json::{Value, json};
 
-use self::fleet::{EU, Fleet, STORE_1, US};
+use self::fleet::{EU, STORE_1, TraceFleet, US};
 use self::inject::inject;
 
 /// Causes, each with the expected state and reason of the site, and words of the message.
@@ -72,7 +72,7 @@ const CAUSES: [(&str, &str, &str, &str); 46] = [
 async fn each_cause_of_not_synced_is_named() {
     let mut wrong = vec![];
     for (cause, state, reason, words) in CAUSES {
-        let mut fleet = Fleet::new();
+        let mut fleet = TraceFleet::new();
         let (change, namespace, site) = inject(&mut fleet, cause).await;
         let is_expected = |said: &Value| {
             let message = said["message"].as_str().unwrap_or_default();
@@ -86,8 +86,8 @@ async fn each_cause_of_not_synced_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trace_shows_every_hop_and_counts_what_is_unknown_as_not_done() {
-    let mut fleet = Fleet::new();
+async fn trace_shows_every_hop_and_treats_unknown_as_not_done() {
+    let mut fleet = TraceFleet::new();
     fleet.two_hubs().await;
     let event = fleet.profile(EU, "base", json!({})).await;
     let change = ChangeName::Event(event[..12].to_owned());
@@ -126,7 +126,7 @@ async fn a_trace_shows_every_hop_and_counts_what_is_unknown_as_not_done() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edge_traces_its_own_site_and_what_it_wrote() {
-    let mut fleet = Fleet::new();
+    let mut fleet = TraceFleet::new();
     fleet.two_hubs().await;
     fleet.profile(EU, "base", json!({})).await;
     let policy = ChangeName::Last(Document::new(Kind::Profile, "acme", "base").unwrap());

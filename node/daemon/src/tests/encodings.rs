@@ -7,8 +7,8 @@ use driftless_core::testing::EncodingTable;
 use driftless_core::testing::EncodingUse::Stored;
 use driftless_core::testing::{author, open};
 use driftless_fleet::catch_up;
-use driftless_fleet::held::Held;
-use driftless_identity::{Issued, TokenId};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_identity::{IssuedCredential, TokenId};
 use driftless_sync::proto::PeerKind;
 use serde_json::json;
 
@@ -23,12 +23,12 @@ const ACCESS: &str = r#"{"user":"ci","roles":["operator@acme"],"minted":7,"expir
 
 #[test]
 fn own_records_keep_their_encodings() {
-    let mut held: Held = open(Box::new(MemoryStore::new()) as Box<dyn Store>, 1, 5);
+    let mut held: NodeReplica = open(Box::new(MemoryStore::new()) as Box<dyn Store>, 1, 5);
     let part = json!({"list": "ab", "number": 2, "of": 3});
     let revocation = json!({"kind": "Revocation", "metadata": {"name": "r1"}, "spec": {"part": part}});
-    offline::note_waiting(&mut held, &author(2), &revocation).unwrap();
-    catch_up::note(&mut held).unwrap();
-    catch_up::carried(&mut held, &PeerKind::Hub { name: "eu-1".into(), region: "eu".into() }).unwrap();
+    offline::record_pending(&mut held, &author(2), &revocation).unwrap();
+    catch_up::mark_restored(&mut held).unwrap();
+    catch_up::record_bundle(&mut held, &PeerKind::Hub { name: "eu-1".into(), region: "eu".into() }).unwrap();
     let names = held.local_names("").unwrap();
     let values = names.into_iter().map(|name| (format!("own/{name}"), held.local(&name).unwrap().unwrap()));
     let mut rows: Vec<(String, Vec<u8>)> = values.collect();
@@ -37,14 +37,17 @@ fn own_records_keep_their_encodings() {
     let (_, listed) = access_tokens::rows(&held, "eu-1").unwrap().remove(0);
     rows.push(("own/access".to_owned(), listed["access"].to_string().into_bytes()));
 
-    let issued = Issued {
+    let issued = IssuedCredential {
         kind: "Certificate".to_owned(),
         user: "mia".to_owned(),
         roles: vec!["viewer".to_owned()],
         issued: Some(7),
         expires: 9,
     };
-    let row = people::Row { used: Some(8), ..people::Row::new(issued, "eu-1".to_owned(), &author(1)) };
+    let row = people::KnownCredential {
+        used: Some(8),
+        ..people::KnownCredential::new(issued, "eu-1".to_owned(), &author(1))
+    };
     let list = BTreeMap::from([(TokenId([7; 16]).to_string(), row)]);
     rows.push(("own/people".to_owned(), serde_json::to_vec(&list).unwrap()));
     let start = StartRecord { engine: "redb".to_owned(), is_strict: true };

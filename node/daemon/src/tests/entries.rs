@@ -1,6 +1,6 @@
 //! Tests of the embedded store through which a site's applications share entries with the fleet.
 
-use driftless_api::{Backend as _, Operation};
+use driftless_api::{Backend as _, NodeOperation};
 use driftless_identity::{hub_resource, hub_status_resource};
 use driftless_store::{Error, Store, Tasks};
 use serde::{Deserialize, Serialize};
@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 use super::*;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Till {
+struct TillEntry {
     replicas: u32,
     greeting: String,
 }
 
-fn till(replicas: u32, greeting: &str) -> Till {
-    Till { replicas, greeting: greeting.to_owned() }
+fn till(replicas: u32, greeting: &str) -> TillEntry {
+    TillEntry { replicas, greeting: greeting.to_owned() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_program_keeps_reaches_the_hub_and_the_other_nodes_of_its_site() {
+async fn entries_replicate_to_the_hub_and_other_nodes_of_the_site() {
     let dir = tempfile::tempdir().unwrap();
     let hub = hub(&dir.path().join("hub"), "hub-1", None).await;
     let join = token(&hub, json!({"role": "edge", "site": "store-17", "uses": 2})).await;
@@ -29,25 +29,25 @@ async fn what_a_program_keeps_reaches_the_hub_and_the_other_nodes_of_its_site() 
     let office = store(&hub, "store-17").await;
     shop.put("tills/17", &till(2, "Hello"), "opening day").await.unwrap();
     for (node, store) in [(&second, &back), (&hub, &office)] {
-        comes_to_show(node, store, "tills/17", &till(2, "Hello")).await;
+        wait_for_value(node, store, "tills/17", &till(2, "Hello")).await;
     }
 
     // Two applications change the entry while partitioned.
     let by = || "ann".to_owned();
-    let cut = Operation::Cut { peer: None, for_ms: None, by: by() };
+    let cut = NodeOperation::Cut { peer: None, for_ms: None, by: by() };
     first.runtime().operate(cut).await.unwrap();
     shop.put("tills/17", &till(3, "Hello"), "Saturdays").await.unwrap();
     shop.put("tills/18", &till(1, "Hi"), "a new till").await.unwrap();
     office
-        .update("tills/17", "a new sign", |till: &mut Till| "Welcome".clone_into(&mut till.greeting))
+        .update("tills/17", "a new sign", |till: &mut TillEntry| "Welcome".clone_into(&mut till.greeting))
         .await
         .unwrap();
-    comes_to_show(&second, &back, "tills/17", &till(2, "Welcome")).await;
-    assert_eq!(office.get::<Till>("tills/18").await.unwrap(), None);
-    first.runtime().operate(Operation::Heal { peer: None, by: by() }).await.unwrap();
+    wait_for_value(&second, &back, "tills/17", &till(2, "Welcome")).await;
+    assert_eq!(office.get::<TillEntry>("tills/18").await.unwrap(), None);
+    first.runtime().operate(NodeOperation::Heal { peer: None, by: by() }).await.unwrap();
     for (node, store) in [(&first, &shop), (&second, &back), (&hub, &office)] {
-        comes_to_show(node, store, "tills/17", &till(3, "Welcome")).await;
-        comes_to_show(node, store, "tills/18", &till(1, "Hi")).await;
+        wait_for_value(node, store, "tills/17", &till(3, "Welcome")).await;
+        wait_for_value(node, store, "tills/18", &till(1, "Hi")).await;
         let history = store.history("tills/17").await.unwrap();
         let mut told: Vec<(&str, &str)> =
             history.iter().map(|revision| (revision.by.as_str(), revision.reason.as_str())).collect();
@@ -58,20 +58,20 @@ async fn what_a_program_keeps_reaches_the_hub_and_the_other_nodes_of_its_site() 
 
     // Stopping a node closes its store even while handles exist. The entries stay on its disk.
     second.stop().await.unwrap();
-    assert!(matches!(back.get::<Till>("tills/17").await, Err(Error::Closed)));
+    assert!(matches!(back.get::<TillEntry>("tills/17").await, Err(Error::Closed)));
     hub.stop().await.unwrap();
     let second = node(dir.path(), "n2", None).await;
     let back = store(&second, "store-17").await;
-    assert_eq!(back.list::<Till>("tills/").await.unwrap().len(), 2);
+    assert_eq!(back.list::<TillEntry>("tills/").await.unwrap().len(), 2);
     back.delete("tills/18", "it is gone").await.unwrap();
-    assert_eq!(back.list::<Till>("tills/").await.unwrap().len(), 1);
+    assert_eq!(back.list::<TillEntry>("tills/").await.unwrap().len(), 1);
     for node in [first, second] {
         node.stop().await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_site_neither_reads_nor_writes_what_programs_of_another_site_keep() {
+async fn site_cannot_read_or_write_entries_of_another_site() {
     let dir = tempfile::tempdir().unwrap();
     let hub = hub(&dir.path().join("hub"), "hub-1", None).await;
     let [ours, theirs] = ["store-17", "store-18"].map(|site| json!({"role": "edge", "site": site}));
@@ -81,20 +81,20 @@ async fn a_site_neither_reads_nor_writes_what_programs_of_another_site_keep() {
     own.put("tills/17", &till(5, "Moin"), "ours").await.unwrap();
     store(&ours, "store-17").await.put("tills/17", &till(2, "Hello"), "").await.unwrap();
     let office = store(&hub, "store-17").await;
-    comes_to_show(&hub, &office, "tills/17", &till(2, "Hello")).await;
+    wait_for_value(&hub, &office, "tills/17", &till(2, "Hello")).await;
 
     let foreign = store(&theirs, "store-17").await;
-    assert_eq!(foreign.get::<Till>("tills/17").await.unwrap(), None);
+    assert_eq!(foreign.get::<TillEntry>("tills/17").await.unwrap(), None);
     let refused = foreign.put("tills/17", &till(9, "Ha"), "").await.unwrap_err();
     assert!(refused.to_string().contains("store-17/tills/17"), "{refused}");
-    assert_eq!(own.get::<Till>("tills/17").await.unwrap(), Some(till(5, "Moin")));
+    assert_eq!(own.get::<TillEntry>("tills/17").await.unwrap(), Some(till(5, "Moin")));
     for node in [ours, theirs, hub] {
         node.stop().await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_kept_in_a_fleet_while_one_of_its_hubs_does_not_know_entries() {
+async fn entries_are_refused_while_a_hub_lacks_support() {
     let dir = tempfile::tempdir().unwrap();
     let hub = hub(&dir.path().join("hub"), "hub-1", None).await;
     let join = token(&hub, json!({"role": "edge", "site": "store-17"})).await;
@@ -102,7 +102,7 @@ async fn nothing_is_kept_in_a_fleet_while_one_of_its_hubs_does_not_know_entries(
     let shop = store(&edge, "store-17").await;
     let office = store(&hub, "store-17").await;
     shop.put("tills/17", &till(2, "Hello"), "").await.unwrap();
-    comes_to_show(&hub, &office, "tills/17", &till(2, "Hello")).await;
+    wait_for_value(&hub, &office, "tills/17", &till(2, "Hello")).await;
 
     // A hub of the first release joins; its status lacks the `entries` capability.
     let old = Author([7; 32]);
@@ -115,17 +115,21 @@ async fn nothing_is_kept_in_a_fleet_while_one_of_its_hubs_does_not_know_entries(
     });
     enrolled.await.unwrap().unwrap();
     for (node, store) in [(&hub, &office), (&edge, &shop)] {
-        comes_to(node, move |node| node.replica.authority().is_enrolled(&old)).await;
+        wait_until(node, move |node| node.replica.authority().is_enrolled(&old)).await;
         let refused = store.put("tills/17", &till(3, "Hello"), "").await.unwrap_err();
         assert!(matches!(&refused, Error::OldHub(name) if name == "hub-old"), "{refused}");
-        assert_eq!(store.get::<Till>("tills/17").await.unwrap(), Some(till(2, "Hello")), "it is still there");
+        assert_eq!(
+            store.get::<TillEntry>("tills/17").await.unwrap(),
+            Some(till(2, "Hello")),
+            "it is still there"
+        );
     }
 
     // Once that hub is revoked, entries are accepted again.
     hub.runtime().revoke(json!({"key": old.to_string()}), "ann".to_owned()).await.unwrap();
-    comes_to(&edge, move |node| node.replica.authority().is_revoked(&old)).await;
+    wait_until(&edge, move |node| node.replica.authority().is_revoked(&old)).await;
     shop.put("tills/17", &till(4, "Hello"), "").await.unwrap();
-    comes_to_show(&hub, &office, "tills/17", &till(4, "Hello")).await;
+    wait_for_value(&hub, &office, "tills/17", &till(4, "Hello")).await;
     for node in [edge, hub] {
         node.stop().await.unwrap();
     }
@@ -142,13 +146,13 @@ async fn store(node: &Daemon, site: &str) -> Tasks {
 }
 
 /// Waits until a node's store shows a value, checking after each commit of the node.
-async fn comes_to_show(node: &Daemon, store: &Tasks, key: &str, value: &Till) {
+async fn wait_for_value(node: &Daemon, store: &Tasks, key: &str, value: &TillEntry) {
     let mut positions = node.runtime().positions();
     let shown = async {
-        while store.get::<Till>(key).await.unwrap().as_ref() != Some(value) {
+        while store.get::<TillEntry>(key).await.unwrap().as_ref() != Some(value) {
             positions.changed().await.unwrap();
         }
     };
     let outcome = tokio::time::timeout(Duration::from_secs(30), shown).await;
-    assert!(outcome.is_ok(), "{key} is {:?} at {}", store.get::<Till>(key).await, node.api_url());
+    assert!(outcome.is_ok(), "{key} is {:?} at {}", store.get::<TillEntry>(key).await, node.api_url());
 }

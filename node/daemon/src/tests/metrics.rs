@@ -12,7 +12,7 @@ use driftless_core::testing::skipped;
 use driftless_sync::proto::{PeerInfo, PeerKind};
 use tokio::sync::mpsc;
 
-use self::promql::{Selector, grouped_by, selectors};
+use self::promql::{PromqlSelector, grouped_by, selectors};
 use self::scrape::{Families, Family, scrape};
 use super::*;
 
@@ -22,7 +22,7 @@ const OPEN_METRICS: &str = "application/openmetrics-text;version=1.0.0;q=0.5,tex
 const ADDED: [&str; 3] = ["job", "instance", "le"];
 
 /// Test fleet of two hubs (one stopped), an edge whose hook fails, and two more sites without nodes.
-struct Fleet {
+struct MetricsFleet {
     dir: tempfile::TempDir,
     hub: Daemon,
     edge: Daemon,
@@ -30,7 +30,7 @@ struct Fleet {
     gone: Author,
 }
 
-impl Fleet {
+impl MetricsFleet {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let first = hub(&dir.path().join("hub-1"), "hub-1", None).await;
@@ -67,7 +67,7 @@ impl Fleet {
             EdgeOptions { node: Some("n1".to_owned()), listen: ANY, api: ANY, join, on_change, ..options };
         let edge = start_edge(options).await.unwrap();
         let key = second.runtime().identity().author();
-        comes_to(&first, move |node| node.replica.authority().is_enrolled(&key)).await;
+        wait_until(&first, move |node| node.replica.authority().is_enrolled(&key)).await;
         second.stop().await.unwrap();
         write(&first, Kind::Profile, "late", json!({"priority": 1, "selector": {"matchAll": true}})).await;
         Self { dir, hub: first, edge, gone: key }
@@ -124,7 +124,7 @@ async fn write(hub: &Daemon, kind: Kind, name: &str, spec: Value) {
     let resource =
         json!({"apiVersion": "driftless.dev/v1", "kind": kind.name(), "metadata": metadata, "spec": spec});
     let document = Document::new(kind, "default", name).unwrap();
-    let write = Write::new(document, ChangeRequest::Put(resource), "ann", clock::now_ms());
+    let write = DocumentWrite::new(document, ChangeRequest::Put(resource), "ann", clock::now_ms());
     let written = hub.runtime().owner.write_async(move |node| node.replica.write(write).map(|_| ()));
     written.await.unwrap().unwrap();
 }
@@ -138,8 +138,8 @@ fn read(path: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn operators_learn_what_a_fleet_lacks_and_every_rule_and_panel_finds_its_metrics() {
-    let fleet = Fleet::start().await;
+async fn metrics_show_fleet_problems_and_cover_every_rule_and_panel() {
+    let fleet = MetricsFleet::start().await;
     let lagging = fleet.shows(
         true,
         &[
@@ -182,9 +182,9 @@ async fn operators_learn_what_a_fleet_lacks_and_every_rule_and_panel_finds_its_m
     let all = hub_families.clone().and(&edge_families).and(&lagging);
 
     has_plausible_values(&hub_families, &fleet.hub);
-    the_table_is_true(&all, &hub_families, &edge_families);
+    assert_docs_table_matches(&all, &hub_families, &edge_families);
     for (place, expression) in expressions() {
-        finds_its_metrics(&all, &place, &expression);
+        assert_metrics_exist(&all, &place, &expression);
     }
     for text in [&hub, &edge] {
         promtool(&["check", "metrics"], text);
@@ -218,7 +218,7 @@ fn has_plausible_values(hub: &Families, daemon: &Daemon) {
 
 /// Asserts that the table in the docs lists every metric family with its labels and help. A failure prints the expected
 /// table.
-fn the_table_is_true(all: &Families, hub: &Families, edge: &Families) {
+fn assert_docs_table_matches(all: &Families, hub: &Families, edge: &Families) {
     let row = |(name, family): (&String, &Family)| {
         let labels: BTreeSet<&str> = family.labels().filter(|label| *label != "le").collect();
         let labels: Vec<String> = labels.into_iter().map(|label| format!("`{label}`")).collect();
@@ -263,9 +263,9 @@ fn expressions() -> Vec<(String, String)> {
     found
 }
 
-fn finds_its_metrics(all: &Families, place: &str, expression: &str) {
+fn assert_metrics_exist(all: &Families, place: &str, expression: &str) {
     let mut labels: BTreeSet<&str> = ADDED.into();
-    for Selector { metric, matchers } in selectors(expression) {
+    for PromqlSelector { metric, matchers } in selectors(expression) {
         let samples = all.samples(&metric);
         assert!(!samples.is_empty(), "{place}: no node serves {metric}");
         for (label, values) in matchers.iter().filter(|(label, _)| !ADDED.contains(&label.as_str())) {

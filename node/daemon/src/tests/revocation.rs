@@ -2,11 +2,11 @@
 
 use driftless_core::event::VALUE_BYTES_MAX;
 use driftless_core::ids::Author;
-use driftless_core::log::RUN_BYTES_MAX;
+use driftless_core::log::SEGMENT_BYTES_MAX;
 use driftless_core::name::FLEET_NAMESPACE;
 use driftless_core::store::{FaultCounts, FaultyStore, MemoryStore, Store};
 use driftless_core::testing::{self, carry, enrolled, open};
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::Principal;
 
 use super::*;
@@ -23,7 +23,7 @@ async fn write(hub: &Daemon, author: Option<u16>, kind: Kind, name: &str, spec: 
         "apiVersion": "driftless.dev/v1", "kind": kind.name(), "metadata": {"name": name}, "spec": spec,
     });
     let document = Document::new(kind, namespace, name).unwrap();
-    let mut write = Write::new(document, ChangeRequest::Put(resource), "ann", clock::now_ms());
+    let mut write = DocumentWrite::new(document, ChangeRequest::Put(resource), "ann", clock::now_ms());
     let written = hub.runtime().owner.write_async(move |node| {
         if let Some(number) = author {
             node.replica.add_author(testing::key(number), testing::boot(number.into()));
@@ -74,7 +74,7 @@ async fn the_operator_of_a_decommissioned_site_loses_access_at_once() {
 }
 
 #[tokio::test]
-async fn a_token_that_a_hub_withdrew_stays_so_when_that_hub_is_revoked() {
+async fn token_revocation_survives_revocation_of_its_hub() {
     let dir = tempfile::tempdir().unwrap();
     let hub = hub(dir.path(), "hub-1", None).await;
     let request = json!({"user": "ci", "roles": ["viewer"]});
@@ -98,7 +98,7 @@ async fn a_token_that_a_hub_withdrew_stays_so_when_that_hub_is_revoked() {
 }
 
 #[tokio::test]
-async fn a_hub_that_turned_bad_cannot_keep_itself_from_being_revoked() {
+async fn compromised_hub_cannot_block_its_own_revocation() {
     let dir = tempfile::tempdir().unwrap();
     let hub = hub(dir.path(), "hub-1", None).await;
     let key = testing::author(OTHER_HUB).to_string();
@@ -119,7 +119,7 @@ async fn a_hub_that_turned_bad_cannot_keep_itself_from_being_revoked() {
 }
 
 #[tokio::test]
-async fn as_many_hubs_wait_for_the_authority_as_their_token_has_uses() {
+async fn pending_hub_joins_are_limited_by_token_uses() {
     const USES: u16 = 5;
     let dir = tempfile::tempdir().unwrap();
     let hub = hub(dir.path(), "hub-1", None).await;
@@ -136,7 +136,7 @@ async fn as_many_hubs_wait_for_the_authority_as_their_token_has_uses() {
                 "apiVersion": "driftless.dev/v1", "kind": "Hub", "metadata": {"name": format!("hub-{number}")},
                 "spec": {"key": key.to_string(), "region": region},
             });
-            offline::note_joining(&mut node.replica, &record, &key, resource).unwrap();
+            offline::record_pending_join(&mut node.replica, &record, &key, resource).unwrap();
         }
     });
     noted.await.unwrap();
@@ -154,14 +154,14 @@ async fn as_many_hubs_wait_for_the_authority_as_their_token_has_uses() {
 fn a_revocation_that_cannot_be_read_still_refuses_its_key() {
     let mut authority = enrolled(&[("hub-1", 1), ("hub-2", OTHER_HUB)], &[]);
     let spec = json!({"key": testing::author(OTHER_HUB).to_string()});
-    for note in ["", &"x".repeat(RUN_BYTES_MAX)] {
+    for note in ["", &"x".repeat(SEGMENT_BYTES_MAX)] {
         let resource = json!({"metadata": {"annotations": {"note": note}}, "spec": spec});
         testing::put(&mut authority, Kind::Revocation, "", "r1", resource);
         authority.commit().unwrap();
     }
     let mut hub = open(MemoryStore::new(), 1, 1);
     carry(&authority, &mut hub);
-    hub.settle().unwrap();
+    hub.flush_to_segments().unwrap();
     hub.flush_store().unwrap();
     // Both the document's record and its events in the log are damaged.
     let disk = FaultyStore::new(hub.store().fork(), 1, FaultCounts::default());
@@ -171,7 +171,7 @@ fn a_revocation_that_cannot_be_read_still_refuses_its_key() {
     for number in [run, record] {
         disk.rot(number.unwrap() as u64, |_| true).unwrap();
     }
-    let held: Held = open(Box::new(disk) as Box<dyn Store>, 1, 2);
+    let held: NodeReplica = open(Box::new(disk) as Box<dyn Store>, 1, 2);
     let revocation = Document::new(Kind::Revocation, FLEET_NAMESPACE, "r1").unwrap();
     assert!(held.get(&revocation).is_err());
 
@@ -192,7 +192,7 @@ fn a_revocation_that_cannot_be_read_still_refuses_its_key() {
 
 /// Any hub that sees a token could use it, even a revoked one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joining_node_shows_its_token_to_no_other_hub_than_the_one_that_made_it() {
+async fn join_token_is_sent_only_to_the_issuing_hub() {
     let dir = tempfile::tempdir().unwrap();
     let first = hub(&dir.path().join("hub-1"), "hub-1", None).await;
     let join = token(&first, json!({"role": "hub", "region": "us"})).await;
@@ -221,5 +221,5 @@ async fn join_at(
     token: &str,
     hubs: &[String],
 ) -> Result<NodeIdentity, JoinFailure> {
-    join(node, &Token::parse(token).unwrap(), hubs, "n1", None, &[]).await
+    join(node, &JoinToken::parse(token).unwrap(), hubs, "n1", None, &[]).await
 }

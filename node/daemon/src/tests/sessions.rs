@@ -3,9 +3,9 @@
 use std::net::UdpSocket;
 use std::sync::Arc;
 
-use driftless_core::ids::Boot;
+use driftless_core::ids::WriterEpoch;
 use driftless_identity::{ALPN_SYNC, QUIC_SERVER_NAME, quic_client_config};
-use driftless_sync::quic::{self, Outgoing, Side};
+use driftless_sync::quic::{self, ConnectionSide, Outgoing};
 use quinn::{Connection, ConnectionError, Endpoint};
 use tokio::sync::mpsc;
 
@@ -17,13 +17,13 @@ const PING_EVERY: Duration = Duration::from_millis(200);
 /// Opens the node's QUIC endpoint as after a restart: with its existing key and a new writer epoch.
 fn run(identity: &NodeIdentity, boot: u8, address: SocketAddr) -> Endpoint {
     let socket = UdpSocket::bind(address).unwrap();
-    let accepting = endpoint::Accepting::new(identity, &Default::default(), PING_EVERY).unwrap();
-    endpoint::open(identity, Boot::of_hub([boot; 16]), &accepting, socket, address).unwrap()
+    let accepting = endpoint::AcceptConfigs::new(identity, &Default::default(), PING_EVERY).unwrap();
+    endpoint::open(identity, WriterEpoch::of_hub([boot; 16]), &accepting, socket, address).unwrap()
 }
 
 async fn dial(from: &Endpoint, identity: &NodeIdentity, to: SocketAddr) -> Connection {
     let mut config = quic::client_config(quic_client_config(identity, ALPN_SYNC).unwrap()).unwrap();
-    config.transport_config(Arc::new(quic::transport(Side::Dialled, PING_EVERY)));
+    config.transport_config(Arc::new(quic::transport(ConnectionSide::Dialled, PING_EVERY)));
     from.connect_with(config, to, QUIC_SERVER_NAME).unwrap().await.unwrap()
 }
 
@@ -36,7 +36,7 @@ async fn accept(endpoint: Endpoint) {
 }
 
 #[tokio::test]
-async fn the_next_run_of_a_killed_node_ends_its_connections_at_once_and_keeps_its_own() {
+async fn restarted_node_resets_stale_connections_and_keeps_new_ones() {
     let dir = tempfile::tempdir().unwrap();
     let identity = NodeIdentity::create_fleet(dir.path(), "hub-1", "eu", &[], clock::now_seconds()).unwrap();
     let peers: Vec<Endpoint> = (0..20).map(|peer| run(&identity, 100 + peer, ANY)).collect();
@@ -81,10 +81,9 @@ async fn frames_stay_whole_when_a_session_ends_while_one_is_written() {
         queue.try_send(Outgoing::Frame(frame.clone())).unwrap();
     }
     queue.try_send(Outgoing::Close { code: 0, reason: "enough".into() }).unwrap();
-    let session =
-        tokio::spawn(
-            async move { quic::run(&accepted, Side::Accepted, outgoing, |_| async { false }).await },
-        );
+    let session = tokio::spawn(async move {
+        quic::run(&accepted, ConnectionSide::Accepted, outgoing, |_| async { false }).await
+    });
     // The stream begins with half a frame. The other half follows after more data than the peer buffers.
     let (mut send, mut receive) = dialled.open_bi().await.unwrap();
     send.write_all(&[1]).await.unwrap();
@@ -101,13 +100,13 @@ async fn frames_stay_whole_when_a_session_ends_while_one_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_whose_task_is_dropped_is_over_for_the_node_as_well() {
+async fn cancelling_a_session_task_ends_the_session() {
     let dir = tempfile::tempdir().unwrap();
     let first = hub(&dir.path().join("hub"), "hub-1", None).await;
     let join = token(&first, json!({"role": "edge", "site": "store-01"})).await;
     let joined = edge(&dir.path().join("edge"), Some(join)).await;
     put(&first, profile(2)).await;
-    shows(&joined, 2).await;
+    wait_for_replicas(&joined, 2).await;
     assert_eq!(sessions(&joined).await, 1);
     let mut daemon = joined;
     daemon.tasks.abort_all();
@@ -124,6 +123,7 @@ async fn a_session_whose_task_is_dropped_is_over_for_the_node_as_well() {
 
 /// Returns the number of sessions in a node's engine.
 async fn sessions(node: &Daemon) -> usize {
-    let count = |node: &node::Node| node.engine.peers().iter().filter(|peer| peer.session.is_some()).count();
+    let count =
+        |node: &node::DaemonNode| node.engine.peers().iter().filter(|peer| peer.session.is_some()).count();
     node.runtime().owner.read_async(count).await.unwrap()
 }

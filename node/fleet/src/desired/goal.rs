@@ -4,22 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use driftless_content::oci::MANIFEST;
-use driftless_content::release::{CHART, MANIFESTS, Release};
+use driftless_content::release::{CHART, MANIFESTS, ReleaseContent};
 use driftless_core::authority::Enrolment;
 use driftless_core::json::canonical::canonical_json;
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::replica::{Replica, ReplicaView};
-use driftless_core::resolve::path::Path;
+use driftless_core::resolve::path::ValuePath;
 use driftless_core::resolve::{Resolution, short};
 use driftless_core::schema::names::check_dns_label;
 use driftless_core::schema::objects::ObjectKey;
-use driftless_identity::principal::Place;
+use driftless_identity::principal::SiteIdentity;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::Background;
+use super::SurveyDetails;
 use crate::drift::MODES;
 use crate::window::setting;
+
+#[doc(hidden)]
+pub use crate::compat::desired_goal::*;
 
 /// Profile annotation that lists the apps and objects allowed to adopt existing Kubernetes objects.
 pub const ADOPT: &str = "driftless.dev/adopt";
@@ -34,7 +37,7 @@ pub const DELETE_CLAIMS: &str = "driftless.dev/delete-claims";
 /// holds, maintenance windows and rollouts handle both alike.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Goal {
+pub struct DesiredClusterState {
     /// A hash of the apps, the objects, the closed kinds and the site's configuration.
     #[serde(rename = "configHash")]
     pub hash: String,
@@ -58,7 +61,7 @@ pub struct Goal {
     /// maintenance windows.
     pub rules: Vec<Arc<Value>>,
     /// The node's replication progress when it computed this state, used to detect stale nodes.
-    pub known: Knowledge,
+    pub known: HubEventCounts,
     /// Whether the site's maintenance window is closed. A new node computes a desired state even then, but must not
     /// displace another node.
     pub is_outside_window: bool,
@@ -77,7 +80,7 @@ pub struct App {
     /// Helm values for the app's chart.
     pub values: Value,
     /// Artifacts of the app's release that may contain Kubernetes objects.
-    pub sources: Vec<Source>,
+    pub sources: Vec<AppArtifact>,
     /// Whether the app was added by an override rather than by a profile.
     pub is_added: bool,
 }
@@ -85,7 +88,7 @@ pub struct App {
 /// A release artifact from which Kubernetes objects are rendered, identified by digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Source {
+pub enum AppArtifact {
     /// A file of manifests.
     Manifests(String),
     /// A packaged Helm chart.
@@ -98,34 +101,35 @@ pub enum Source {
 ///
 /// A hub's events are delivered in order, so a node with a smaller count lacks some of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Knowledge(pub BTreeMap<String, BTreeMap<String, u64>>);
+pub struct HubEventCounts(pub BTreeMap<String, BTreeMap<String, u64>>);
 
-impl Goal {
+impl DesiredClusterState {
     /// Builds the desired cluster state from a site's resolution. Returns `None` if resolution failed or no profile
     /// selects the site.
     pub fn of(
-        held: &Replica,
-        place: &Place,
+        replica: &Replica,
+        identity: &SiteIdentity,
         resolution: &Resolution,
-        background: &Background,
+        background: &SurveyDetails,
     ) -> Option<Self> {
-        Self::of_view(&held.latest(), place, resolution, background)
+        Self::of_view(&replica.latest(), identity, resolution, background)
     }
 
     /// Like [`DesiredClusterState::of`], for a resolution computed from a view of the replica.
     pub fn of_view(
-        held: &ReplicaView<'_>,
-        place: &Place,
+        replica: &ReplicaView<'_>,
+        identity: &SiteIdentity,
         resolution: &Resolution,
-        background: &Background,
+        background: &SurveyDetails,
     ) -> Option<Self> {
         if resolution.failed.is_some() || resolution.profiles.is_empty() {
             return None;
         }
-        let mut scopes = vec![Scope::profiles(&place.namespace), Scope::site(&place.namespace, &place.site)];
+        let mut scopes =
+            vec![Scope::profiles(&identity.namespace), Scope::site(&identity.namespace, &identity.site)];
         let mut apps = BTreeMap::new();
         for name in resolution.apps.as_object()?.keys() {
-            let document = Document::new(Kind::App, &place.namespace, name).ok()?;
+            let document = Document::new(Kind::App, &identity.namespace, name).ok()?;
             scopes.push(document.scope());
             apps.insert(name.clone(), App::of(&document, resolution, background));
         }
@@ -135,9 +139,9 @@ impl Goal {
         let hashed = canonical_json(&json!([resolution.config_hash, apps, closed])).ok()?;
         Some(Self {
             hash: blake3::hash(&hashed).to_hex().to_string(),
-            namespace: place.namespace.clone(),
-            site: place.site.clone(),
-            node: place.node.clone(),
+            namespace: identity.namespace.clone(),
+            site: identity.site.clone(),
+            node: identity.node.clone(),
             apps,
             objects: background.cluster.objects.clone(),
             closed,
@@ -147,7 +151,7 @@ impl Goal {
                 .map(|profile| json!({"name": profile.name, "revision": short(&profile.revision)}))
                 .collect(),
             rules: rules(&profiles),
-            known: Knowledge::of(held, &scopes),
+            known: HubEventCounts::of(replica, &scopes),
             ..Self::default()
         })
     }
@@ -170,7 +174,7 @@ pub fn check_permit(text: &str) -> Result<(), String> {
 }
 
 impl App {
-    fn of(document: &Document, resolution: &Resolution, background: &Background) -> Self {
+    fn of(document: &Document, resolution: &Resolution, background: &SurveyDetails) -> Self {
         let name = document.name();
         let spec = background.inputs.spec(document).unwrap_or(&Value::Null);
         let run = &resolution.apps[name];
@@ -180,22 +184,27 @@ impl App {
         };
         // Prefer a release with content: the edge verifies only those, so one without content must not be used in its
         // place.
-        let release =
-            background.inputs.releases().filter(is_run).min_by_key(|found| !Release::has_content(found));
-        let release = release.and_then(|release| Release::read(release));
+        let release = background
+            .inputs
+            .releases()
+            .filter(is_run)
+            .min_by_key(|found| !ReleaseContent::has_content(found));
+        let release = release.and_then(|release| ReleaseContent::read(release));
         let artifacts = release.into_iter().flat_map(|release| release.artifacts);
         let sources = artifacts.filter(|artifact| artifact.subject.is_none()).filter_map(|artifact| {
             let digest = artifact.descriptor.digest.to_string();
             match &*artifact.descriptor.media_type {
-                MANIFESTS => Some(Source::Manifests(digest)),
-                CHART => Some(Source::Chart(digest)),
-                MANIFEST => Some(Source::Oci(digest)),
+                MANIFESTS => Some(AppArtifact::Manifests(digest)),
+                CHART => Some(AppArtifact::Chart(digest)),
+                MANIFEST => Some(AppArtifact::Oci(digest)),
                 _ => None,
             }
         });
         let values = match spec["valuesPath"].as_str().unwrap_or(name) {
             "." => Some(&resolution.values),
-            path => Path::parse(path).ok().and_then(|path| resolution.values.pointer(&path.to_pointer())),
+            path => {
+                ValuePath::parse(path).ok().and_then(|path| resolution.values.pointer(&path.to_pointer()))
+            }
         };
         Self {
             version: run["version"].as_str().unwrap_or_default().to_owned(),
@@ -208,13 +217,13 @@ impl App {
     }
 }
 
-impl Knowledge {
-    fn of(held: &ReplicaView<'_>, scopes: &[Scope]) -> Self {
+impl HubEventCounts {
+    fn of(replica: &ReplicaView<'_>, scopes: &[Scope]) -> Self {
         let mut known = Self::default();
         for scope in scopes {
             let of_scope = known.0.entry(scope.to_string()).or_default();
-            for (chain, head) in held.vector(scope).iter().filter(|(chain, _)| !chain.is_closing()) {
-                if held
+            for (chain, head) in replica.vector(scope).iter().filter(|(chain, _)| !chain.is_closing()) {
+                if replica
                     .replica()
                     .authority()
                     .enrolments(&chain.author)

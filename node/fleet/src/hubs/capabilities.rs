@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_hubs_are_inferred_and_later_ones_are_believed() {
+    fn old_hub_versions_are_inferred_and_announcements_are_used() {
         let hubs = [
             ("silent", Value::Null),
             ("first", json!({"version": "0.1.0"})),

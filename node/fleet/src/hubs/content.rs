@@ -3,11 +3,16 @@
 use std::collections::BTreeSet;
 
 use driftless_content::Digest;
-use driftless_content::release::{HELD_BY, Release};
+use driftless_content::release::{HELD_BY, ReleaseContent};
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, LabelSelector, Replica, Write, WriteError, merge_patch};
+use driftless_core::replica::{
+    ChangeRequest, DocumentWrite, LabelSelector, Replica, WriteError, merge_patch,
+};
 use driftless_core::store::StoreError;
 use serde_json::{Value, json};
+
+#[doc(hidden)]
+pub use crate::compat::hubs_content::*;
 
 /// Replication state of content that only one of several hubs stores.
 pub const UNDER_REPLICATED: &str = "UnderReplicated";
@@ -22,7 +27,7 @@ pub fn names(replica: &Replica) -> Result<BTreeSet<String>, StoreError> {
 }
 
 /// Returns the replication state of a release's content, and which of `hubs` store it.
-pub fn replication<'r>(release: &'r Release, hubs: &BTreeSet<String>) -> (&'static str, Vec<&'r str>) {
+pub fn replication<'r>(release: &'r ReleaseContent, hubs: &BTreeSet<String>) -> (&'static str, Vec<&'r str>) {
     let holders: Vec<&str> = release.holders().filter(|hub| hubs.contains(*hub)).collect();
     let state = match holders.len() {
         0 => LOST,
@@ -52,7 +57,7 @@ pub fn shortage(
 }
 
 /// Returns a reason to reject a new release if it reuses an earlier release's image tag for a different image.
-pub fn moved_tag(replica: &Replica, new: &Release) -> Result<Option<String>, StoreError> {
+pub fn moved_tag(replica: &Replica, new: &ReleaseContent) -> Result<Option<String>, StoreError> {
     let images: Vec<(&str, Digest)> = new.images().collect();
     if images.is_empty() {
         return Ok(None);
@@ -67,9 +72,9 @@ pub fn moved_tag(replica: &Replica, new: &Release) -> Result<Option<String>, Sto
 }
 
 /// Records in a release's status whether `hub` stores its content, unless that is already recorded.
-pub fn note(
+pub fn record_holder(
     replica: &mut Replica,
-    release: &Release,
+    release: &ReleaseContent,
     (hub, holds): (&str, bool),
     (by, now_ms): (&str, u64),
 ) -> Result<(), WriteError> {
@@ -78,7 +83,7 @@ pub fn note(
     };
     let Some(view) = replica.get(&document)? else { return Ok(()) };
     // An operator may have deleted the release and created another with the same name.
-    let is_same = Release::read(&view.resource).is_some_and(|now| now.artifacts == release.artifacts);
+    let is_same = ReleaseContent::read(&view.resource).is_some_and(|now| now.artifacts == release.artifacts);
     if !is_same || (view.resource["status"][HELD_BY][hub] == true) == holds {
         return Ok(());
     }
@@ -86,7 +91,10 @@ pub fn note(
     merge_patch(&mut resource, &json!({"status": {HELD_BY: {hub: holds}}}));
     let reason = format!("hub {hub} {} the content", if holds { "holds" } else { "lacks" });
     replica
-        .write(Write { reason, ..Write::new(document, ChangeRequest::Put(resource), by, now_ms) })
+        .write(DocumentWrite {
+            reason,
+            ..DocumentWrite::new(document, ChangeRequest::Put(resource), by, now_ms)
+        })
         .map(drop)
 }
 
@@ -94,13 +102,16 @@ fn with_content(
     replica: &Replica,
     namespace: &str,
     is_chosen: impl Fn(&Document) -> bool,
-) -> Result<Vec<Release>, StoreError> {
+) -> Result<Vec<ReleaseContent>, StoreError> {
     let mut documents = replica.names(Kind::Release, Some(namespace), &LabelSelector::new());
     documents.retain(is_chosen);
     let mut releases = vec![];
     replica.get_each(&documents, &mut |view| {
-        releases
-            .extend(Release::has_content(&view.resource).then(|| Release::read(&view.resource)).flatten());
+        releases.extend(
+            ReleaseContent::has_content(&view.resource)
+                .then(|| ReleaseContent::read(&view.resource))
+                .flatten(),
+        );
         Ok(())
     })?;
     Ok(releases)

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_address_has_one_spelling() {
+    fn addresses_are_canonicalised() {
         let parsed = |text: &str| parse(&json!({"metadata": {"annotations": {ADDRESSES: text}}}));
         let expected = ["edge.store-17.example", "10.0.17.2", "fd00::1", "10.0.0.1"].map(str::to_owned);
         assert_eq!(

@@ -14,34 +14,34 @@ use driftless_core::replica::{HistoryEntry, PastError, View, as_of};
 use serde_json::Value;
 
 use super::pinned_revisions::{Pinned, pin, pinned};
-use super::{NamespaceInputs, Object, SiteFacts};
-use crate::override_expiry::end_of;
+use super::{InputObject, NamespaceInputs, SiteFacts};
+use crate::override_expiry::expiry_of;
 
 /// A set of documents reconstructed as of one past time.
 #[derive(Debug)]
 pub struct PastDocuments {
     time_ms: u64,
-    documents: BTreeMap<Document, Was>,
+    documents: BTreeMap<Document, PastDocumentState>,
 }
 
 /// What is known about a document's state at a past time.
 #[derive(Debug)]
-enum Was {
+enum PastDocumentState {
     /// The state is known. For a profile, this includes the states of earlier revisions that sites were running.
-    So {
+    Known {
         state: Arc<DocumentState>,
         version: u64,
-        object: Option<Object>,
+        object: Option<InputObject>,
         revisions: BTreeMap<String, Arc<DocumentState>>,
     },
     /// The events of that time have been compacted into a checkpoint.
-    Forgotten { since_ms: u64 },
+    Compacted { since_ms: u64 },
 }
 
 /// Error for a document whose state at the requested time has been compacted away.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the state of {document} at that time is gone")]
-pub struct Forgotten {
+pub struct HistoryCompacted {
     /// The document in question.
     pub document: Document,
     /// Time from which the document's history is available, in Unix milliseconds.
@@ -63,16 +63,21 @@ impl PastDocuments {
                 let view =
                     past.view(&document).filter(|_| matches!(document.kind(), Kind::Profile | Kind::App));
                 let object = view.map(|view| {
-                    let Ok(object) = Object::applying(&view, |wanted| {
+                    let Ok(object) = InputObject::applying(&view, |wanted| {
                         let Pinned { root, state } = pinned(&view, history, wanted);
                         revisions.extend(state.map(|state| (wanted.to_owned(), state)));
                         Ok::<_, Infallible>(root)
                     });
                     object
                 });
-                Was::So { state: Arc::new(past.state), version: past.version, object, revisions }
+                PastDocumentState::Known {
+                    state: Arc::new(past.state),
+                    version: past.version,
+                    object,
+                    revisions,
+                }
             }
-            Err(PastError::Forgotten { since_ms }) => Was::Forgotten { since_ms },
+            Err(PastError::Forgotten { since_ms }) => PastDocumentState::Compacted { since_ms },
             Err(PastError::Rebuild(error)) => return Err(error),
         };
         self.documents.insert(document, was);
@@ -80,18 +85,21 @@ impl PastDocuments {
     }
 
     /// Returns the state of a document, or `None` if the document had no events yet.
-    pub fn state(&self, document: &Document) -> Result<Option<Arc<DocumentState>>, Forgotten> {
+    pub fn state(&self, document: &Document) -> Result<Option<Arc<DocumentState>>, HistoryCompacted> {
         match self.documents.get(document) {
             None => Ok(None),
-            Some(Was::So { state, .. }) => Ok(Some(Arc::clone(state))),
-            Some(Was::Forgotten { since_ms }) => {
-                Err(Forgotten { document: document.clone(), since_ms: *since_ms })
+            Some(PastDocumentState::Known { state, .. }) => Ok(Some(Arc::clone(state))),
+            Some(PastDocumentState::Compacted { since_ms }) => {
+                Err(HistoryCompacted { document: document.clone(), since_ms: *since_ms })
             }
         }
     }
 
     /// Returns the state that was in effect for sites. For a pinned profile, this is the pinned revision's.
-    pub fn applying_state(&self, document: &Document) -> Result<Option<Arc<DocumentState>>, Forgotten> {
+    pub fn applying_state(
+        &self,
+        document: &Document,
+    ) -> Result<Option<Arc<DocumentState>>, HistoryCompacted> {
         let pin = self.view(document)?.and_then(|view| pin(&view.resource));
         self.state_at(document, &pin.unwrap_or_default())
     }
@@ -101,9 +109,9 @@ impl PastDocuments {
         &self,
         document: &Document,
         revision: &str,
-    ) -> Result<Option<Arc<DocumentState>>, Forgotten> {
+    ) -> Result<Option<Arc<DocumentState>>, HistoryCompacted> {
         match self.documents.get(document) {
-            Some(Was::So { revisions, .. }) if revisions.contains_key(revision) => {
+            Some(PastDocumentState::Known { revisions, .. }) if revisions.contains_key(revision) => {
                 Ok(revisions.get(revision).cloned())
             }
             _ => self.state(document),
@@ -111,18 +119,18 @@ impl PastDocuments {
     }
 
     /// Returns the view of a document, or `None` if the document did not exist.
-    pub fn view(&self, document: &Document) -> Result<Option<View>, Forgotten> {
+    pub fn view(&self, document: &Document) -> Result<Option<View>, HistoryCompacted> {
         let Some(state) = self.state(document)?.filter(|state| state.is_live()) else { return Ok(None) };
         let version = match &self.documents[document] {
-            Was::So { version, .. } => *version,
-            Was::Forgotten { .. } => 0,
+            PastDocumentState::Known { version, .. } => *version,
+            PastDocumentState::Compacted { .. } => 0,
         };
         let resource = Arc::new(driftless_core::document::view::resource(document, &state));
         Ok(Some(View { document: document.clone(), resource, version }))
     }
 
     /// Returns the views of a kind, by namespace and name.
-    pub fn views(&self, kind: Kind) -> Result<Vec<View>, Forgotten> {
+    pub fn views(&self, kind: Kind) -> Result<Vec<View>, HistoryCompacted> {
         let of_kind = self.documents.keys().filter(|document| document.kind() == kind);
         let views = of_kind.map(|document| self.view(document));
         Ok(views.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
@@ -132,9 +140,9 @@ impl PastDocuments {
     ///
     /// If the site's reports have been compacted, this fails only when claims or rollouts depend on them. Otherwise
     /// each of the site's own overrides is treated as expired from its expiry time.
-    pub fn inputs(&self, site: &Document) -> Result<Option<(NamespaceInputs, SiteFacts)>, Forgotten> {
+    pub fn inputs(&self, site: &Document) -> Result<Option<(NamespaceInputs, SiteFacts)>, HistoryCompacted> {
         let Some(view) = self.view(site)? else { return Ok(None) };
-        let objects = |kind| -> Result<Vec<Object>, Forgotten> {
+        let objects = |kind| -> Result<Vec<InputObject>, HistoryCompacted> {
             Ok(self.views(kind)?.into_iter().map(|view| self.applying(view)).collect())
         };
         let mut desired = NamespaceInputs {
@@ -146,25 +154,25 @@ impl PastDocuments {
             apps: objects(Kind::App)?,
             releases: objects(Kind::Release)?,
         };
-        for exception in self.views(Kind::Override)? {
-            let document = exception.document.clone();
+        for override_view in self.views(Kind::Override)? {
+            let document = override_view.document.clone();
             if document.owner().is_some_and(|owner| owner != site.name()) {
                 continue;
             }
             if document.is_local_override() {
                 desired.note_local(&document, self.state(&document)?.as_deref());
             }
-            desired.overrides_of(document.owner()).push(Object::of(exception));
+            desired.overrides_of(document.owner()).push(InputObject::of(override_view));
         }
         let report = match Document::new(Kind::SiteStatus, site.namespace(), site.name()) {
             Ok(document) => self.view(&document),
             Err(_) => Ok(None),
         };
         let report = match report {
-            Err(forgotten) if desired.asks_for_claims() || desired.has_targets() => return Err(forgotten),
+            Err(forgotten) if desired.uses_claims() || desired.has_targets() => return Err(forgotten),
             Err(_) => {
                 // The time of the site's expiry report is unknown, so assume that it came exactly at the expiry time.
-                desired.leave_out_over(site, &view.resource, self.time_ms);
+                desired.remove_expired_overrides(site, &view.resource, self.time_ms);
                 None
             }
             Ok(report) => report.map(|report| report.resource),
@@ -173,23 +181,23 @@ impl PastDocuments {
         Ok(Some((desired, facts)))
     }
 
-    fn applying(&self, view: View) -> Object {
+    fn applying(&self, view: View) -> InputObject {
         match self.documents.get(&view.document) {
-            Some(Was::So { object: Some(object), .. }) => object.clone(),
-            _ => Object::of(view),
+            Some(PastDocumentState::Known { object: Some(object), .. }) => object.clone(),
+            _ => InputObject::of(view),
         }
     }
 }
 
 impl NamespaceInputs {
     /// Removes the site's own overrides that had expired by `time_ms`.
-    fn leave_out_over(&mut self, site: &Document, resource: &Value, time_ms: u64) {
+    fn remove_expired_overrides(&mut self, site: &Document, resource: &Value, time_ms: u64) {
         let local_ms = self.local_written_ms.get(site.name()).copied();
         let own = self.overrides_of(Some(site.name()));
         own.retain(|object| {
             let is_local = object.name.strip_prefix(site.name()) == Some(".local");
             let written_ms = local_ms.filter(|_| is_local);
-            end_of(&object.root["spec"], written_ms, resource).is_none_or(|(at_ms, _)| at_ms > time_ms)
+            expiry_of(&object.root["spec"], written_ms, resource).is_none_or(|(at_ms, _)| at_ms > time_ms)
         });
     }
 
@@ -199,8 +207,8 @@ impl NamespaceInputs {
     }
 
     /// Returns whether any object depends on claims that sites report.
-    fn asks_for_claims(&self) -> bool {
-        let asks = |object: &Object| {
+    fn uses_claims(&self) -> bool {
+        let asks = |object: &InputObject| {
             let spec = &object.root["spec"];
             let terms = spec.pointer("/selector/claims").and_then(Value::as_array);
             let mut variables = spec["variables"].as_array().into_iter().flatten();

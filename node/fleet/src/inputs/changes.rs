@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::resolve::Reach;
+use driftless_core::resolve::SelectorReach;
 
-use super::{NamespaceInputs, Object};
+use super::{InputObject, NamespaceInputs};
 
 impl NamespaceInputs {
     /// Returns whether both snapshots have the same version of every object. They must come from the same replica.
@@ -16,7 +16,7 @@ impl NamespaceInputs {
 
     /// Returns the objects that were written, added or removed since `before`.
     pub fn changed_since(&self, before: &Self) -> Vec<Document> {
-        let mut lists: Vec<(Kind, &[Object], &[Object])> = vec![
+        let mut lists: Vec<(Kind, &[InputObject], &[InputObject])> = vec![
             (Kind::Profile, &self.profiles, &before.profiles),
             (Kind::Override, &self.selector_overrides, &before.selector_overrides),
             (Kind::App, &self.apps, &before.apps),
@@ -43,14 +43,14 @@ impl NamespaceInputs {
     pub fn keeps_sites(&self, before: &Self, document: &Document) -> bool {
         let reach = |inputs| {
             let object = Self::object(inputs, document).filter(|object| object.specs().nth(1).is_none())?;
-            Some(Reach::of_profile(&object.root["spec"]))
+            Some(SelectorReach::of_profile(&object.root["spec"]))
         };
         document.kind() == Kind::Profile && reach(self).is_some_and(|now| Some(now) == reach(before))
     }
 }
 
 /// Returns the names of the objects that are in only one list or have different versions.
-fn differing<'a>(now: &'a [Object], then: &'a [Object]) -> Vec<&'a str> {
+fn differing<'a>(now: &'a [InputObject], then: &'a [InputObject]) -> Vec<&'a str> {
     let pairs = || now.iter().zip(then);
     if now.len() == then.len()
         && pairs().all(|(new, old)| Arc::ptr_eq(&new.name, &old.name) || new.name == old.name)

@@ -6,32 +6,32 @@ use std::sync::Arc;
 
 use driftless_core::name::Kind;
 use driftless_core::replica::View;
-use driftless_core::resolve::moves::{Move, Moves, REVISION_SLOT, State};
+use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMove, RolloutMoveState, RolloutMoves};
 use driftless_core::resolve::{ObjectInput, revision};
 use serde_json::{Value, json};
 
 use super::SiteFacts;
 
 #[derive(Debug, Clone)]
-pub(super) struct Object {
+pub(super) struct InputObject {
     pub(super) name: Arc<str>,
     pub(super) version: u64,
     /// The resource as stored, regardless of pins and rollouts.
     pub(super) written: Arc<Value>,
     /// The base variant, which sites outside any rollout run, as an object with the key `spec`.
     pub(super) root: Arc<Value>,
-    pub(super) moving: Option<Arc<Moving>>,
+    pub(super) moving: Option<Arc<ObjectRollouts>>,
 }
 
 /// The rollout state of a profile or app.
 #[derive(Debug)]
-pub(super) struct Moving {
-    pub(super) moves: Moves,
+pub(super) struct ObjectRollouts {
+    pub(super) moves: RolloutMoves,
     /// The target of each rollout step, by id: its input name, and an object with the key `spec`.
     targets: BTreeMap<String, (String, Arc<Value>)>,
 }
 
-impl Object {
+impl InputObject {
     /// Wraps a resource as stored, ignoring pins and rollouts.
     pub(super) fn of(view: View) -> Self {
         Self {
@@ -64,21 +64,21 @@ impl Object {
             }
             Ok(own)
         };
-        let moves = Moves::of(&view.resource);
+        let moves = RolloutMoves::of(&view.resource);
         if kind == Kind::Profile {
             object.root = at(moves.base(REVISION_SLOT))?;
         }
         let mut targets = BTreeMap::new();
         for found in moves.counting() {
             let target = match (kind, found.state) {
-                (Kind::App, State::Undo) => {
+                (Kind::App, RolloutMoveState::Undo) => {
                     let channels = &mut Arc::make_mut(&mut object.root)["spec"]["channels"];
                     if let Some(version) = channels.get_mut(&found.slot) {
                         *version = json!(moves.base(&found.slot));
                     }
                     continue;
                 }
-                (_, State::Undo) => continue,
+                (_, RolloutMoveState::Undo) => continue,
                 (Kind::App, _) => {
                     (format!("{}/{}", object.name, found.slot), Arc::new(json!({"spec": found.to})))
                 }
@@ -86,7 +86,7 @@ impl Object {
             };
             targets.insert(found.id.clone(), target);
         }
-        object.moving = (!moves.all().is_empty()).then(|| Arc::new(Moving { moves, targets }));
+        object.moving = (!moves.all().is_empty()).then(|| Arc::new(ObjectRollouts { moves, targets }));
         Ok(object)
     }
 
@@ -103,9 +103,10 @@ impl Object {
     /// Returns the rollout targets that a site runs, at most one per slot.
     pub(super) fn targets_at(&self, site: &SiteFacts) -> impl Iterator<Item = ObjectInput<'_>> {
         self.moving.iter().flat_map(move |moving| {
-            let Moving { moves, targets } = &**moving;
-            let is_run =
-                |found: &&Move| site.admitted(moves, &found.slot).is_some_and(|run| run.id == found.id);
+            let ObjectRollouts { moves, targets } = &**moving;
+            let is_run = |found: &&RolloutMove| {
+                site.admitted(moves, &found.slot).is_some_and(|run| run.id == found.id)
+            };
             let run = moves.counting().filter(is_run).filter_map(|found| targets.get(&found.id));
             run.map(|(name, root)| ObjectInput { name, spec: &root["spec"] })
         })

@@ -8,25 +8,25 @@ use std::collections::BTreeSet;
 use driftless_core::document::view;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, ReplicaView};
-use driftless_core::resolve::{Inputs, Reach, Subject};
+use driftless_core::resolve::{Inputs, SelectorReach, SiteAttributes};
 use driftless_core::store::StoreError;
 
-use super::{NamespaceInputs, Object, Pins, SiteFacts, archive, deciding};
-use crate::follower::Follower;
+use super::{InputObject, NamespaceInputs, PinnedRevisionCache, SiteFacts, archive, profiles_and_overrides};
+use crate::follower::ChangeCursor;
 
 /// The profiles and overrides that may affect one site, as of its last resolution; empty before the first.
 #[derive(Debug, Default)]
-pub struct Relevant {
+pub struct RelevantObjects {
     /// Cache of pinned revisions.
-    pub(super) pins: Pins,
-    follower: Follower,
+    pub(super) pins: PinnedRevisionCache,
+    follower: ChangeCursor,
     /// The site at the last resolution. `None` if that used a view without provisional events, because no later change
     /// notification would announce them.
     site: Option<SiteFacts>,
     documents: BTreeSet<Document>,
 }
 
-impl Relevant {
+impl RelevantObjects {
     /// Returns the profiles and overrides that may affect the site.
     pub fn documents(&self) -> impl Iterator<Item = &Document> {
         self.documents.iter()
@@ -43,10 +43,10 @@ impl Relevant {
     pub fn passes_over_in(&mut self, replica: &ReplicaView<'_>) -> bool {
         let Some(site) = self.site.as_ref().filter(|_| replica.is_latest()) else { return false };
         let mut follower = self.follower;
-        let news = follower.look(replica.replica());
-        let Some(changed) = news.documents.filter(|_| !news.authority_changed) else { return false };
+        let delta = follower.poll(replica.replica());
+        let Some(changed) = delta.documents.filter(|_| !delta.authority_changed) else { return false };
         let bare = site.bare();
-        let others = ForOthers::than(&bare, replica);
+        let others = OtherSitesFilter::new(&bare, replica);
         let is_passed = |document: &Document| !self.documents.contains(document) && others.contains(document);
         let passes = changed.collect::<BTreeSet<_>>().into_iter().all(is_passed);
         if passes {
@@ -63,12 +63,12 @@ impl Relevant {
     ) -> Result<BTreeSet<Document>, StoreError> {
         let namespace = site.document.namespace();
         let mut follower = self.follower;
-        let news = follower.look(replica.replica());
+        let delta = follower.poll(replica.replica());
         let is_known = replica.is_latest()
-            && !news.authority_changed
+            && !delta.authority_changed
             && self.site.as_ref().is_some_and(|known| is_selected_alike(known, site));
-        let mut documents: BTreeSet<Document> = match news.documents.filter(|_| is_known) {
-            None => deciding(replica, namespace)?.into_iter().collect(),
+        let mut documents: BTreeSet<Document> = match delta.documents.filter(|_| is_known) {
+            None => profiles_and_overrides(replica, namespace)?.into_iter().collect(),
             Some(changed) => {
                 let decides = |document: &&Document| {
                     document.namespace() == namespace
@@ -95,14 +95,19 @@ impl Relevant {
     }
 
     /// Records the collected objects as the relevant set.
-    pub(super) fn note(&mut self, replica: &ReplicaView<'_>, site: &SiteFacts, collected: &NamespaceInputs) {
+    pub(super) fn remember(
+        &mut self,
+        replica: &ReplicaView<'_>,
+        site: &SiteFacts,
+        collected: &NamespaceInputs,
+    ) {
         let own = collected.site_overrides.values().flatten();
         let overrides = collected.selector_overrides.iter().chain(own).map(|object| (Kind::Override, object));
         let objects = collected.profiles.iter().map(|object| (Kind::Profile, object)).chain(overrides);
-        let document = |(kind, object): (Kind, &Object)| {
+        let document = |(kind, object): (Kind, &InputObject)| {
             Document::new(kind, site.document.namespace(), &object.name).ok()
         };
-        self.follower = Follower::now(replica.replica());
+        self.follower = ChangeCursor::now(replica.replica());
         self.site = replica.is_latest().then(|| site.clone());
         self.documents = objects.filter_map(document).collect();
     }
@@ -115,15 +120,15 @@ fn is_selected_alike(one: &SiteFacts, other: &SiteFacts) -> bool {
 }
 
 /// A cheap filter for profiles that clearly do not select a given site.
-pub(super) struct ForOthers<'a> {
+pub(super) struct OtherSitesFilter<'a> {
     replica: &'a ReplicaView<'a>,
     /// `None` while selectors alone are not conclusive: the site is invalid, or documents are waiting to be replayed.
-    site: Option<Subject<'a>>,
+    site: Option<SiteAttributes<'a>>,
 }
 
-impl<'a> ForOthers<'a> {
-    pub(super) fn than(site: &'a Inputs<'a>, replica: &'a ReplicaView<'_>) -> Self {
-        Self { replica, site: Subject::of(site).filter(|_| replica.replica().outdated() == 0) }
+impl<'a> OtherSitesFilter<'a> {
+    pub(super) fn new(site: &'a Inputs<'a>, replica: &'a ReplicaView<'_>) -> Self {
+        Self { replica, site: SiteAttributes::of(site).filter(|_| replica.replica().outdated() == 0) }
     }
 
     /// Returns whether `document` is a profile that clearly does not select the site, reading only its selecting
@@ -135,14 +140,14 @@ impl<'a> ForOthers<'a> {
         let Ok(Some(state)) = self.replica.state(document) else { return false };
         let part = view::part(&state, &["/spec/lifecycle", "/spec/revision", "/spec/selector", "/status"]);
         let has_revisions = part.get("status").is_some() || part["spec"].get("revision").is_some();
-        state.is_live() && !has_revisions && !Reach::of_profile(&part["spec"]).includes(site)
+        state.is_live() && !has_revisions && !SelectorReach::of_profile(&part["spec"]).includes(site)
     }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use driftless_core::replica::{ChangeRequest, Write};
+    use driftless_core::replica::{ChangeRequest, DocumentWrite};
     use driftless_core::resolve::{resolve, revision, short};
     use driftless_core::testing::random::{Random, seeds};
     use serde_json::json;
@@ -151,14 +156,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_site_resolves_as_with_all_and_reads_what_changed() {
+    fn incremental_collection_matches_full_and_reads_only_changes() {
         let mut replica = fleet();
         for number in 0..50 {
             let spec = json!({"priority": 1, "selector": {"matchLabels": {"class": "tower"}}, "values": {"a": number}});
             put(&mut replica, Kind::Profile, &format!("tower-{number}"), json!({"spec": spec}));
         }
         let name = Document::new(Kind::Site, "acme", "store-17").unwrap();
-        let mut relevant = Relevant::default();
+        let mut relevant = RelevantObjects::default();
         let exception = |selector| json!({"spec": {"values": {"a": 1}, "reason": "r", "permanent": true, "selector": selector}});
         let own = json!({"spec": {"values": {"b": 1}, "reason": "r", "permanent": true}});
         let site = |class: &str| json!({"metadata": {"labels": {"class": class}}, "spec": {"region": "eu"}});
@@ -183,24 +188,28 @@ mod tests {
                 Some(resource) => put(&mut replica, kind, changed, resource),
                 None => {
                     let document = Document::new(kind, "acme", changed).unwrap();
-                    replica.write(Write::new(document, ChangeRequest::Delete, "mia", NOW_MS)).unwrap();
+                    replica
+                        .write(DocumentWrite::new(document, ChangeRequest::Delete, "mia", NOW_MS))
+                        .unwrap();
                     replica.commit().unwrap();
                 }
             }
             let site = SiteFacts::collect(&replica, &name).unwrap().unwrap();
             assert_eq!(relevant.to_read(&replica.latest(), &site).unwrap().len(), reads, "{kind} {changed}");
             let collected = NamespaceInputs::collect_for(&replica, &site, &mut relevant).unwrap();
-            let all = NamespaceInputs::collect(&replica, "acme", &mut Pins::default()).unwrap();
+            let all =
+                NamespaceInputs::collect(&replica, "acme", &mut PinnedRevisionCache::default()).unwrap();
             assert_eq!(resolve(&collected.inputs(&site)), resolve(&all.inputs(&site)), "{kind} {changed}");
         }
     }
 
     #[test]
-    fn a_site_passes_over_only_what_leaves_its_resolution_alone() {
+    fn only_changes_that_keep_the_resolution_are_skipped() {
         let site = Document::new(Kind::Site, "acme", "store-17").unwrap();
         let mut passed = 0;
         for seed in seeds(64) {
-            let (mut random, mut replica, mut relevant) = (Random::new(seed), fleet(), Relevant::default());
+            let (mut random, mut replica, mut relevant) =
+                (Random::new(seed), fleet(), RelevantObjects::default());
             let (mut last, mut revisions) = (None, vec![]);
             for step in 0..100 {
                 let class = json!({"class": random.pick(&["store", "tower", "plant"])});
@@ -231,7 +240,8 @@ mod tests {
                     let collected = NamespaceInputs::collect_for(&replica, &facts, &mut relevant).unwrap();
                     last = Some(resolve(&collected.inputs(&facts)));
                 }
-                let all = NamespaceInputs::collect(&replica, "acme", &mut Pins::default()).unwrap();
+                let all =
+                    NamespaceInputs::collect(&replica, "acme", &mut PinnedRevisionCache::default()).unwrap();
                 assert_eq!(last, Some(resolve(&all.inputs(&facts))), "seed {seed}, step {step}");
             }
         }

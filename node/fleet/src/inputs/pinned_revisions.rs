@@ -13,26 +13,26 @@ use driftless_core::resolve::{UNKNOWN_REVISION, revision};
 use driftless_core::store::StoreError;
 use serde_json::{Value, json};
 
-use super::{Object, archive};
+use super::{InputObject, archive};
 
 /// Maximum number of cached pinned revisions.
 const PINS_MAX: usize = 1_024;
 
 /// Cache of pinned revisions found in profile histories. An entry is valid until that history changes.
 #[derive(Debug, Default)]
-pub struct Pins(BTreeMap<(Document, String), Found>);
+pub struct PinnedRevisionCache(BTreeMap<(Document, String), CachedRevision>);
 
 #[derive(Debug)]
-struct Found {
+struct CachedRevision {
     /// The document's version and the replica's authority version for which this entry is valid.
     as_of: (u64, u64),
     /// The revision's content, as an object with the key `spec`.
     root: Arc<Value>,
 }
 
-impl Pins {
+impl PinnedRevisionCache {
     /// Returns an object as it applies to sites. A profile with a pin has the content of the pinned revision.
-    pub(super) fn applying(&mut self, replica: &Replica, view: View) -> Result<Object, StoreError> {
+    pub(super) fn applying(&mut self, replica: &Replica, view: View) -> Result<InputObject, StoreError> {
         self.applying_in(&replica.latest(), view)
     }
 
@@ -41,16 +41,17 @@ impl Pins {
         &mut self,
         replica: &ReplicaView<'_>,
         view: View,
-    ) -> Result<Object, StoreError> {
+    ) -> Result<InputObject, StoreError> {
         let mut version = view.version;
-        let object = Object::applying(&view, |wanted| match archived(replica, &view.document, wanted)? {
-            Some((spec, archived_at)) => {
-                version = version.max(archived_at);
-                Ok(Arc::new(json!({"spec": spec})))
-            }
-            None => self.search(replica, &view, wanted),
-        })?;
-        Ok(Object { version, ..object })
+        let object =
+            InputObject::applying(&view, |wanted| match archived(replica, &view.document, wanted)? {
+                Some((spec, archived_at)) => {
+                    version = version.max(archived_at);
+                    Ok(Arc::new(json!({"spec": spec})))
+                }
+                None => self.search(replica, &view, wanted),
+            })?;
+        Ok(InputObject { version, ..object })
     }
 
     /// Finds a revision in a profile's history, using the cached result if it is still valid.
@@ -78,7 +79,7 @@ impl Pins {
         }
         // A profile without history exists only in a preview. Do not cache it, because the next preview may differ.
         if !history.is_empty() {
-            self.0.insert(key, Found { as_of, root: Arc::clone(&root) });
+            self.0.insert(key, CachedRevision { as_of, root: Arc::clone(&root) });
         }
         Ok(root)
     }
@@ -184,22 +185,26 @@ fn selecting(spec: &Value) -> Value {
 /// Returns the selector and lifecycle that were last in effect, or `None` if the profile never existed. Edits made
 /// while a profile is pinned are not in effect.
 fn last_applying(document: &Document, history: &[HistoryEntry]) -> Option<Value> {
-    struct Had {
+    struct PastRevision {
         revision: String,
         pin: Option<String>,
         selecting: Value,
     }
-    let mut all: Vec<Had> = vec![];
+    let mut all: Vec<PastRevision> = vec![];
     let visited = each_state(history, &mut |state| {
         if state.is_live() {
             let resource = view::resource(document, state);
             let spec = &resource["spec"];
-            all.push(Had { revision: revision(spec), pin: pin(&resource), selecting: selecting(spec) });
+            all.push(PastRevision {
+                revision: revision(spec),
+                pin: pin(&resource),
+                selecting: selecting(spec),
+            });
         }
     });
     visited.ok()?;
     let at = |pin: &str| {
-        let found: Vec<&Had> = all.iter().filter(|had| had.revision.starts_with(pin)).collect();
+        let found: Vec<&PastRevision> = all.iter().filter(|had| had.revision.starts_with(pin)).collect();
         found.last().copied().filter(|last| found.iter().all(|had| had.revision == last.revision))
     };
     let mut unknown = BTreeSet::new();
@@ -232,7 +237,7 @@ fn at_revision(document: &Document, history: &[HistoryEntry], pin: &str) -> Opti
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use driftless_core::replica::{ChangeRequest, Write};
+    use driftless_core::replica::{ChangeRequest, DocumentWrite};
     use driftless_core::resolve::resolve;
     use driftless_core::store::MemoryStore;
     use driftless_core::testing::{carry, enrolled, open};
@@ -261,9 +266,9 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_that_never_was_fails_the_site_instead_of_guessing() {
+    fn unknown_revision_fails_resolution() {
         let mut replica = fleet();
-        let pins = &mut Pins::default();
+        let pins = &mut PinnedRevisionCache::default();
         let mut fails = |replica: &Replica<MemoryStore>| {
             let site = Document::new(Kind::Site, "acme", "store-17").unwrap();
             let site = SiteFacts::collect(replica, &site).unwrap().unwrap();
@@ -289,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pin_names_one_content_and_its_writer_whatever_the_order_in_which_events_came() {
+    fn pin_resolves_to_same_content_and_author_in_any_event_order() {
         let fleet = enrolled(&[("hub-a", 1), ("hub-b", 2)], &[]);
         let mut hubs = [1, 2].map(|number| open(MemoryStore::new(), number, u64::from(number)));
         hubs.iter_mut().for_each(|hub| drop(carry(&fleet, hub)));
@@ -299,7 +304,7 @@ mod tests {
         // Two hubs change the profile concurrently. Each hub's state must be a valid revision on both.
         let edit = |hub: &mut Replica<MemoryStore>, by: &str, patch: Value| {
             let change = ChangeRequest::MergePatch(json!({"spec": patch}));
-            hub.write(Write::new(base(), change, by, NOW_MS)).unwrap();
+            hub.write(DocumentWrite::new(base(), change, by, NOW_MS)).unwrap();
             hub.commit().unwrap();
         };
         edit(&mut a, "ann", json!({"values": {"pos": {"replicas": 5}}}));
@@ -317,7 +322,7 @@ mod tests {
             carry(&a, &mut b);
             for hub in [&a, &b] {
                 let view = hub.get(&base()).unwrap().unwrap();
-                let object = Pins::default().applying(hub, view).unwrap();
+                let object = PinnedRevisionCache::default().applying(hub, view).unwrap();
                 let values = &object.root["spec"]["values"]["pos"];
                 assert_eq!(values["replicas"], replicas);
                 assert_eq!(values.get("tills").is_some(), tills.is_some());

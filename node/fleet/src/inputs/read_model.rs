@@ -3,7 +3,7 @@
 //! Resolving a site needs every object in its namespace, and counting sites needs every site, but few of them change
 //! between requests. The model therefore tracks the replica's changes and rereads only the changed documents.
 //!
-//! Further caches, such as resolved sites, are derived from the model. Each has its own [`Follower`] to learn which
+//! Further caches, such as resolved sites, are derived from the model. Each has its own [`ChangeCursor`] to learn which
 //! part has changed.
 //!
 //! If a stored document is damaged, [`ReadModel::of`] and [`ReadModel::sites`] fail, which suits callers that write or
@@ -17,8 +17,8 @@ use driftless_core::replica::{Replica, View};
 use driftless_core::store::StoreError;
 use serde_json::json;
 
-use super::{NamespaceInputs, Object, Pins, SiteFacts, archive, deciding};
-use crate::follower::Follower;
+use super::{InputObject, NamespaceInputs, PinnedRevisionCache, SiteFacts, archive, profiles_and_overrides};
+use crate::follower::ChangeCursor;
 
 /// Maximum number of cached namespaces, at which the cache is cleared. It exceeds the number of concurrent requests, so
 /// each request can read its sites over several calls.
@@ -31,25 +31,25 @@ pub type SitesFacts = Arc<BTreeMap<Document, Arc<SiteFacts>>>;
 #[derive(Debug, Default)]
 pub struct ReadModel {
     /// Cache of pinned revisions.
-    pub pins: Pins,
-    follower: Follower,
-    objects: BTreeMap<String, Part<NamespaceInputs>>,
-    sites: BTreeMap<String, Part<BTreeMap<Document, Arc<SiteFacts>>>>,
+    pub pins: PinnedRevisionCache,
+    follower: ChangeCursor,
+    objects: BTreeMap<String, NamespaceCache<NamespaceInputs>>,
+    sites: BTreeMap<String, NamespaceCache<BTreeMap<Document, Arc<SiteFacts>>>>,
 }
 
 /// The read model's cached data for one namespace.
 #[derive(Debug)]
-struct Part<T> {
-    known: Arc<T>,
+struct NamespaceCache<T> {
+    cached: Arc<T>,
     /// Documents that changed since the model read them.
     outdated: BTreeSet<Document>,
     /// Documents that were damaged when the model read them.
     damaged: BTreeSet<Document>,
 }
 
-impl<T> Part<T> {
+impl<T> NamespaceCache<T> {
     fn new(known: T, outdated: impl IntoIterator<Item = Document>) -> Self {
-        Self { known: Arc::new(known), outdated: outdated.into_iter().collect(), damaged: BTreeSet::new() }
+        Self { cached: Arc::new(known), outdated: outdated.into_iter().collect(), damaged: BTreeSet::new() }
     }
 }
 
@@ -81,25 +81,28 @@ impl ReadModel {
         let mut part = match self.objects.remove(namespace) {
             Some(part) => part,
             None => match unless_damaged(NamespaceInputs::collect(replica, namespace, &mut self.pins))? {
-                Some(inputs) => Part::new(inputs, []),
+                Some(inputs) => NamespaceCache::new(inputs, []),
                 None => {
                     let catalog = [Kind::App, Kind::Release]
                         .map(|kind| replica.names(kind, Some(namespace), &BTreeMap::new()));
-                    Part::new(
-                        NamespaceInputs::nothing(namespace),
-                        deciding(&replica.latest(), namespace)?.into_iter().chain(catalog.concat()),
+                    NamespaceCache::new(
+                        NamespaceInputs::empty(namespace),
+                        profiles_and_overrides(&replica.latest(), namespace)?
+                            .into_iter()
+                            .chain(catalog.concat()),
                     )
                 }
             },
         };
         for document in std::mem::take(&mut part.outdated) {
             part.damaged.remove(&document);
-            if unless_damaged(take_up(&mut part.known, replica, &document, &mut self.pins))?.is_none() {
-                Arc::make_mut(&mut part.known).put(&document, None);
+            if unless_damaged(refresh_object(&mut part.cached, replica, &document, &mut self.pins))?.is_none()
+            {
+                Arc::make_mut(&mut part.cached).put(&document, None);
                 part.damaged.insert(document);
             }
         }
-        let found = (Arc::clone(&part.known), part.damaged.clone());
+        let found = (Arc::clone(&part.cached), part.damaged.clone());
         self.objects.insert(namespace.to_owned(), part);
         Ok(found)
     }
@@ -135,9 +138,13 @@ impl ReadModel {
         limit: usize,
     ) -> Result<Option<(SitesFacts, BTreeSet<Document>)>, StoreError> {
         self.follow(replica);
-        let Part { known, outdated, damaged } = self.sites.entry(namespace.to_owned()).or_insert_with(|| {
-            Part::new(BTreeMap::new(), replica.names(Kind::Site, Some(namespace), &BTreeMap::new()))
-        });
+        let NamespaceCache { cached: known, outdated, damaged } =
+            self.sites.entry(namespace.to_owned()).or_insert_with(|| {
+                NamespaceCache::new(
+                    BTreeMap::new(),
+                    replica.names(Kind::Site, Some(namespace), &BTreeMap::new()),
+                )
+            });
         for site in outdated.iter().take(limit).cloned().collect::<Vec<_>>() {
             let facts = read_site(replica, &site, damaged)?;
             outdated.remove(&site);
@@ -167,15 +174,15 @@ impl ReadModel {
 
     /// Marks the documents changed since the last request as outdated.
     fn follow(&mut self, replica: &Replica) {
-        let news = self.follower.look(replica);
-        if news.authority_changed || self.objects.len() >= NAMESPACES_MAX {
+        let delta = self.follower.poll(replica);
+        if delta.authority_changed || self.objects.len() >= NAMESPACES_MAX {
             self.objects.clear();
         }
-        if news.documents.is_none() || self.sites.len() >= NAMESPACES_MAX {
+        if delta.documents.is_none() || self.sites.len() >= NAMESPACES_MAX {
             self.objects.clear();
             self.sites.clear();
         }
-        for document in news.documents.into_iter().flatten() {
+        for document in delta.documents.into_iter().flatten() {
             let namespace = document.namespace();
             if let Some(site) = site_of(document) {
                 self.sites.get_mut(namespace).map(|part| part.outdated.insert(site));
@@ -224,14 +231,14 @@ fn read_site(
 }
 
 /// Reloads one object from the replica, or removes it if it has been deleted.
-fn take_up(
+fn refresh_object(
     inputs: &mut Arc<NamespaceInputs>,
     replica: &Replica,
     document: &Document,
-    pins: &mut Pins,
+    pins: &mut PinnedRevisionCache,
 ) -> Result<(), StoreError> {
     let object = replica.get(document)?.map(|view| pins.applying(replica, view)).transpose()?;
-    let version = |object: &Object| object.version;
+    let version = |object: &InputObject| object.version;
     if inputs.object(document).map(version) == object.as_ref().map(version) {
         return Ok(());
     }

@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used)]
-use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
 use driftless_core::resolve::resolve;
 use driftless_core::store::MemoryStore;
 use driftless_core::testing;
@@ -39,17 +39,17 @@ pub(super) fn put(replica: &mut Replica<MemoryStore>, kind: Kind, name: &str, mu
     resource["kind"] = json!(kind.name());
     resource["metadata"]["name"] = json!(name);
     let document = Document::new(kind, "acme", name).unwrap();
-    replica.write(Write::new(document, ChangeRequest::Put(resource), "mia", NOW_MS)).unwrap();
+    replica.write(DocumentWrite::new(document, ChangeRequest::Put(resource), "mia", NOW_MS)).unwrap();
     replica.commit().unwrap();
 }
 
 pub(super) fn replicas(replica: &Replica<MemoryStore>) -> Value {
     let site = Document::new(Kind::Site, "acme", "store-17").unwrap();
     let site = SiteFacts::collect(replica, &site).unwrap().unwrap();
-    let desired = NamespaceInputs::collect(replica, "acme", &mut Pins::default()).unwrap();
+    let desired = NamespaceInputs::collect(replica, "acme", &mut PinnedRevisionCache::default()).unwrap();
     let resolution = resolve(&desired.inputs(&site));
     assert_eq!(resolve(&desired.of_many().inputs(&site)), resolution);
-    let reaching = NamespaceInputs::collect_for(replica, &site, &mut Relevant::default()).unwrap();
+    let reaching = NamespaceInputs::collect_for(replica, &site, &mut RelevantObjects::default()).unwrap();
     assert_eq!(resolve(&reaching.inputs(&site)), resolution);
     assert!(
         reaching.profiles.iter().all(|profile| &*profile.name != "towers"),
@@ -60,7 +60,7 @@ pub(super) fn replicas(replica: &Replica<MemoryStore>) -> Value {
 }
 
 #[test]
-fn a_local_override_ends_when_the_site_says_so_and_not_by_a_clock() {
+fn local_override_expires_by_site_report_not_by_clock() {
     let mut replica = fleet();
     let site = |lifetime: &str| {
         let allowed = json!({"allow": true, "maxTTL": lifetime, "paths": ["pos.replicas"]});
@@ -92,7 +92,7 @@ fn a_local_override_ends_when_the_site_says_so_and_not_by_a_clock() {
 }
 
 #[test]
-fn an_override_of_many_sites_ends_at_the_site_that_says_so_until_it_is_extended() {
+fn selector_override_expires_per_reporting_site_until_extended() {
     let mut replica = fleet();
     let sale = |end: &str| {
         let selector = json!({"matchLabels": {"class": "store"}});
@@ -108,12 +108,12 @@ fn an_override_of_many_sites_ends_at_the_site_that_says_so_until_it_is_extended(
 }
 
 #[test]
-fn a_stamp_changes_with_whatever_the_site_depends_on() {
+fn stamp_changes_with_every_input_of_the_site() {
     let mut replica = fleet();
     let stamp = |replica: &Replica<MemoryStore>| {
         let site = Document::new(Kind::Site, "acme", "store-17").unwrap();
         let site = SiteFacts::collect(replica, &site).unwrap().unwrap();
-        NamespaceInputs::collect(replica, "acme", &mut Pins::default()).unwrap().stamp(&site)
+        NamespaceInputs::collect(replica, "acme", &mut PinnedRevisionCache::default()).unwrap().stamp(&site)
     };
     let mut last = stamp(&replica);
     let other = json!({"spec": {"values": {"a": 1}, "reason": "r", "permanent": true}});

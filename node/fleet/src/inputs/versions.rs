@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use driftless_content::signatures::Keys;
+use driftless_content::signatures::TrustedSigningKeys;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 use serde_json::Value;
 
-use super::{NamespaceInputs, Object, SiteFacts};
+use super::{InputObject, NamespaceInputs, SiteFacts};
 
 /// A set of `(app, version)` pairs.
-type Versions = BTreeSet<(String, String)>;
+type AppVersionSet = BTreeSet<(String, String)>;
 
 impl NamespaceInputs {
     /// Returns the `Release` resources.
@@ -26,13 +26,13 @@ impl NamespaceInputs {
     }
 
     /// Returns the trusted signing keys of each app that requires signatures.
-    pub fn signing_keys(&self) -> impl Iterator<Item = (&str, Keys)> {
-        self.apps.iter().filter_map(|app| Some((&*app.name, Keys::of(&app.written)?)))
+    pub fn signing_keys(&self) -> impl Iterator<Item = (&str, TrustedSigningKeys)> {
+        self.apps.iter().filter_map(|app| Some((&*app.name, TrustedSigningKeys::of(&app.written)?)))
     }
 
     /// Returns every app version that a channel, rollout, profile or override references.
-    pub fn named_versions(&self) -> Versions {
-        let mut named = Versions::new();
+    pub fn named_versions(&self) -> AppVersionSet {
+        let mut named = AppVersionSet::new();
         for app in &self.apps {
             let channels = app.root["spec"]["channels"].as_object().into_iter().flatten();
             // For an app, the `spec` of a rollout target is the version string.
@@ -44,7 +44,7 @@ impl NamespaceInputs {
             .iter()
             .chain(&self.selector_overrides)
             .chain(self.site_overrides.values().flatten());
-        let fixed = layers.flat_map(Object::specs).flat_map(entries);
+        let fixed = layers.flat_map(InputObject::specs).flat_map(entries);
         named.extend(
             fixed.filter_map(|(app, entry)| Some((app.to_owned(), entry["version"].as_str()?.to_owned()))),
         );
@@ -58,7 +58,7 @@ impl NamespaceInputs {
         for (.., moves) in self.moving() {
             for near in moves.counting().filter(|found| found.nears(&subject)) {
                 if site.admitted(moves, &near.slot).is_none_or(|run| run.id != near.id) {
-                    later.get_or_insert_with(|| site.clone()).taken_up.insert(near.id.clone(), u64::MAX);
+                    later.get_or_insert_with(|| site.clone()).activated.insert(near.id.clone(), u64::MAX);
                 }
             }
         }
@@ -67,8 +67,12 @@ impl NamespaceInputs {
 }
 
 /// Returns the app versions that a profile spec references, directly or through a channel.
-pub(crate) fn versions_in(replica: &Replica, namespace: &str, spec: &Value) -> Result<Versions, StoreError> {
-    let mut versions = Versions::new();
+pub(crate) fn versions_in(
+    replica: &Replica,
+    namespace: &str,
+    spec: &Value,
+) -> Result<AppVersionSet, StoreError> {
+    let mut versions = AppVersionSet::new();
     for (app, entry) in entries(spec) {
         let version = match (entry["channel"].as_str(), Document::new(Kind::App, namespace, app)) {
             (Some(channel), Ok(app)) => replica

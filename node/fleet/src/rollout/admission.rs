@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::Kind;
 use driftless_core::resolve::Resolution;
-use driftless_core::resolve::moves::State;
+use driftless_core::resolve::moves::RolloutMoveState;
 use serde_json::Value;
 
 use crate::inputs::{NamespaceInputs, SiteFacts};
@@ -16,7 +16,7 @@ const UNSEEN_MAX: u64 = 16;
 
 /// The effect of rollouts on one resolution of a site: newly activated targets, and rolled-back ones.
 #[derive(Debug, Clone, Default)]
-pub struct Admission {
+pub struct RolloutAdmission {
     /// The new value of [`TAKEN_UP`](crate::site_reports::TAKEN_UP), if the resolution has a new target. The edge
     /// writes it before it applies the resolution.
     pub taken_up: Option<BTreeMap<String, u64>>,
@@ -24,7 +24,7 @@ pub struct Admission {
     undone: Vec<(Kind, String, String)>,
 }
 
-impl Admission {
+impl RolloutAdmission {
     /// Evaluates the rollout steps of the objects that may affect a site.
     pub fn of(inputs: &NamespaceInputs, site: &SiteFacts, resolution: &Resolution) -> Self {
         let mut taken_up = site.taken_up().clone();
@@ -37,7 +37,7 @@ impl Admission {
                 let is_used = kind == Kind::Profile
                     || resolution.failed.is_some()
                     || resolution.apps[name]["channel"] == *found.slot;
-                if found.state == State::Undo {
+                if found.state == RolloutMoveState::Undo {
                     undone.push((kind, name.to_owned(), found.to.clone()));
                 } else if is_used && site.admitted(moves, &found.slot).is_some_and(|run| run.id == found.id) {
                     taken_up.entry(found.id.clone()).or_insert(next);
@@ -45,7 +45,7 @@ impl Admission {
             }
         }
         let is_new = taken_up != *site.taken_up();
-        taken_up.retain(|id, place| seen.contains(id) || next - *place < UNSEEN_MAX);
+        taken_up.retain(|id, order| seen.contains(id) || next - *order < UNSEEN_MAX);
         Self { taken_up: is_new.then_some(taken_up), undone }
     }
 

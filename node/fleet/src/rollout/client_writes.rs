@@ -3,13 +3,13 @@
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, View};
-use driftless_core::resolve::moves::{Moves, REVISION_SLOT, State};
+use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoveState, RolloutMoves};
 use driftless_core::schema::FieldError;
 use driftless_core::store::StoreError;
 use serde_json::{Value, json};
 
-use super::programme::{PROMOTED_ALL, Programme};
-use super::record::{Phase, Rollout, driving};
+use super::record::{Rollout, RolloutPhase, active_rollout};
+use super::spec::{PROMOTED_ALL, RolloutSpec};
 use crate::hubs;
 
 /// Copies the hub-written status of `before` into the `resource` that will replace it.
@@ -32,35 +32,35 @@ pub fn keep_status(
         if document.kind() == Kind::Rollout
             && before.is_none_or(|before| before.resource["spec"] != resource["spec"])
         {
-            resource["status"] = json!({"phase": Phase::Pending});
+            resource["status"] = json!({"phase": RolloutPhase::Pending});
         }
         return Ok(None);
     };
     resource["status"] = before.resource["status"].clone();
     match document.kind() {
         Kind::Rollout => {
-            let refused = of_rollout(&Rollout::of(replica, before.clone())?, &mut resource["spec"]);
-            Ok(refused.or(of_coordinator(replica, &before.resource["spec"], &resource["spec"])?))
+            let refused = check_rollout_write(&Rollout::of(replica, before.clone())?, &mut resource["spec"]);
+            Ok(refused.or(check_coordinator(replica, &before.resource["spec"], &resource["spec"])?))
         }
         Kind::Release => Ok(None),
-        _ => of_subject(replica, before, resource),
+        _ => check_subject_write(replica, before, resource),
     }
 }
 
 /// Validates a write to a rollout's subject. A new base reaches all sites at once, so it supersedes ended rollouts and
 /// is rejected during active ones.
-fn of_subject(
+fn check_subject_write(
     replica: &Replica,
     before: &View,
     resource: &mut Value,
 ) -> Result<Option<FieldError>, StoreError> {
-    let moves = Moves::of(&before.resource);
-    let wanted = Moves::of(resource);
+    let moves = RolloutMoves::of(&before.resource);
+    let wanted = RolloutMoves::of(resource);
     let is_profile = before.document.kind() == Kind::Profile;
     for moved in moves.all().iter().filter(|moved| moves.written(&moved.slot) != wanted.written(&moved.slot))
     {
         let slot = &moved.slot;
-        match driving(replica, before.document.namespace(), &moves, slot)? {
+        match active_rollout(replica, before.document.namespace(), &moves, slot)? {
             // A manifest need not include the revision pin that the rollout has set.
             Some(_) if is_profile && wanted.written(slot).is_empty() => {
                 resource["spec"][REVISION_SLOT] = json!(moves.written(slot));
@@ -82,9 +82,9 @@ fn of_subject(
     Ok(None)
 }
 
-fn of_rollout(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
+fn check_rollout_write(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
     let before = &rollout.view.resource["spec"];
-    if rollout.said("id").is_empty() {
+    if rollout.status_field("id").is_empty() {
         return None;
     }
     if let Some(field) = ["subject", "selector"].into_iter().find(|field| before[field] != spec[field]) {
@@ -97,7 +97,7 @@ fn of_rollout(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
     if let (None, Some(state)) = (spec.get("state"), before.get("state")) {
         spec["state"] = state.clone();
     }
-    let wanted = match Programme::read(spec) {
+    let wanted = match RolloutSpec::read(spec) {
         Ok(wanted) => wanted,
         Err(why) => return refusal("spec", why),
     };
@@ -106,8 +106,8 @@ fn of_rollout(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
     }
     match wanted.state {
         state if state == rollout.programme.state => None,
-        State::Undo if rollout.can_be_undone() => None,
-        State::Undo => {
+        RolloutMoveState::Undo if rollout.can_be_undone() => None,
+        RolloutMoveState::Undo => {
             refusal("spec.state", "a later change has replaced this rollout, so it cannot be undone")
         }
         _ if rollout.phase().is_over() => {
@@ -118,7 +118,11 @@ fn of_rollout(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
 }
 
 /// Rejects an unknown hub as coordinator, because the rollout would stall silently.
-fn of_coordinator(replica: &Replica, before: &Value, spec: &Value) -> Result<Option<FieldError>, StoreError> {
+fn check_coordinator(
+    replica: &Replica,
+    before: &Value,
+    spec: &Value,
+) -> Result<Option<FieldError>, StoreError> {
     let hub = &spec["coordinator"];
     if *hub == before["coordinator"] || hubs::enrolled(replica)?.iter().any(|(name, _)| hub == name) {
         return Ok(None);

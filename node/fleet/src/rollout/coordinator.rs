@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use driftless_core::resolve::moves::{Move, State, selects};
+use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState, selects};
 
 use super::MOVES_MAX;
-use super::programme::{PROMOTED_ALL, Programme};
-use super::sites::{Progress, Site};
-use super::step::{SKIPPED_MAX, Steps};
+use super::sites::{RolloutSite, SiteRolloutProgress};
+use super::spec::{PROMOTED_ALL, RolloutSpec};
+use super::step::{RolloutStepPlanner, SKIPPED_MAX};
 
 /// Number of steps that earlier waves reserve for the last one, for sites held back by disruption budgets.
 const MOVES_RESERVED: usize = 16;
@@ -22,15 +22,15 @@ const PROMOTE_FULL: &str = "`rollout promote --full` moves all sites now";
 /// One hub's in-memory state for coordinating one rollout.
 #[derive(Debug, Default)]
 pub struct Coordinator {
-    step: Option<Step>,
+    step: Option<StepObservations>,
     /// Time since which this hub has had no link to the coordinating hub, in monotonic milliseconds.
-    unheard_since_ms: Option<u64>,
+    disconnected_since_ms: Option<u64>,
 }
 
 /// What the coordinator has observed since the rollout's last step.
 #[derive(Debug)]
-struct Step {
-    moved: Move,
+struct StepObservations {
+    moved: RolloutMove,
     /// Sites admitted at this step that do not run the target yet. Sites that join later do not delay the rollout.
     awaited: BTreeSet<String>,
     updating_since_ms: BTreeMap<String, u64>,
@@ -41,20 +41,20 @@ struct Step {
 
 /// The coordinator's decision on a rollout's next action.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decision {
+pub enum RolloutDecision {
     /// Do nothing for now.
-    Wait(Wait),
+    Wait(RolloutWait),
     /// Write this rollout step.
-    Move(Box<Move>),
+    Move(Box<RolloutMove>),
     /// Too many sites have failed: set the rollout to this state, with this reason.
-    Stop(State, String),
+    Stop(RolloutMoveState, String),
     /// Finish the rollout by making its target the new base.
     Finish,
 }
 
 /// Reason why a rollout is not advancing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wait {
+pub struct RolloutWait {
     /// Machine-readable reason in CamelCase, such as `Soaking`.
     pub reason: &'static str,
     /// Human-readable explanation.
@@ -68,19 +68,19 @@ impl Coordinator {
     /// by rank.
     pub fn decide(
         &mut self,
-        programme: &Programme,
-        moved: &Move,
-        sites: &[Site<'_>],
+        spec: &RolloutSpec,
+        moved: &RolloutMove,
+        sites: &[RolloutSite<'_>],
         now_ms: u64,
-    ) -> Decision {
-        if programme.promoted == PROMOTED_ALL {
-            return Decision::Finish;
+    ) -> RolloutDecision {
+        if spec.promoted == PROMOTED_ALL {
+            return RolloutDecision::Finish;
         }
-        let admitted: Vec<&Site<'_>> = sites.iter().filter(|site| site.is_admitted(moved)).collect();
+        let admitted: Vec<&RolloutSite<'_>> = sites.iter().filter(|site| site.is_admitted(moved)).collect();
         self.step.take_if(|step| step.moved != *moved);
-        let step = self.step.get_or_insert_with(|| Step::after(moved, &admitted));
-        step.watch(programme, &admitted, now_ms);
-        let allowed = programme.failures_max(admitted.len());
+        let step = self.step.get_or_insert_with(|| StepObservations::after(moved, &admitted));
+        step.observe(spec, &admitted, now_ms);
+        let allowed = spec.failures_max(admitted.len());
         if let Some((site, why)) = step.failed.first_key_value().filter(|_| step.failed.len() > allowed) {
             let why: String = why.chars().take(QUOTED_CHARS_MAX).collect();
             let count = format!(
@@ -88,16 +88,19 @@ impl Coordinator {
                 step.failed.len(),
                 admitted.len()
             );
-            return Decision::Stop(programme.state_on_failure(), format!("{count}; {site}: {why}"));
+            return RolloutDecision::Stop(spec.state_on_failure(), format!("{count}; {site}: {why}"));
         }
-        if moved.state != State::Run {
-            return Decision::Move(Box::new(Move { state: State::Run, ..moved.clone() }));
+        if moved.state != RolloutMoveState::Run {
+            return RolloutDecision::Move(Box::new(RolloutMove {
+                state: RolloutMoveState::Run,
+                ..moved.clone()
+            }));
         }
-        step.go_on(&Steps { programme, moved, sites }, now_ms).unwrap_or_else(Decision::Wait)
+        step.advance(&RolloutStepPlanner { spec, moved, sites }, now_ms).unwrap_or_else(RolloutDecision::Wait)
     }
 
     /// Discards the observations, when this hub is not coordinating a running rollout.
-    pub fn rest(&mut self) {
+    pub fn reset(&mut self) {
         self.step = None;
     }
 
@@ -107,28 +110,28 @@ impl Coordinator {
     /// Of the hubs that have lost contact with the coordinator, the first by name takes over.
     pub fn takes_over(
         &mut self,
-        programme: &Programme,
+        spec: &RolloutSpec,
         hub: &str,
         linked: &BTreeSet<String>,
         now_ms: u64,
     ) -> bool {
-        if programme.coordinator == hub || linked.contains(&programme.coordinator) {
-            self.unheard_since_ms = None;
+        if spec.coordinator == hub || linked.contains(&spec.coordinator) {
+            self.disconnected_since_ms = None;
             return false;
         }
-        let unheard_ms = now_ms - *self.unheard_since_ms.get_or_insert(now_ms);
+        let disconnected_ms = now_ms - *self.disconnected_since_ms.get_or_insert(now_ms);
         // A coordinator that replaced this hub may still be alive, with only the link between the two broken.
-        let was_replaced = programme.previous_coordinator.as_deref() == Some(hub) && !linked.is_empty();
+        let was_replaced = spec.previous_coordinator.as_deref() == Some(hub) && !linked.is_empty();
         let is_ahead =
-            |other: &String| other.as_str() < hub && Some(other) != programme.previous_coordinator.as_ref();
-        programme.takeover_after_ms().is_some_and(|after_ms| unheard_ms >= after_ms)
+            |other: &String| other.as_str() < hub && Some(other) != spec.previous_coordinator.as_ref();
+        spec.takeover_after_ms().is_some_and(|after_ms| disconnected_ms >= after_ms)
             && !was_replaced
             && !linked.iter().any(is_ahead)
     }
 }
 
-impl Step {
-    fn after(moved: &Move, admitted: &[&Site<'_>]) -> Self {
+impl StepObservations {
+    fn after(moved: &RolloutMove, admitted: &[&RolloutSite<'_>]) -> Self {
         Self {
             moved: moved.clone(),
             awaited: admitted.iter().map(|site| site.subject.name().to_owned()).collect(),
@@ -139,7 +142,7 @@ impl Step {
     }
 
     /// Records which admitted sites have updated, failed or exceeded the progress deadline.
-    fn watch(&mut self, programme: &Programme, admitted: &[&Site<'_>], now_ms: u64) {
+    fn observe(&mut self, spec: &RolloutSpec, admitted: &[&RolloutSite<'_>], now_ms: u64) {
         let mut failed = std::mem::take(&mut self.failed);
         let updating_since_ms = std::mem::take(&mut self.updating_since_ms);
         for site in admitted.iter().filter(|site| site.is_online || site.is_updated()) {
@@ -148,10 +151,10 @@ impl Step {
             let mut why = site.failure().map(str::to_owned).or(earlier);
             if site.is_updated() {
                 self.awaited.remove(name);
-            } else if matches!(site.progress, Progress::Updating | Progress::Healthy) {
+            } else if matches!(site.progress, SiteRolloutProgress::Updating | SiteRolloutProgress::Healthy) {
                 let since_ms = updating_since_ms.get(name).copied().unwrap_or(now_ms);
                 self.updating_since_ms.insert(name.to_owned(), since_ms);
-                if now_ms - since_ms > programme.deadline_ms() {
+                if now_ms - since_ms > spec.deadline_ms() {
                     why = Some(
                         "a node of the site has reported no result within the progressDeadline".to_owned(),
                     );
@@ -161,20 +164,24 @@ impl Step {
         }
     }
 
-    fn go_on(&mut self, steps: &Steps<'_>, now_ms: u64) -> Result<Decision, Wait> {
-        let Steps { programme, moved, .. } = steps;
-        let last = programme.waves.len() - 1;
+    fn advance(
+        &mut self,
+        steps: &RolloutStepPlanner<'_>,
+        now_ms: u64,
+    ) -> Result<RolloutDecision, RolloutWait> {
+        let RolloutStepPlanner { spec, moved, .. } = steps;
+        let last = spec.waves.len() - 1;
         let Some(wave) = moved.waves.len().checked_sub(1).map(|wave| wave.min(last)) else {
             let needed = steps.needed().iter().sum::<usize>() + 1;
             if needed > MOVES_MAX as usize {
                 let message = format!(
                     "the waves take {needed} moves, and {MOVES_MAX} are allowed: raise maxConcurrent"
                 );
-                return Err(Wait::new("TooManyMoves", message));
+                return Err(RolloutWait::new("TooManyMoves", message));
             }
             return admit(steps, 0);
         };
-        let is_promoted = programme.is_promoted(wave);
+        let is_promoted = spec.is_promoted(wave);
         if self.soaks_since_ms.is_none() {
             self.await_sites(steps, is_promoted)?;
         }
@@ -192,39 +199,41 @@ impl Step {
         {
             return Ok(decision);
         }
-        let planned = &programme.waves[wave];
+        let planned = &spec.waves[wave];
         let left_ms = planned.soak.0.saturating_sub(now_ms - *self.soaks_since_ms.get_or_insert(now_ms));
         if left_ms > 0 && !is_promoted {
-            return Err(Wait {
+            return Err(RolloutWait {
                 left_ms: Some(left_ms),
-                ..Wait::new("Soaking", "the wave's sites have to stay healthy")
+                ..RolloutWait::new("Soaking", "the wave's sites have to stay healthy")
             });
         }
         if planned.approval == "Manual" && !is_promoted {
-            return Err(Wait::new("Approval", "the wave is done; `rollout promote` goes on"));
+            return Err(RolloutWait::new("Approval", "the wave is done; `rollout promote` goes on"));
         }
         if wave < last { admit(steps, wave + 1) } else { finish(steps) }
     }
 
     /// Returns a wait while sites of the last step have not updated. A promoted wave waits only for sites that are
     /// actively updating.
-    fn await_sites(&self, steps: &Steps<'_>, is_promoted: bool) -> Result<(), Wait> {
+    fn await_sites(&self, steps: &RolloutStepPlanner<'_>, is_promoted: bool) -> Result<(), RolloutWait> {
         let is_open = |name: &str| self.awaited.contains(name) && !self.failed.contains_key(name);
         let open =
             steps.sites.iter().filter(|site| is_open(site.subject.name()) && site.is_admitted(steps.moved));
         let waits = open.filter_map(|site| match (site.is_online, &site.progress) {
-            (true, Progress::Updating | Progress::Healthy) => {
+            (true, SiteRolloutProgress::Updating | SiteRolloutProgress::Healthy) => {
                 Some((0, "Updating", "take the change up", site))
             }
             _ if is_promoted => None,
-            (true, Progress::OutsideWindow) => Some((1, "Window", "wait for their maintenance window", site)),
-            (true, Progress::Prefetching) => Some((1, "Prefetching", "fetch the content", site)),
-            (false, _) if steps.programme.waits_for_offline() => Some((2, "Offline", "are offline", site)),
+            (true, SiteRolloutProgress::OutsideWindow) => {
+                Some((1, "Window", "wait for their maintenance window", site))
+            }
+            (true, SiteRolloutProgress::Prefetching) => Some((1, "Prefetching", "fetch the content", site)),
+            (false, _) if steps.spec.waits_for_offline() => Some((2, "Offline", "are offline", site)),
             _ => None,
         });
         match waits.min_by_key(|(order, ..)| *order) {
             Some((_, reason, what, site)) => {
-                Err(Wait::new(reason, format!("sites {what}, such as {}", site.subject.name())))
+                Err(RolloutWait::new(reason, format!("sites {what}, such as {}", site.subject.name())))
             }
             None => Ok(()),
         }
@@ -233,9 +242,9 @@ impl Step {
 
 /// Returns whether a connected site is running the target successfully. Offline sites prove nothing, because the change
 /// may have disconnected them.
-fn has_evidence(steps: &Steps<'_>, wave: usize) -> bool {
-    let members = steps.members(&steps.programme.waves[wave]);
-    let shows = |site: &Site<'_>| site.is_online && site.is_updated();
+fn has_evidence(steps: &RolloutStepPlanner<'_>, wave: usize) -> bool {
+    let members = steps.members(&steps.spec.waves[wave]);
+    let shows = |site: &RolloutSite<'_>| site.is_online && site.is_updated();
     if members.is_empty() {
         return steps.sites.iter().any(shows) || !steps.sites.iter().any(|site| site.is_affected);
     }
@@ -243,55 +252,60 @@ fn has_evidence(steps: &Steps<'_>, wave: usize) -> bool {
 }
 
 /// Admits another site if a wave's few sites went offline before activating the target. Otherwise the rollout waits.
-fn seek_evidence(steps: &Steps<'_>, wave: usize) -> Result<Decision, Wait> {
-    let members = steps.members(&steps.programme.waves[wave]);
-    let admitted = |moved: &Move| members.iter().filter(|site| site.is_admitted(moved)).count();
+fn seek_evidence(steps: &RolloutStepPlanner<'_>, wave: usize) -> Result<RolloutDecision, RolloutWait> {
+    let members = steps.members(&steps.spec.waves[wave]);
+    let admitted = |moved: &RolloutMove| members.iter().filter(|site| site.is_admitted(moved)).count();
     if admitted(steps.moved) <= SKIPPED_MAX && !members.iter().any(|site| site.has_taken_up) {
         let mut reopened = steps.moved.clone();
         reopened.waves[wave].is_whole = false;
-        if let Ok(Decision::Move(next)) = admit(&Steps { moved: &reopened, ..*steps }, wave)
+        if let Ok(RolloutDecision::Move(next)) =
+            admit(&RolloutStepPlanner { moved: &reopened, ..*steps }, wave)
             && admitted(&next) > admitted(steps.moved)
         {
-            return Ok(Decision::Move(next));
+            return Ok(RolloutDecision::Move(next));
         }
         if !steps.moved.held_back.is_empty() {
             return Err(held_back(steps.moved));
         }
     }
-    Err(Wait::new(
+    Err(RolloutWait::new(
         "NoEvidence",
         "no connected site of the wave runs the change; `rollout promote` goes on without one",
     ))
 }
 
-fn admit(steps: &Steps<'_>, wave: usize) -> Result<Decision, Wait> {
+fn admit(steps: &RolloutStepPlanner<'_>, wave: usize) -> Result<RolloutDecision, RolloutWait> {
     if steps.left() == 0 {
-        return Err(Wait::new("TooManyMoves", format!("the rollout has used its moves; {PROMOTE_FULL}")));
+        return Err(RolloutWait::new(
+            "TooManyMoves",
+            format!("the rollout has used its moves; {PROMOTE_FULL}"),
+        ));
     }
-    steps.next(wave).map(|next| Decision::Move(Box::new(next))).ok_or_else(|| held_back(steps.moved))
+    steps.next(wave).map(|next| RolloutDecision::Move(Box::new(next))).ok_or_else(|| held_back(steps.moved))
 }
 
 /// Finishes the rollout only if all remaining sites may be updated, because a new base reaches every site at once.
-fn finish(steps: &Steps<'_>) -> Result<Decision, Wait> {
-    let is_outside =
-        |site: &&Site<'_>| !site.has_taken_up && !selects(steps.moved.selector.as_ref(), &site.subject);
+fn finish(steps: &RolloutStepPlanner<'_>) -> Result<RolloutDecision, RolloutWait> {
+    let is_outside = |site: &&RolloutSite<'_>| {
+        !site.has_taken_up && !selects(steps.moved.selector.as_ref(), &site.subject)
+    };
     if let Some(site) = steps.sites.iter().filter(|site| site.is_affected).find(is_outside) {
         let message =
             format!("the selector leaves out sites such as {}; {PROMOTE_FULL}", site.subject.name());
-        return Err(Wait::new("OutsideSelector", message));
+        return Err(RolloutWait::new("OutsideSelector", message));
     }
-    if steps.rest_fits() { Ok(Decision::Finish) } else { Err(held_back(steps.moved)) }
+    if steps.rest_fits() { Ok(RolloutDecision::Finish) } else { Err(held_back(steps.moved)) }
 }
 
-fn held_back(moved: &Move) -> Wait {
+fn held_back(moved: &RolloutMove) -> RolloutWait {
     let example = moved.held_back.first().map_or_else(String::new, |site| format!(", such as {site}"));
-    Wait::new(
+    RolloutWait::new(
         "DisruptionBudget",
         format!("sites wait until more of their group are up{example}; {PROMOTE_FULL}"),
     )
 }
 
-impl Wait {
+impl RolloutWait {
     /// Creates a wait with no known end time.
     pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into(), left_ms: None }

@@ -8,15 +8,15 @@ mod writes;
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, View};
-use driftless_core::resolve::moves::{Move, Moves, State};
+use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState, RolloutMoves};
 use driftless_core::store::StoreError;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::coordinator::Wait;
-use super::programme::Programme;
+use super::coordinator::RolloutWait;
+use super::spec::RolloutSpec;
 
-pub use writes::Writer;
+pub use writes::RolloutWriter;
 
 /// A snapshot of a `Rollout` and its subject.
 #[derive(Debug, Clone)]
@@ -24,16 +24,16 @@ pub struct Rollout {
     /// The `Rollout` resource.
     pub view: View,
     /// The parsed spec, or the default if it is invalid.
-    pub programme: Programme,
+    pub programme: RolloutSpec,
     /// The profile or app, if it exists.
     pub subject: Option<View>,
-    moves: Moves,
+    moves: RolloutMoves,
     invalid: Option<String>,
 }
 
 /// Lifecycle phase of a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub enum Phase {
+pub enum RolloutPhase {
     /// The rollout has not begun.
     Pending,
     /// The coordinator is admitting sites.
@@ -60,49 +60,50 @@ impl Rollout {
 
     /// Builds the snapshot for a `Rollout` view, reading its subject from the replica.
     pub fn of(replica: &Replica, view: View) -> Result<Self, StoreError> {
-        let programme = Programme::read(&view.resource["spec"]);
-        let invalid = programme.as_ref().err().cloned();
-        let programme = programme.unwrap_or_default();
-        let subject = programme.subject(view.document.namespace());
+        let spec = RolloutSpec::read(&view.resource["spec"]);
+        let invalid = spec.as_ref().err().cloned();
+        let spec = spec.unwrap_or_default();
+        let subject = spec.subject(view.document.namespace());
         let subject = subject.map(|subject| replica.get(&subject)).transpose()?.flatten();
-        let moves = subject.as_ref().map(|subject| Moves::of(&subject.resource)).unwrap_or_default();
-        Ok(Self { view, programme, subject, moves, invalid })
+        let moves = subject.as_ref().map(|subject| RolloutMoves::of(&subject.resource)).unwrap_or_default();
+        Ok(Self { view, programme: spec, subject, moves, invalid })
     }
 
     /// Returns the rollout's current step, as long as that can determine what sites run.
-    pub fn moved(&self) -> Option<&Move> {
-        self.moves.counting().find(|found| found.id == self.said("id"))
+    pub fn moved(&self) -> Option<&RolloutMove> {
+        self.moves.counting().find(|found| found.id == self.status_field("id"))
     }
 
     /// Returns the current step if the coordinator may advance it.
-    pub fn running(&self) -> Option<&Move> {
+    pub fn running(&self) -> Option<&RolloutMove> {
         // An app and its rollout replicate independently, so the step may reflect a newer generation of the spec than
         // this replica has.
-        self.moved().filter(|moved| self.phase() == Phase::Running && moved.generation <= self.generation())
+        self.moved()
+            .filter(|moved| self.phase() == RolloutPhase::Running && moved.generation <= self.generation())
     }
 
     /// Returns the phase.
-    pub fn phase(&self) -> Phase {
-        let ended = self.moved().map(|moved| moved.state).filter(|state| *state > State::Pause);
-        let has = |field| !self.said(field).is_empty();
+    pub fn phase(&self) -> RolloutPhase {
+        let ended = self.moved().map(|moved| moved.state).filter(|state| *state > RolloutMoveState::Pause);
+        let has = |field| !self.status_field(field).is_empty();
         match ended.unwrap_or(self.programme.state) {
-            _ if has("undoneAt") || ended == Some(State::Undo) => Phase::Undone,
-            _ if has("finishedAt") && self.moved().is_none() => Phase::Finished,
-            State::Undo => Phase::Undone,
-            State::Abort => Phase::Aborted,
-            _ if !has("id") => Phase::Pending,
-            _ if self.moved().is_none() => Phase::Superseded,
-            _ if self.conflict().is_some() => Phase::Blocked,
-            State::Pause => Phase::Paused,
-            State::Run => Phase::Running,
+            _ if has("undoneAt") || ended == Some(RolloutMoveState::Undo) => RolloutPhase::Undone,
+            _ if has("finishedAt") && self.moved().is_none() => RolloutPhase::Finished,
+            RolloutMoveState::Undo => RolloutPhase::Undone,
+            RolloutMoveState::Abort => RolloutPhase::Aborted,
+            _ if !has("id") => RolloutPhase::Pending,
+            _ if self.moved().is_none() => RolloutPhase::Superseded,
+            _ if self.conflict().is_some() => RolloutPhase::Blocked,
+            RolloutMoveState::Pause => RolloutPhase::Paused,
+            RolloutMoveState::Run => RolloutPhase::Running,
         }
     }
 
     /// Returns why the rollout cannot start or continue, regardless of what its sites report.
-    pub fn obstacle(&self, replica: &Replica) -> Result<Option<Wait>, StoreError> {
+    pub fn obstacle(&self, replica: &Replica) -> Result<Option<RolloutWait>, StoreError> {
         Ok(match self.phase() {
-            Phase::Pending => self.plan(replica)?.err(),
-            Phase::Blocked => self.conflict(),
+            RolloutPhase::Pending => self.plan(replica)?.err(),
+            RolloutPhase::Blocked => self.conflict(),
             _ => None,
         })
     }
@@ -113,17 +114,17 @@ impl Rollout {
     }
 
     /// Returns a string field of the rollout's status, or an empty string if it is missing.
-    pub fn said(&self, field: &str) -> &str {
+    pub fn status_field(&self, field: &str) -> &str {
         self.status()[field].as_str().unwrap_or_default()
     }
 
     /// Returns whether an undo would have an effect: no later change has replaced the target.
     pub(super) fn can_be_undone(&self) -> bool {
-        let is_base = self.moves.base(self.programme.slot()) == self.said("to");
-        self.moved().is_some() || (self.phase() == Phase::Finished && is_base)
+        let is_base = self.moves.base(self.programme.slot()) == self.status_field("to");
+        self.moved().is_some() || (self.phase() == RolloutPhase::Finished && is_base)
     }
 
-    fn conflict(&self) -> Option<Wait> {
+    fn conflict(&self) -> Option<RolloutWait> {
         let moved = self.moved()?;
         let base = self.moves.base(&moved.slot);
         if let Some(rival) = self.moves.rival(moved) {
@@ -131,11 +132,11 @@ impl Rollout {
                 "rollout {} of the same subject began at another hub; abort or undo one of them",
                 rival.rollout
             );
-            return Some(Wait::new("Rival", message));
+            return Some(RolloutWait::new("Rival", message));
         }
         let message =
             format!("the base changed from {} to {base:?} meanwhile; abort or undo the rollout", moved.from);
-        (base != moved.from).then(|| Wait::new("BaseMoved", message))
+        (base != moved.from).then(|| RolloutWait::new("BaseMoved", message))
     }
 
     fn status(&self) -> &Value {
@@ -147,7 +148,7 @@ impl Rollout {
     }
 }
 
-impl Phase {
+impl RolloutPhase {
     /// The phases of rollouts that are not over.
     pub const OPEN: [Self; 4] = [Self::Pending, Self::Running, Self::Paused, Self::Blocked];
 
@@ -158,10 +159,10 @@ impl Phase {
 }
 
 /// Returns the name of the `Rollout` that is in progress in `slot`. Steps whose `Rollout` was deleted are ignored.
-pub(super) fn driving(
+pub(super) fn active_rollout(
     replica: &Replica,
     namespace: &str,
-    moves: &Moves,
+    moves: &RolloutMoves,
     slot: &str,
 ) -> Result<Option<String>, StoreError> {
     for moved in moves.under_way(slot) {

@@ -8,14 +8,20 @@ use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, WriteError};
-use driftless_core::resolve::moves::{Moves, REVISION_SLOT, Rank};
-use driftless_core::resolve::{SiteInput, Subject, revision};
+use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoves, SiteRank};
+use driftless_core::resolve::{SiteAttributes, SiteInput, revision};
 use driftless_core::store::MemoryStore;
 use driftless_core::testing::random::Random;
 use driftless_core::testing::{carry, enrolled, open, put};
 use serde_json::{Value, json};
 
-use super::{Coordinator, Decision, KNOWN, Phase, Progress, Rollout, Site, Writer};
+use super::{
+    Coordinator, KNOWN, Rollout, RolloutDecision, RolloutPhase, RolloutSite, RolloutWriter,
+    SiteRolloutProgress,
+};
+
+#[doc(hidden)]
+pub use crate::compat::rollout_simulation::*;
 
 const HUBS: [&str; 2] = ["eu", "us"];
 /// Seconds from the start of the partition until the first coordinator is killed, and until it is back with all links
@@ -23,13 +29,13 @@ const HUBS: [&str; 2] = ["eu", "us"];
 const KILLED_AFTER: u64 = 25;
 const HEALED_AFTER: u64 = 300;
 /// Seconds after which the offline sites reconnect, and after which the simulation ends.
-const DAWN: u64 = 480;
+const RECONNECT_AT: u64 = 480;
 const END: u64 = 500;
 static NO_CLAIMS: BTreeMap<String, String> = BTreeMap::new();
 
 /// Parameters of a simulated rollout.
 #[derive(Debug, Clone)]
-pub struct Scenario {
+pub struct RolloutScenario {
     /// The number of sites.
     pub sites: usize,
     /// Share of sites, per thousand, that are offline until shortly before the end.
@@ -44,9 +50,9 @@ pub struct Scenario {
 
 /// Results of a simulated rollout.
 #[derive(Debug, Clone, Default)]
-pub struct Outcome {
+pub struct RolloutOutcome {
     /// The phase at each hub.
-    pub phases: Vec<Phase>,
+    pub phases: Vec<RolloutPhase>,
     /// The status of the `Rollout`.
     pub status: Value,
     /// Whether the other hub took over.
@@ -67,33 +73,33 @@ pub struct Outcome {
     pub down_in_store: usize,
 }
 
-struct Modelled {
+struct SimulatedRolloutSite {
     name: String,
     labels: BTreeMap<String, String>,
-    rank: Rank,
+    rank: SiteRank,
     region: usize,
     is_dark: bool,
     fails: bool,
     busy_until: u64,
-    report: Arc<Report>,
+    report: Arc<SimulatedSiteReport>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Report {
+struct SimulatedSiteReport {
     taken_up: BTreeMap<String, u64>,
     wants_target: bool,
     is_busy: bool,
 }
 
-struct Hub {
+struct SimulatedRolloutHub {
     name: &'static str,
     replica: Replica<MemoryStore>,
     coordinator: Coordinator,
     /// The last report of each site, and whether the site is currently reachable from this hub.
-    heard: Vec<(Arc<Report>, bool)>,
+    reports: Vec<(Arc<SimulatedSiteReport>, bool)>,
 }
 
-impl Scenario {
+impl RolloutScenario {
     /// Creates a scenario in which 10 % of sites are offline, the release fails on 3 %, the regions are partitioned and
     /// the coordinator dies. Each step admits 5 % of the sites.
     pub fn troubled(sites: usize, failures_max: usize) -> Self {
@@ -103,40 +109,42 @@ impl Scenario {
     }
 
     /// Runs the scenario, deterministically for a given seed.
-    pub fn run(&self, seed: u64) -> Result<Outcome, WriteError> {
+    pub fn run(&self, seed: u64) -> Result<RolloutOutcome, WriteError> {
         let mut random = Random::new(seed);
-        let mut sites: Vec<Modelled> = (0..self.sites).map(|number| self.site(number, &mut random)).collect();
+        let mut sites: Vec<SimulatedRolloutSite> =
+            (0..self.sites).map(|number| self.site(number, &mut random)).collect();
         sites.sort_by_key(|site| site.rank);
         let mut hubs = self.hubs()?;
-        let mut outcome = Outcome::default();
+        let mut outcome = RolloutOutcome::default();
         let mut cut_at = None;
         for now in 0..END {
             cut_at = cut_at.or(self.cut_at_step.filter(|step| outcome.steps >= *step).map(|_| now));
-            let apart_for = cut_at.map(|at| now - at).filter(|seconds| *seconds < HEALED_AFTER);
-            if apart_for.is_none() {
+            let partitioned_for = cut_at.map(|at| now - at).filter(|seconds| *seconds < HEALED_AFTER);
+            if partitioned_for.is_none() {
                 let [eu, us] = &mut hubs;
                 carry(&eu.replica, &mut us.replica);
                 carry(&us.replica, &mut eu.replica);
             }
             for (region, hub) in hubs.iter_mut().enumerate() {
-                if region == 0 && apart_for.is_some_and(|seconds| seconds >= KILLED_AFTER) {
+                if region == 0 && partitioned_for.is_some_and(|seconds| seconds >= KILLED_AFTER) {
                     hub.coordinator = Coordinator::default();
                     continue;
                 }
                 let rollout = hub.rollout()?;
                 let moves = moves(&rollout);
-                for (site, heard) in sites.iter_mut().zip(&mut hub.heard) {
-                    heard.1 =
-                        (!site.is_dark || now >= DAWN) && (site.region == region || apart_for.is_none());
-                    if heard.1 && site.region == region {
+                for (site, last_seen) in sites.iter_mut().zip(&mut hub.reports) {
+                    last_seen.1 = (!site.is_dark || now >= RECONNECT_AT)
+                        && (site.region == region || partitioned_for.is_none());
+                    if last_seen.1 && site.region == region {
                         outcome.returned +=
-                            usize::from(site.act(&moves, rollout.said("to"), now, &mut random));
+                            usize::from(site.act(&moves, rollout.status_field("to"), now, &mut random));
                     }
-                    if heard.1 {
-                        heard.0 = Arc::clone(&site.report);
+                    if last_seen.1 {
+                        last_seen.0 = Arc::clone(&site.report);
                     }
                 }
-                let linked = apart_for.is_none().then(|| HUBS[1 - region].to_owned()).into_iter().collect();
+                let linked =
+                    partitioned_for.is_none().then(|| HUBS[1 - region].to_owned()).into_iter().collect();
                 hub.act(&sites, &linked, now * 1_000, &mut outcome)?;
             }
             let mut down: BTreeMap<&str, usize> = BTreeMap::new();
@@ -148,7 +156,7 @@ impl Scenario {
         }
         let touched = sites.iter().filter(|site| !site.report.taken_up.is_empty());
         let [eu, us] = [hubs[0].rollout()?, hubs[1].rollout()?];
-        Ok(Outcome {
+        Ok(RolloutOutcome {
             phases: vec![eu.phase(), us.phase()],
             status: eu.view.resource["status"].clone(),
             was_taken_over: eu.programme.previous_coordinator.is_some(),
@@ -159,11 +167,11 @@ impl Scenario {
         })
     }
 
-    fn site(&self, number: usize, random: &mut Random) -> Modelled {
+    fn site(&self, number: usize, random: &mut Random) -> SimulatedRolloutSite {
         let name = format!("till-{number}-{}", random.below(100));
-        Modelled {
+        SimulatedRolloutSite {
             labels: [("store".to_owned(), (number / 3).to_string())].into(),
-            rank: Rank::of(&name),
+            rank: SiteRank::of(&name),
             name,
             region: number / 3 % 2,
             is_dark: random.chance(self.dark_per_mille),
@@ -175,7 +183,7 @@ impl Scenario {
         }
     }
 
-    fn hubs(&self) -> Result<[Hub; 2], WriteError> {
+    fn hubs(&self) -> Result<[SimulatedRolloutHub; 2], WriteError> {
         let mut fleet = enrolled(&[(HUBS[0], 1), (HUBS[1], 2)], &[]);
         let mut spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"release": 1}});
         put(&mut fleet, Kind::Profile, "acme", "base", json!({"spec": spec}));
@@ -193,11 +201,11 @@ impl Scenario {
             json!({"spec": spec, "status": {"phase": "Pending"}}),
         );
         fleet.commit()?;
-        Ok([(HUBS[0], 1), (HUBS[1], 2)].map(|(name, key)| Hub {
+        Ok([(HUBS[0], 1), (HUBS[1], 2)].map(|(name, key)| SimulatedRolloutHub {
             name,
             replica: hub_replica(&fleet, name, key),
             coordinator: Coordinator::default(),
-            heard: vec![(Arc::default(), false); self.sites],
+            reports: vec![(Arc::default(), false); self.sites],
         }))
     }
 }
@@ -211,22 +219,22 @@ pub(super) fn hub_replica(fleet: &Replica, name: &str, key: u16) -> Replica<Memo
     replica
 }
 
-impl Hub {
+impl SimulatedRolloutHub {
     fn rollout(&self) -> Result<Rollout, WriteError> {
         let document = Document::new(Kind::Rollout, "acme", "release").expect("a valid name");
         Ok(Rollout::read(&self.replica, &document)?.expect("the simulation deletes nothing"))
     }
 
-    fn writer(&mut self, now_ms: u64) -> Writer<'_> {
-        Writer { replica: &mut self.replica, hub: self.name, by: self.name, now_ms }
+    fn writer(&mut self, now_ms: u64) -> RolloutWriter<'_> {
+        RolloutWriter { replica: &mut self.replica, hub: self.name, by: self.name, now_ms }
     }
 
     fn act(
         &mut self,
-        sites: &[Modelled],
+        sites: &[SimulatedRolloutSite],
         linked: &BTreeSet<String>,
         now_ms: u64,
-        outcome: &mut Outcome,
+        outcome: &mut RolloutOutcome,
     ) -> Result<(), WriteError> {
         let document = self.rollout()?.view.document;
         self.writer(now_ms).follow(&document)?;
@@ -236,13 +244,13 @@ impl Hub {
         {
             self.writer(now_ms).take_over(&rollout)?;
         } else if let Some(moved) = rollout.running().filter(|_| rollout.programme.coordinator == self.name) {
-            let heard = sites.iter().zip(&self.heard);
-            let seen: Vec<Site<'_>> =
-                heard.clone().map(|(site, (report, is_online))| site.seen(report, *is_online)).collect();
+            let last_seen = sites.iter().zip(&self.reports);
+            let seen: Vec<RolloutSite<'_>> =
+                last_seen.clone().map(|(site, (report, is_online))| site.seen(report, *is_online)).collect();
             let decision = self.coordinator.decide(&rollout.programme, moved, &seen, now_ms);
-            if matches!(decision, Decision::Move(_) | Decision::Finish) {
+            if matches!(decision, RolloutDecision::Move(_) | RolloutDecision::Finish) {
                 // Count the sites' actual state, regardless of what they have reported.
-                let failed = heard
+                let failed = last_seen
                     .filter(|(site, (_, is_online))| *is_online && site.fails && site.report.wants_target);
                 outcome.failed_before_step = outcome.failed_before_step.max(failed.count());
                 outcome.steps = outcome.steps.max(moved.steps + 1);
@@ -254,9 +262,9 @@ impl Hub {
     }
 }
 
-impl Modelled {
-    fn subject(&self) -> Subject<'_> {
-        Subject::new(
+impl SimulatedRolloutSite {
+    fn subject(&self) -> SiteAttributes<'_> {
+        SiteAttributes::new(
             SiteInput { namespace: "acme", name: &self.name, labels: &self.labels, spec: &Value::Null },
             &NO_CLAIMS,
         )
@@ -264,7 +272,7 @@ impl Modelled {
 
     /// Resolves the site and starts its hook if the result has changed. Returns whether the site goes back from the
     /// target.
-    fn act(&mut self, moves: &Moves, target: &str, now: u64, random: &mut Random) -> bool {
+    fn act(&mut self, moves: &RolloutMoves, target: &str, now: u64, random: &mut Random) -> bool {
         if now < self.busy_until {
             return false;
         }
@@ -281,13 +289,15 @@ impl Modelled {
         changes && !wants_target
     }
 
-    fn seen(&self, report: &Report, is_online: bool) -> Site<'_> {
+    fn seen(&self, report: &SimulatedSiteReport, is_online: bool) -> RolloutSite<'_> {
         let progress = match report {
-            Report { is_busy: true, .. } => Progress::Updating,
-            Report { wants_target: true, .. } if self.fails => Progress::Failed("exit code 1".to_owned()),
-            Report { .. } => Progress::Healthy,
+            SimulatedSiteReport { is_busy: true, .. } => SiteRolloutProgress::Updating,
+            SimulatedSiteReport { wants_target: true, .. } if self.fails => {
+                SiteRolloutProgress::Failed("exit code 1".to_owned())
+            }
+            SimulatedSiteReport { .. } => SiteRolloutProgress::Healthy,
         };
-        Site {
+        RolloutSite {
             subject: self.subject(),
             rank: self.rank,
             is_affected: true,
@@ -298,6 +308,6 @@ impl Modelled {
     }
 }
 
-fn moves(rollout: &Rollout) -> Moves {
-    rollout.subject.as_ref().map(|subject| Moves::of(&subject.resource)).unwrap_or_default()
+fn moves(rollout: &Rollout) -> RolloutMoves {
+    rollout.subject.as_ref().map(|subject| RolloutMoves::of(&subject.resource)).unwrap_or_default()
 }

@@ -1,18 +1,18 @@
 //! The coordinator's view of a site.
 
-use driftless_core::resolve::Subject;
-use driftless_core::resolve::moves::{Move, Rank, selects};
+use driftless_core::resolve::SiteAttributes;
+use driftless_core::resolve::moves::{RolloutMove, SiteRank, selects};
 use serde_json::Value;
 
-use crate::site_reports::{HEALTHY, OUTSIDE_WINDOW, PREFETCHING, Report, reports};
+use crate::site_reports::{HEALTHY, OUTSIDE_WINDOW, PREFETCHING, SiteNodeReport, reports};
 
 /// The state of one site in a rollout's namespace, as the coordinator sees it.
 #[derive(Debug, Clone)]
-pub struct Site<'a> {
+pub struct RolloutSite<'a> {
     /// The site's name and labels, for matching selectors.
-    pub subject: Subject<'a>,
+    pub subject: SiteAttributes<'a>,
     /// The site's position in the order in which rollouts admit sites.
-    pub rank: Rank,
+    pub rank: SiteRank,
     /// Whether the site uses the profile or channel being rolled out. Other sites count only towards disruption
     /// budgets.
     pub is_affected: bool,
@@ -21,13 +21,13 @@ pub struct Site<'a> {
     /// Whether the site reports that it has activated the target.
     pub has_taken_up: bool,
     /// The site's progress towards its current desired configuration.
-    pub progress: Progress,
+    pub progress: SiteRolloutProgress,
 }
 
 /// A site's progress towards its desired configuration. For a site with several nodes, the greatest (last declared)
 /// variant applies.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Progress {
+pub enum SiteRolloutProgress {
     /// The site runs a Driftless release without rollout support, and updates only when the rollout finishes.
     Older,
     /// The site runs the configuration and its health check passes.
@@ -44,33 +44,33 @@ pub enum Progress {
     Failed(String),
 }
 
-impl Site<'_> {
+impl RolloutSite<'_> {
     /// Returns whether the rollout's waves can admit the site.
-    pub fn takes_part(&self, moved: &Move) -> bool {
+    pub fn takes_part(&self, moved: &RolloutMove) -> bool {
         let is_selected = self.has_taken_up || selects(moved.selector.as_ref(), &self.subject);
-        self.is_affected && is_selected && self.progress != Progress::Older
+        self.is_affected && is_selected && self.progress != SiteRolloutProgress::Older
     }
 
     /// Returns whether the site should run the target while the rollout runs.
-    pub fn is_admitted(&self, moved: &Move) -> bool {
+    pub fn is_admitted(&self, moved: &RolloutMove) -> bool {
         self.takes_part(moved) && (self.has_taken_up || moved.reaches(&self.subject))
     }
 
     /// Returns whether the site last reported that it runs the target and is healthy.
     pub fn is_updated(&self) -> bool {
-        self.has_taken_up && self.progress == Progress::Healthy
+        self.has_taken_up && self.progress == SiteRolloutProgress::Healthy
     }
 
     /// Returns the site's failure message. An offline site never counts as failed.
     pub fn failure(&self) -> Option<&str> {
         match &self.progress {
-            Progress::Failed(why) if self.is_online => Some(why),
+            SiteRolloutProgress::Failed(why) if self.is_online => Some(why),
             _ => None,
         }
     }
 }
 
-impl Progress {
+impl SiteRolloutProgress {
     /// Derives a site's progress from the status of its `SiteStatus`. Returns `None` if none of its nodes has reported.
     ///
     /// `desired` is the hub's own resolution: a configuration hash, or an error. The site's own resolution errors are
@@ -79,7 +79,7 @@ impl Progress {
         reports(status).map(|report| Self::of_node(&report, desired)).max()
     }
 
-    fn of_node(report: &Report<'_>, desired: Result<&str, &str>) -> Self {
+    fn of_node(report: &SiteNodeReport<'_>, desired: Result<&str, &str>) -> Self {
         let Some(health) = report.condition(HEALTHY) else { return Self::Older };
         let failed =
             |condition: &Value| Self::Failed(condition["message"].as_str().unwrap_or_default().to_owned());

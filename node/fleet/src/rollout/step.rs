@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use driftless_core::resolve::moves::{Move, Rank, Reached, selects};
+use driftless_core::resolve::moves::{ReachedWave, RolloutMove, SiteRank, selects};
 
 use super::MOVES_MAX;
-use super::programme::{DisruptionBudget, Programme, Wave};
-use super::sites::{Progress, Site};
+use super::sites::{RolloutSite, SiteRolloutProgress};
+use super::spec::{DisruptionBudget, RolloutSpec, Wave};
 
 /// Maximum total size of the site names that a step lists as held back, in bytes. The step ends before the first site
 /// that does not fit.
@@ -18,39 +18,39 @@ const HELD_BACK_BYTES_MAX: usize = 12 << 10;
 pub(super) const SKIPPED_MAX: usize = 8;
 
 /// Planner for the steps that a rollout can take from its current state.
-pub(super) struct Steps<'a> {
-    pub(super) programme: &'a Programme,
-    pub(super) moved: &'a Move,
+pub(super) struct RolloutStepPlanner<'a> {
+    pub(super) spec: &'a RolloutSpec,
+    pub(super) moved: &'a RolloutMove,
     /// All sites of the namespace, sorted by rank.
-    pub(super) sites: &'a [Site<'a>],
+    pub(super) sites: &'a [RolloutSite<'a>],
 }
 
-impl<'a> Steps<'a> {
+impl<'a> RolloutStepPlanner<'a> {
     /// Returns the rollout's state after one more step in `wave`, or `None` if the step would change nothing.
-    pub(super) fn next(&self, wave: usize) -> Option<Move> {
-        let planned = &self.programme.waves[wave];
+    pub(super) fn next(&self, wave: usize) -> Option<RolloutMove> {
+        let planned = &self.spec.waves[wave];
         let mut next = self.moved.clone();
         if next.waves.len() <= wave {
-            next.waves.push(Reached { selector: planned.selector.clone(), ..Reached::default() });
+            next.waves.push(ReachedWave { selector: planned.selector.clone(), ..ReachedWave::default() });
         }
         let members = self.members(planned);
-        let mut waiting: Vec<&Site<'_>> = self.held_back().collect();
+        let mut waiting: Vec<&RolloutSite<'_>> = self.held_back().collect();
         if !next.waves[wave].is_whole {
-            let is_new = |site: &&&Site<'_>| !self.moved.held_back.contains(site.subject.name());
+            let is_new = |site: &&&RolloutSite<'_>| !self.moved.held_back.contains(site.subject.name());
             waiting.extend(members.iter().filter(is_new).filter(|site| !site.is_admitted(self.moved)));
         }
         // Exceed `maxConcurrent` only if newly joined sites would otherwise make the rollout run out of steps.
-        let mut places = size(planned, members.len()).max(waiting.len().div_ceil(self.spare(wave).max(1)));
-        places = with_witness(&waiting, places);
-        let mut room = Room::of(self);
+        let mut slots = size(planned, members.len()).max(waiting.len().div_ceil(self.spare(wave).max(1)));
+        slots = include_online_canary(&waiting, slots);
+        let mut headroom = DisruptionHeadroom::of(self);
         let mut bytes = 0;
         let mut end = None;
         next.held_back.clear();
         for site in waiting {
             let name = site.subject.name();
-            if places > 0 && room.take(site) {
-                places -= 1;
-            } else if self.moved.held_back.contains(name) || (places > 0 && bytes < HELD_BACK_BYTES_MAX) {
+            if slots > 0 && headroom.try_reserve(site) {
+                slots -= 1;
+            } else if self.moved.held_back.contains(name) || (slots > 0 && bytes < HELD_BACK_BYTES_MAX) {
                 bytes += name.len() + 3;
                 next.held_back.insert(name.to_owned());
             } else {
@@ -63,7 +63,7 @@ impl<'a> Steps<'a> {
             reached.threshold = reached.threshold.max(end.unwrap_or(last_threshold(planned, &members)));
             reached.is_whole = end.is_none();
         }
-        (next != *self.moved).then(|| Move {
+        (next != *self.moved).then(|| RolloutMove {
             steps: next.steps.saturating_add(1),
             ahead: self.ahead(wave),
             ..next
@@ -71,19 +71,19 @@ impl<'a> Steps<'a> {
     }
 
     /// Returns `wave` and the following wave as they will be once fully admitted.
-    fn ahead(&self, wave: usize) -> Vec<Reached> {
-        let whole = |planned: &Wave| Reached {
+    fn ahead(&self, wave: usize) -> Vec<ReachedWave> {
+        let whole = |planned: &Wave| ReachedWave {
             selector: planned.selector.clone(),
             threshold: last_threshold(planned, &self.members(planned)),
             is_whole: true,
         };
-        self.programme.waves.iter().skip(wave).take(2).map(whole).collect()
+        self.spec.waves.iter().skip(wave).take(2).map(whole).collect()
     }
 
     /// Returns the number of steps that each wave still needs, ignoring disruption budgets.
     pub(super) fn needed(&self) -> Vec<usize> {
         let mut earlier = BTreeSet::new();
-        let needed = self.programme.waves.iter().map(|wave| {
+        let needed = self.spec.waves.iter().map(|wave| {
             let members = self.members(wave);
             let new =
                 members.iter().filter(|site| !site.is_admitted(self.moved) && earlier.insert(site.rank));
@@ -104,24 +104,24 @@ impl<'a> Steps<'a> {
 
     /// Returns whether the disruption budgets allow all remaining sites to update at once.
     pub(super) fn rest_fits(&self) -> bool {
-        let mut room = Room::of(self);
+        let mut headroom = DisruptionHeadroom::of(self);
         let mut rest = self.sites.iter().filter(|site| site.is_affected && !site.is_admitted(self.moved));
-        rest.all(|site| room.take(site))
+        rest.all(|site| headroom.try_reserve(site))
     }
 
     /// Returns the sites of a wave, by rank. Earlier waves may have admitted some of them.
-    pub(super) fn members(&self, wave: &Wave) -> Vec<&'a Site<'a>> {
-        let is_member =
-            |site: &&Site<'_>| site.takes_part(self.moved) && selects(wave.selector.as_ref(), &site.subject);
+    pub(super) fn members(&self, wave: &Wave) -> Vec<&'a RolloutSite<'a>> {
+        let is_member = |site: &&RolloutSite<'_>| {
+            site.takes_part(self.moved) && selects(wave.selector.as_ref(), &site.subject)
+        };
         let mut members: Vec<_> = self.sites.iter().filter(is_member).collect();
-        members.truncate(
-            wave.up_to
-                .map_or(usize::MAX, |portion| with_witness(&members, portion.rounded_up(members.len()))),
-        );
+        members.truncate(wave.up_to.map_or(usize::MAX, |portion| {
+            include_online_canary(&members, portion.rounded_up(members.len()))
+        }));
         members
     }
 
-    fn held_back(&self) -> impl Iterator<Item = &'a Site<'a>> {
+    fn held_back(&self) -> impl Iterator<Item = &'a RolloutSite<'a>> {
         self.sites
             .iter()
             .filter(|site| !site.has_taken_up && self.moved.held_back.contains(site.subject.name()))
@@ -129,8 +129,12 @@ impl<'a> Steps<'a> {
 }
 
 /// Returns the threshold that admits all sites of a wave.
-fn last_threshold(wave: &Wave, members: &[&Site<'_>]) -> Rank {
-    if wave.is_unlimited() { Rank::ALL } else { members.last().map_or(Rank(0), |site| Rank(site.rank.0 + 1)) }
+fn last_threshold(wave: &Wave, members: &[&RolloutSite<'_>]) -> SiteRank {
+    if wave.is_unlimited() {
+        SiteRank::ALL
+    } else {
+        members.last().map_or(SiteRank(0), |site| SiteRank(site.rank.0 + 1))
+    }
 }
 
 /// Returns how many sites one step of a wave admits.
@@ -140,26 +144,26 @@ fn size(wave: &Wave, members: usize) -> usize {
 
 /// Increases `count` so that the first `count` sites include one that can try the target now, because a lone canary may
 /// be offline.
-fn with_witness(sites: &[&Site<'_>], count: usize) -> usize {
+fn include_online_canary(sites: &[&RolloutSite<'_>], count: usize) -> usize {
     let mut near = sites.iter().take(count.saturating_add(SKIPPED_MAX));
-    near.position(|site| site.is_online && site.progress != Progress::Held)
+    near.position(|site| site.is_online && site.progress != SiteRolloutProgress::Held)
         .map_or(count, |at| count.max(at + 1))
 }
 
 /// Identifies a disruption group: the budget's index in the spec, and the values of its `groupBy` labels.
-type Group<'a> = (usize, Vec<&'a str>);
+type DisruptionGroup<'a> = (usize, Vec<&'a str>);
 
 /// Number of additional sites that may go down in each disruption group. It is negative if a group is already below its
 /// minimum.
-struct Room<'a> {
+struct DisruptionHeadroom<'a> {
     budgets: &'a [DisruptionBudget],
-    groups: BTreeMap<Group<'a>, isize>,
+    groups: BTreeMap<DisruptionGroup<'a>, isize>,
 }
 
-impl<'a> Room<'a> {
-    fn of(steps: &Steps<'a>) -> Self {
-        let budgets = &steps.programme.disruption_budgets;
-        let mut counts: BTreeMap<Group<'a>, (usize, isize)> = BTreeMap::new();
+impl<'a> DisruptionHeadroom<'a> {
+    fn of(steps: &RolloutStepPlanner<'a>) -> Self {
+        let budgets = &steps.spec.disruption_budgets;
+        let mut counts: BTreeMap<DisruptionGroup<'a>, (usize, isize)> = BTreeMap::new();
         for site in steps.sites {
             for group in groups(budgets, site) {
                 // An admitted site can go down at any moment, until it runs the target.
@@ -169,38 +173,41 @@ impl<'a> Room<'a> {
                 *up += isize::from(stays_up);
             }
         }
-        let room = counts.into_iter().map(|(group, (all, up))| {
+        let headroom = counts.into_iter().map(|(group, (all, up))| {
             let budget = &budgets[group.0];
             let least = budget.min_available.map_or(0, |portion| portion.rounded_up(all));
             let rest =
                 budget.max_unavailable.map_or(0, |portion| all.saturating_sub(portion.rounded_up(all)));
             (group, up.saturating_sub_unsigned(least.max(rest)))
         });
-        Self { budgets, groups: room.collect() }
+        Self { budgets, groups: headroom.collect() }
     }
 
     /// Reserves a disruption for a site if all its groups allow it, and returns whether they did.
     ///
     /// A failing site is always allowed, because the change may fix it. An offline site may still be in service, so the
     /// remaining sites must satisfy the budget without it.
-    fn take(&mut self, site: &'a Site<'a>) -> bool {
+    fn try_reserve(&mut self, site: &'a RolloutSite<'a>) -> bool {
         let cost = isize::from(is_up(site));
         if site.failure().is_none() && groups(self.budgets, site).any(|group| self.groups[&group] < cost) {
             return false;
         }
         for group in groups(self.budgets, site) {
-            self.groups.entry(group).and_modify(|room| *room -= cost);
+            self.groups.entry(group).and_modify(|headroom| *headroom -= cost);
         }
         true
     }
 }
 
-fn is_up(site: &Site<'_>) -> bool {
-    site.is_online && !matches!(site.progress, Progress::Updating | Progress::Failed(_))
+fn is_up(site: &RolloutSite<'_>) -> bool {
+    site.is_online && !matches!(site.progress, SiteRolloutProgress::Updating | SiteRolloutProgress::Failed(_))
 }
 
 /// Returns a site's disruption groups. A budget does not cover sites that lack one of its labels.
-fn groups<'a>(budgets: &'a [DisruptionBudget], site: &'a Site<'a>) -> impl Iterator<Item = Group<'a>> {
+fn groups<'a>(
+    budgets: &'a [DisruptionBudget],
+    site: &'a RolloutSite<'a>,
+) -> impl Iterator<Item = DisruptionGroup<'a>> {
     budgets.iter().enumerate().filter_map(|(index, budget)| {
         Some((index, budget.group_by.iter().map(|key| site.subject.label(key)).collect::<Option<_>>()?))
     })

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::drift::Mode;
+use crate::drift::DriftMode;
+
+#[doc(hidden)]
+pub use crate::compat::site_reports_cluster::*;
 
 /// Pseudo app name under which a report lists the Kubernetes objects that profiles and overrides define directly. It is
 /// not a valid app name, so it cannot collide with one.
@@ -14,9 +17,9 @@ pub const OBJECTS: &str = "Objects";
 /// Report from the `driftless cluster` process to its edge.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Report {
+pub struct ClusterReport {
     /// Cluster status that the edge publishes in the site's status.
-    pub status: Status,
+    pub status: ClusterStatus,
     /// Fields whose live value differs from the applied one.
     pub drift: Vec<Drifted>,
     /// Drifted fields that were restored since the last report that the edge accepted.
@@ -30,11 +33,11 @@ pub struct Report {
 /// Status of a site's Kubernetes cluster, as one node's `driftless cluster` process reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Status {
+pub struct ClusterStatus {
     /// Hash of the desired cluster state that the statuses in `apps` refer to.
     pub goal: String,
     /// State of the reporting process.
-    pub state: State,
+    pub state: ClusterAgentState,
     /// The reason for a state other than `Active`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
@@ -51,7 +54,7 @@ pub struct Status {
 
 /// State of one node's `driftless cluster` process.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum State {
+pub enum ClusterAgentState {
     /// The process has not received a desired cluster state or reached the cluster yet.
     #[default]
     Starting,
@@ -113,5 +116,5 @@ pub struct Drifted {
     /// The field manager that wrote the value, if the object names one.
     pub manager: String,
     /// Drift mode that profiles configure for the field.
-    pub mode: Mode,
+    pub mode: DriftMode,
 }

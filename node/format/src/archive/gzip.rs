@@ -4,7 +4,7 @@ use std::io::{self, BufRead, Read};
 
 use flate2::bufread::GzDecoder;
 
-use super::members::Source;
+use super::members::SkipRead;
 
 /// The first bytes of a gzip member: the magic number and the method "deflate" (RFC 1952, section 2.3.1).
 const MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
@@ -55,7 +55,7 @@ impl<R: BufRead> Read for Gunzip<R> {
     }
 }
 
-impl<R: BufRead> Source for Gunzip<R> {
+impl<R: BufRead> SkipRead for Gunzip<R> {
     fn skip(&mut self, bytes: u64) -> io::Result<u64> {
         io::copy(&mut self.take(bytes), &mut io::sink())
     }

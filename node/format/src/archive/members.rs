@@ -18,13 +18,13 @@ const MAGICS: [&[u8]; 2] = [b"ustar\0", b"ustar  \0"];
 const MAGIC_OFFSET: usize = 257;
 
 /// A stream that can skip bytes.
-pub(super) trait Source: Read {
+pub(super) trait SkipRead: Read {
     /// Skips up to `bytes` bytes and returns the number actually skipped.
     fn skip(&mut self, bytes: u64) -> io::Result<u64>;
 }
 
 /// A file, directory or link in an archive.
-pub(super) struct Member {
+pub(super) struct TarMember {
     /// The normalized path.
     pub(super) path: PathBuf,
     /// The normalized target of a link.
@@ -37,8 +37,8 @@ pub(super) struct Member {
 
 /// Visits each member with its content. Returns false if the stream does not begin with a tar header.
 pub(super) fn scan(
-    source: &mut dyn Source,
-    visit: &mut dyn FnMut(&Member, &mut dyn Read) -> io::Result<()>,
+    source: &mut dyn SkipRead,
+    visit: &mut dyn FnMut(&TarMember, &mut dyn Read) -> io::Result<()>,
 ) -> io::Result<bool> {
     let mut first = vec![];
     source.take(BLOCK_BYTES).read_to_end(&mut first)?;
@@ -48,10 +48,11 @@ pub(super) fn scan(
         return Ok(false);
     }
     let budget = Cell::new(HEADERS_BYTES_MAX);
-    let mut archive = tar::Archive::new(Metered { first: &first, source, position: 0, budget: &budget });
+    let mut archive =
+        tar::Archive::new(BudgetedReader { first: &first, source, position: 0, budget: &budget });
     for entry in archive.entries_with_seek()? {
         let mut entry = entry.map_err(damaged)?;
-        let member = Member::of(&mut entry).map_err(damaged)?;
+        let member = TarMember::of(&mut entry).map_err(damaged)?;
         budget.set(u64::MAX);
         visit(&member, &mut entry)?;
         budget.set(HEADERS_BYTES_MAX);
@@ -72,7 +73,7 @@ pub fn normalized(path: &Path) -> PathBuf {
     normalized
 }
 
-impl Member {
+impl TarMember {
     fn of(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Self> {
         let path = normalized(&entry.path()?);
         let kind = entry.header().entry_type();
@@ -110,15 +111,15 @@ fn damaged(error: io::Error) -> io::Error {
 }
 
 /// A reader that limits the number of bytes read. Forward seeks do not count against the budget.
-struct Metered<'a> {
+struct BudgetedReader<'a> {
     /// The part of the first block that is still unread.
     first: &'a [u8],
-    source: &'a mut dyn Source,
+    source: &'a mut dyn SkipRead,
     position: u64,
     budget: &'a Cell<u64>,
 }
 
-impl Read for Metered<'_> {
+impl Read for BudgetedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.budget.get() == 0 {
             let limit = shown(HEADERS_BYTES_MAX);
@@ -133,7 +134,7 @@ impl Read for Metered<'_> {
     }
 }
 
-impl Seek for Metered<'_> {
+impl Seek for BudgetedReader<'_> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let SeekFrom::Current(bytes @ 0..) = to else { return Err(io::ErrorKind::NotSeekable.into()) };
         if self.source.skip(bytes as u64)? < bytes as u64 {
@@ -144,7 +145,7 @@ impl Seek for Metered<'_> {
     }
 }
 
-impl Source for File {
+impl SkipRead for File {
     fn skip(&mut self, bytes: u64) -> io::Result<u64> {
         let from = self.stream_position()?;
         let bytes = bytes.min(self.metadata()?.len().saturating_sub(from));

@@ -58,7 +58,7 @@ fn every_truncation_and_a_wrong_checksum_of_a_chart_are_refused() {
 
 #[test]
 #[ignore = "second tier: large"]
-fn files_that_no_node_unpacks_have_no_limit() {
+fn other_archives_have_no_size_limit() {
     let disk_image = [gzip(&header("disk.raw", 400 << 20, EntryType::Regular)), zeros(401)].concat();
     for bytes in [&b"plain text"[..], &[7; 2_000], &gzip(b"a log"), &disk_image] {
         assert_eq!(identified(bytes).unwrap(), ArchiveType::Other);

@@ -42,7 +42,7 @@ pub(super) fn to_env(config: &Value) -> String {
     let mut lines = String::new();
     for (name, values) in &found {
         let line = match &values[..] {
-            [(_, value)] => match value.chars().find(|c| !can_be_read(*c)) {
+            [(_, value)] => match value.chars().find(|c| !is_valid_in_env_file(*c)) {
                 None => format!("{name}={}\n", quoted(value)),
                 Some('\0') => format!("# {name} is left out: its value has a NUL character\n"),
                 Some(other) => {
@@ -90,7 +90,7 @@ fn value_text(value: &Value) -> String {
 }
 
 /// Returns whether a value may contain this character: see `unichar_is_valid` of systemd.
-fn can_be_read(c: char) -> bool {
+fn is_valid_in_env_file(c: char) -> bool {
     let code = u32::from(c);
     c != '\0' && !(0xfdd0..=0xfdef).contains(&code) && code & 0xfffe != 0xfffe
 }
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_become_names_and_what_is_ambiguous_is_left_out() {
+    fn paths_map_to_names_and_collisions_are_omitted() {
         let config = json!({
             "site": "store-17",
             "configHash": "abc",
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shell_and_systemd_read_what_was_set() {
+    fn shell_and_systemd_read_values_unchanged() {
         let mut texts: Vec<String> = [
             "",
             "plain",

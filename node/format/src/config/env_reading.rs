@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::env::{to_env, variable_name};
 
 /// Variables by name.
-type Variables = BTreeMap<String, String>;
+type EnvVariables = BTreeMap<String, String>;
 
 /// Returns `config` with the values assigned in `lines`, the content of a `config.env` file.
 ///
@@ -19,18 +19,18 @@ pub fn read_env_back(config: &Value, lines: &str) -> Option<Value> {
     let mut read = config.clone();
     read["configHash"] = found.get("DRIFTLESS_CONFIG_HASH")?.as_str().into();
     for (part, prefix) in [("values", "CONFIG"), ("apps", "APP")] {
-        take(&mut read[part], prefix, &written, &found);
+        apply_edits(&mut read[part], prefix, &written, &found);
     }
     let is_other = read["configHash"] != config["configHash"];
     (is_other || found.keys().all(|name| written.contains_key(name))).then_some(read)
 }
 
-fn take(map: &mut Value, prefix: &str, written: &Variables, found: &Variables) {
+fn apply_edits(map: &mut Value, prefix: &str, written: &EnvVariables, found: &EnvVariables) {
     let Some(map) = map.as_object_mut() else { return };
     map.retain(|key, value| {
         let name = variable_name(prefix, &[key]);
         if value.as_object().is_some_and(|map| !map.is_empty()) {
-            take(value, &name, written, found);
+            apply_edits(value, &name, written, found);
         } else if written.get(&name) != found.get(&name) {
             let Some(text) = found.get(&name) else { return false };
             let typed = serde_json::from_str(text).ok().filter(|_| !value.is_string());
@@ -40,8 +40,8 @@ fn take(map: &mut Value, prefix: &str, written: &Variables, found: &Variables) {
     });
 }
 
-fn variables(lines: &str) -> Option<Variables> {
-    let mut found = Variables::new();
+fn variables(lines: &str) -> Option<EnvVariables> {
+    let mut found = EnvVariables::new();
     let mut rest = lines.trim_start_matches('\u{feff}').trim_start();
     while !rest.is_empty() {
         if rest.starts_with('#') {
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn any_written_text_is_read_back_and_no_text_panics() {
+    fn rendered_strings_round_trip_and_parsing_never_panics() {
         for seed in seeds(2_000) {
             let mut random = Random::new(seed);
             let characters: Vec<char> = "a=#'\"\\$` \n\ré".chars().collect();

@@ -1,48 +1,51 @@
 //! Detects an input's format from its content. File names, comments and title lines are ignored.
 
-use super::table::{Table, has_column};
-use super::{Format, ImportError, Mapping, Options, formats, machines, some_of};
+use super::table::{CsvTable, has_column};
+use super::{ImportError, ImportFormat, ImportOptions, Mapping, formats, join_truncated, machines};
 
 /// Maximum number of bytes examined to detect the format.
 const SEARCHED_BYTES: usize = 1 << 20;
 
 /// Detects the format of an input from its first decompressed bytes. `path` appears only in messages.
-pub fn detect(path: &str, head: &[u8]) -> Result<Format, ImportError> {
-    of_text(path, &crate::text::head(head), &Options::default(), &Mapping::default())
+pub fn detect(path: &str, head: &[u8]) -> Result<ImportFormat, ImportError> {
+    detect_in_text(path, &crate::text::head(head), &ImportOptions::default(), &Mapping::default())
 }
 
-pub(super) fn of_text(
+pub(super) fn detect_in_text(
     path: &str,
     text: &str,
-    options: &Options,
+    options: &ImportOptions,
     mapping: &Mapping,
-) -> Result<Format, ImportError> {
+) -> Result<ImportFormat, ImportError> {
     let unknown = |path: String, why| ImportError::UnknownFormat { path, why, formats: formats() };
     let end = (0..=text.len().min(SEARCHED_BYTES)).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
     let text = &text[..end];
     let mut lines =
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
     let first = lines.peek().copied().unwrap_or_default();
-    if let Some(found) = lines.flat_map(|line| line.split([',', '{', '[', '}', ']'])).find_map(sign) {
+    if let Some(found) =
+        lines.flat_map(|line| line.split([',', '{', '[', '}', ']'])).find_map(format_from_entry)
+    {
         return found.map_err(|why| unknown(path.to_owned(), why));
     }
-    if Table::find(text, machines::is_header).is_some() {
-        return Ok(Format::MachineCsv);
+    if CsvTable::find(text, machines::is_header).is_some() {
+        return Ok(ImportFormat::MachineCsv);
     }
-    let is_told = options.region.is_some() || options.region_column.is_some() || options.id_column.is_some();
-    let is_of_stores = |columns: &[String]| {
+    let has_site_options =
+        options.region.is_some() || options.region_column.is_some() || options.id_column.is_some();
+    let is_site_header = |columns: &[String]| {
         let has_name =
             options.id_column.as_ref().map_or(mapping.has_name(columns), |name| has_column(columns, name));
-        has_name && (is_told || mapping.has_place(columns))
+        has_name && (has_site_options || mapping.has_location(columns))
     };
-    if Table::find(text, is_of_stores).is_some() {
-        return Ok(Format::SiteCsv);
+    if CsvTable::find(text, is_site_header).is_some() {
+        return Ok(ImportFormat::SiteCsv);
     }
     let is_structured =
         first.starts_with(['{', '[', '<', '-', '%', '/']) || first.ends_with(':') || first.contains(": ");
-    Err(match Table::guess(text).filter(|table| table.columns.len() > 1 && !is_structured) {
+    Err(match CsvTable::guess(text).filter(|table| table.columns.len() > 1 && !is_structured) {
         Some(table) => unknown(
-            format!("{path}, with the columns {},", some_of(&table.columns, 20)),
+            format!("{path}, with the columns {},", join_truncated(&table.columns, 20)),
             "no column tells both the number and the place of a store; --id-column and --region do",
         ),
         None if first.is_empty() => unknown(path.to_owned(), "it is empty"),
@@ -55,15 +58,15 @@ pub(super) fn of_text(
 
 /// Returns the format that a `key: value` fragment indicates, if any, or an error if it belongs to a Driftless
 /// manifest.
-fn sign(entry: &str) -> Option<Result<Format, &'static str>> {
+fn format_from_entry(entry: &str) -> Option<Result<ImportFormat, &'static str>> {
     let is_around = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '-');
     let (key, value) = entry.trim_start_matches(':').split_once(':')?;
     let value = value.split(" #").next().unwrap_or_default().trim_matches(is_around);
     let opens = value.is_empty() || value.starts_with('&') || value == "null";
     match (key.trim_matches(is_around), value) {
-        ("entries", _) if opens => Some(Ok(Format::HelmIndex)),
-        ("hierarchy", _) if opens => Some(Ok(Format::Hiera)),
-        ("kind", "Node" | "NodeList") => Some(Ok(Format::KubernetesNodes)),
+        ("entries", _) if opens => Some(Ok(ImportFormat::HelmIndex)),
+        ("hierarchy", _) if opens => Some(Ok(ImportFormat::Hiera)),
+        ("kind", "Node" | "NodeList") => Some(Ok(ImportFormat::KubernetesNodes)),
         ("apiVersion", "driftless.dev/v1") => Some(Err("it is a manifest, which `driftless apply -f` takes")),
         _ => None,
     }

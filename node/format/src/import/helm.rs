@@ -9,16 +9,16 @@ use driftless_core::name::Kind;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use super::helm::version::{Version, release_suffix};
-use super::{Import, ImportError, Problem, text};
-use crate::yaml::{self, Dialect, Mode, ParsedDocument, Sink};
+use super::helm::version::{SemanticVersion, release_suffix};
+use super::{ImportContext, ImportError, ImportProblem, text};
+use crate::yaml::{self, Dialect, ParsedDocument, Sink, YamlStrictness};
 
 const CHART_MEDIA_TYPE: &str = "application/vnd.cncf.helm.chart.content.v1.tar+gzip";
 const HELM_INDEX: &str = "index of a Helm repository";
 
 /// A validated chart version from a Helm repository index.
-struct Release {
-    version: Version,
+struct ChartVersion {
+    version: SemanticVersion,
     text: String,
     /// The chart's digest as `sha256:…`, or empty if the index has none.
     digest: String,
@@ -32,15 +32,15 @@ struct Release {
 
 /// Streaming collector for a Helm index. Each entry is reduced to the needed fields as it is parsed, because most of an
 /// index is unused.
-struct Index<'i, 'a> {
-    import: &'i Import<'a>,
-    charts: BTreeMap<String, Vec<Result<Release, Problem>>>,
+struct HelmIndexSink<'i, 'a> {
+    import: &'i ImportContext<'a>,
+    charts: BTreeMap<String, Vec<Result<ChartVersion, ImportProblem>>>,
     /// Reason why the input is not a Helm index, if any.
     fault: Option<&'static str>,
     is_empty: bool,
 }
 
-impl Sink for Index<'_, '_> {
+impl Sink for HelmIndexSink<'_, '_> {
     fn depth(&self) -> usize {
         3
     }
@@ -63,7 +63,7 @@ impl Sink for Index<'_, '_> {
                     entries.extend(versions.iter().map(|entry| read(self.import, chart, entry)))
                 }
                 Value::Null => {}
-                _ => entries.push(Err(Problem {
+                _ => entries.push(Err(ImportProblem {
                     at: format!("chart {chart}"),
                     why: "its versions are not a list".to_owned(),
                 })),
@@ -72,12 +72,12 @@ impl Sink for Index<'_, '_> {
     }
 }
 
-pub(super) fn import(import: &mut Import<'_>, text: String) -> Result<(), ImportError> {
-    let mut index = Index { import, charts: BTreeMap::new(), fault: None, is_empty: true };
-    yaml::read(import.name, &text, Dialect::Of(Mode::Lenient), &mut index)?;
+pub(super) fn import(import: &mut ImportContext<'_>, text: String) -> Result<(), ImportError> {
+    let mut index = HelmIndexSink { import, charts: BTreeMap::new(), fault: None, is_empty: true };
+    yaml::read(import.name, &text, Dialect::Of(YamlStrictness::Lenient), &mut index)?;
     drop(text);
     if let Some(why) = index.fault.or(index.is_empty.then_some("it is empty")) {
-        return Err(import.not_that(HELM_INDEX, why));
+        return Err(import.format_mismatch(HELM_INDEX, why));
     }
     for (chart, versions) in index.charts {
         chart_to_app(import, &chart, versions);
@@ -85,7 +85,11 @@ pub(super) fn import(import: &mut Import<'_>, text: String) -> Result<(), Import
     Ok(())
 }
 
-fn chart_to_app(import: &mut Import<'_>, chart: &str, versions: Vec<Result<Release, Problem>>) {
+fn chart_to_app(
+    import: &mut ImportContext<'_>,
+    chart: &str,
+    versions: Vec<Result<ChartVersion, ImportProblem>>,
+) {
     if let Err(why) = import.check_name(Kind::App, chart) {
         let count = versions.len();
         import.refuse(count, format!("chart {chart}"), format!("{why}; {count} versions not imported"));
@@ -93,11 +97,11 @@ fn chart_to_app(import: &mut Import<'_>, chart: &str, versions: Vec<Result<Relea
     }
     // A `Release` is immutable. If a version was published more than once, the earliest publication wins, regardless of
     // input order.
-    let mut releases: BTreeMap<String, Release> = BTreeMap::new();
+    let mut releases: BTreeMap<String, ChartVersion> = BTreeMap::new();
     for entry in versions {
         let release = match entry.and_then(|release| with_digest(import, chart, release)) {
             Ok(release) => release,
-            Err(Problem { at, why }) => {
+            Err(ImportProblem { at, why }) => {
                 import.refuse(1, at, why);
                 continue;
             }
@@ -142,9 +146,9 @@ fn chart_to_app(import: &mut Import<'_>, chart: &str, versions: Vec<Result<Relea
 
 /// Emits the chart's `App` with its initial channels: `stable` is the newest version that is not a prerelease, and
 /// `beta` the newest overall.
-fn emit_app(import: &mut Import<'_>, chart: &str, releases: &BTreeMap<String, Release>) {
+fn emit_app(import: &mut ImportContext<'_>, chart: &str, releases: &BTreeMap<String, ChartVersion>) {
     // Versions that differ only in build metadata are ordered by their text.
-    let newest = |of: &dyn Fn(&Release) -> bool| {
+    let newest = |of: &dyn Fn(&ChartVersion) -> bool| {
         releases
             .values()
             .filter(|release| of(release))
@@ -168,11 +172,11 @@ fn emit_app(import: &mut Import<'_>, chart: &str, releases: &BTreeMap<String, Re
     import.emit(Kind::App, chart, Map::new(), vec![("spec", spec)]);
 }
 
-fn read(import: &Import<'_>, chart: &str, entry: &Value) -> Result<Release, Problem> {
+fn read(import: &ImportContext<'_>, chart: &str, entry: &Value) -> Result<ChartVersion, ImportProblem> {
     let filled = |field: &str| text(&entry[field]).filter(|text| !text.is_empty());
     let version = filled("version").unwrap_or_default();
-    let fail = |why: String| Problem { at: format!("chart {chart} {version}"), why };
-    let parsed = Version::parse(&version).map_err(|error| fail(error.to_string()))?;
+    let fail = |why: String| ImportProblem { at: format!("chart {chart} {version}"), why };
+    let parsed = SemanticVersion::parse(&version).map_err(|error| fail(error.to_string()))?;
     let digest = filled("digest").map(|digest| {
         let lower = digest.to_ascii_lowercase();
         let hex = lower.strip_prefix("sha256:").unwrap_or(&lower);
@@ -203,7 +207,7 @@ fn read(import: &Import<'_>, chart: &str, entry: &Value) -> Result<Release, Prob
     let kept = ["appVersion", "kubeVersion"].into_iter().filter_map(|field| Some((field, filled(field)?)));
     let kept = kept.chain(is_library.then(|| ("type", "library".to_owned()))).collect();
     let description = text(&entry["description"]);
-    let release = Release {
+    let release = ChartVersion {
         version: parsed,
         text: version.clone(),
         digest,
@@ -218,7 +222,11 @@ fn read(import: &Import<'_>, chart: &str, entry: &Value) -> Result<Release, Prob
 }
 
 /// Fills in a digest that the index lacks, by downloading the chart from the first URL that works.
-fn with_digest(import: &Import<'_>, chart: &str, release: Release) -> Result<Release, Problem> {
+fn with_digest(
+    import: &ImportContext<'_>,
+    chart: &str,
+    release: ChartVersion,
+) -> Result<ChartVersion, ImportProblem> {
     if !release.digest.is_empty() {
         return Ok(release);
     }
@@ -228,18 +236,18 @@ fn with_digest(import: &Import<'_>, chart: &str, release: Release) -> Result<Rel
         import.extras.fetch.iter().flat_map(|fetch| release.urls.iter().map(move |url| (fetch, url)))
     {
         match fetch(&release_name(chart, &release), url) {
-            Ok(digest) => return Ok(Release { digest, ..release }),
+            Ok(digest) => return Ok(ChartVersion { digest, ..release }),
             Err(failure) => why = format!("it has no digest, and {failure}"),
         }
     }
-    Err(Problem { at: format!("chart {chart} {}", release.text), why })
+    Err(ImportProblem { at: format!("chart {chart} {}", release.text), why })
 }
 
-fn release_name(chart: &str, release: &Release) -> String {
+fn release_name(chart: &str, release: &ChartVersion) -> String {
     format!("{chart}.{}", release_suffix(&release.version, &release.text))
 }
 
 /// Returns the key that orders publications of one version: by creation time, missing times last, then by digest.
-fn published(release: &Release) -> (bool, Option<Timestamp>, &str) {
+fn published(release: &ChartVersion) -> (bool, Option<Timestamp>, &str) {
     (release.created.is_none(), release.created, &release.digest)
 }

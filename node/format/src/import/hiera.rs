@@ -27,12 +27,12 @@ mod resources;
 mod template;
 mod values;
 
-use super::{Import, ImportError};
+use super::{ImportContext, ImportError};
 
 /// Imports the hierarchy in `text`, together with its data files and the node table.
-pub(super) fn import(import: &mut Import<'_>, text: &str) -> Result<(), ImportError> {
+pub(super) fn import(import: &mut ImportContext<'_>, text: &str) -> Result<(), ImportError> {
     let levels = levels::read(import, text)?;
-    let nodes = nodes::Nodes::read(import, &levels)?;
+    let nodes = nodes::PuppetNodeTable::read(import, &levels)?;
     let layers = layers::Layers::read(import, levels, &nodes)?;
     resources::emit(import, &layers, &nodes)
 }

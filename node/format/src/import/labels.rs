@@ -6,27 +6,27 @@ use driftless_core::schema::names::LABEL_BYTES_MAX;
 use unicode_normalization::UnicodeNormalization as _;
 
 /// Number of hex digits in the hash suffix that disambiguates colliding label values.
-const MARK_DIGITS: usize = 6;
+const HASH_SUFFIX_DIGITS: usize = 6;
 
 /// Transliterates a string to a lower-case ASCII slug: `Köln Süd` becomes `koln-sud`.
-pub(super) fn latin(text: &str) -> String {
+pub(super) fn slugify(text: &str) -> String {
     let plain = deunicode::deunicode_with_tofu_cow(text, " ").to_ascii_lowercase();
     let words = plain.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join("-")
 }
 
 /// Returns a unique label value for `text`: its slug plus a hash suffix.
-pub(super) fn marked(text: &str) -> String {
+pub(super) fn slug_with_hash(text: &str) -> String {
     let hash = blake3::hash(text.as_bytes()).to_hex();
-    let start = cut(latin(text), LABEL_BYTES_MAX - MARK_DIGITS - 1);
-    format!("{start}-{}", &hash[..MARK_DIGITS]).trim_start_matches('-').to_owned()
+    let start = cut(slugify(text), LABEL_BYTES_MAX - HASH_SUFFIX_DIGITS - 1);
+    format!("{start}-{}", &hash[..HASH_SUFFIX_DIGITS]).trim_start_matches('-').to_owned()
 }
 
 /// All values of one label in a table, grouped by slug to detect collisions.
 #[derive(Default)]
-pub(super) struct Labels(BTreeMap<String, BTreeSet<String>>);
+pub(super) struct LabelSlugs(BTreeMap<String, BTreeSet<String>>);
 
-impl Labels {
+impl LabelSlugs {
     pub(super) fn add(&mut self, text: &str) {
         self.0.entry(plain(text)).or_default().insert(folded(text));
     }
@@ -36,19 +36,19 @@ impl Labels {
     pub(super) fn value(&self, text: &str) -> String {
         let (plain, folded) = (plain(text), folded(text));
         let is_shared = plain.is_empty() || self.0.get(&plain).is_some_and(|texts| texts.len() > 1);
-        if is_shared && folded != plain { marked(&folded) } else { plain }
+        if is_shared && folded != plain { slug_with_hash(&folded) } else { plain }
     }
 
     /// Describes each group of strings that share a slug, and the value that each gets.
     pub(super) fn collisions(&self) -> impl Iterator<Item = String> {
         self.0.values().filter(|texts| texts.len() > 1).map(|texts| {
-            super::some_of(texts.iter().map(|text| format!("\"{text}\" is {}", self.value(text))), 5)
+            super::join_truncated(texts.iter().map(|text| format!("\"{text}\" is {}", self.value(text))), 5)
         })
     }
 }
 
 fn plain(text: &str) -> String {
-    cut(latin(text), LABEL_BYTES_MAX)
+    cut(slugify(text), LABEL_BYTES_MAX)
 }
 
 fn cut(mut latin: String, bytes_max: usize) -> String {
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn different_texts_get_different_values_and_spellings_get_one() {
+    fn distinct_names_stay_distinct_and_spelling_variants_merge() {
         let long = "Llanfair ".repeat(9);
         let (upper, lower) = (format!("{long} Upper"), format!("{long} Lower"));
         let texts = [
@@ -91,7 +91,7 @@ mod tests {
             &upper,
             &lower,
         ];
-        let mut labels = Labels::default();
+        let mut labels = LabelSlugs::default();
         texts.iter().chain(&["St. Louis", "ST LOUIS"]).for_each(|text| labels.add(text));
         let values: BTreeSet<String> = texts.iter().map(|text| labels.value(text)).collect();
         assert_eq!(values.len(), texts.len(), "{values:?}");

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use driftless_core::name::Kind;
 use serde_json::{Map, Value, json};
 
-use super::table::{Table, has_column, whole_number};
-use super::{Import, ImportError, text};
-use crate::yaml::{self, Dialect, Mode, ParsedDocument, Sink};
+use super::table::{CsvTable, has_column, whole_number};
+use super::{ImportContext, ImportError, text};
+use crate::yaml::{self, Dialect, ParsedDocument, Sink, YamlStrictness};
 
 /// The columns of a table of machines, and what each becomes. A table needs the first three.
 const COLUMNS: [(&str, &str); 5] = [
@@ -24,12 +24,12 @@ pub(super) fn is_header(columns: &[String]) -> bool {
 }
 
 /// Reads Nodes from single documents, a NodeList or a List. An object without a kind counts as a Node.
-pub(super) fn import_nodes(import: &mut Import<'_>, text: String) -> Result<(), ImportError> {
-    let mut nodes = Nodes::default();
-    yaml::read(import.name, &text, Dialect::Of(Mode::Lenient), &mut nodes)?;
+pub(super) fn import_nodes(import: &mut ImportContext<'_>, text: String) -> Result<(), ImportError> {
+    let mut nodes = KubernetesNodeSink::default();
+    yaml::read(import.name, &text, Dialect::Of(YamlStrictness::Lenient), &mut nodes)?;
     drop(text);
     let mut seen = BTreeSet::new();
-    for Node { at, kind, name, body } in nodes.whole {
+    for ImportedNode { at, kind, name, body } in nodes.whole {
         if !matches!(kind.as_str(), "Node" | "") {
             import.refuse(1, at, format!("only Nodes become Machines, found {kind:?}"));
         } else if let Some(name) = machine_name(import, &at, &name, &mut seen) {
@@ -44,13 +44,13 @@ pub(super) fn import_nodes(import: &mut Import<'_>, text: String) -> Result<(), 
 /// Collects the Kubernetes Nodes of an input. List items are buffered, because kubectl prints a list's `kind` after its
 /// `items`.
 #[derive(Default)]
-struct Nodes {
-    whole: Vec<Node>,
-    items: Vec<Node>,
+struct KubernetesNodeSink {
+    whole: Vec<ImportedNode>,
+    items: Vec<ImportedNode>,
 }
 
 /// The fields of a Kubernetes Node that are needed to create a Machine.
-struct Node {
+struct ImportedNode {
     at: String,
     kind: String,
     name: String,
@@ -58,7 +58,7 @@ struct Node {
     body: String,
 }
 
-impl Sink for Nodes {
+impl Sink for KubernetesNodeSink {
     fn depth(&self) -> usize {
         2
     }
@@ -67,25 +67,25 @@ impl Sink for Nodes {
         if keys != ["items", ""] {
             return Some(value);
         }
-        self.items.push(Node::of(String::new(), &value));
+        self.items.push(ImportedNode::of(String::new(), &value));
         None
     }
 
     fn document(&mut self, ParsedDocument { value, file, line }: ParsedDocument) {
         let at = format!("{file}:{line}");
         let Some(rest) = value["items"].as_array().or(value.as_array()) else {
-            return self.whole.push(Node::of(at, &value));
+            return self.whole.push(ImportedNode::of(at, &value));
         };
-        self.items.extend(rest.iter().map(|item| Node::of(String::new(), item)));
+        self.items.extend(rest.iter().map(|item| ImportedNode::of(String::new(), item)));
         let kind = value["kind"].as_str().map_or("", |kind| kind.trim_end_matches("List"));
         for (index, item) in self.items.drain(..).enumerate() {
             let kind = if item.kind.is_empty() { kind.to_owned() } else { item.kind };
-            self.whole.push(Node { at: format!("{at} items[{index}]"), kind, ..item });
+            self.whole.push(ImportedNode { at: format!("{at} items[{index}]"), kind, ..item });
         }
     }
 }
 
-impl Node {
+impl ImportedNode {
     fn of(at: String, node: &Value) -> Self {
         let [kind, name] =
             [&node["kind"], &node["metadata"]["name"]].map(|value| text(value).unwrap_or_default());
@@ -169,13 +169,13 @@ fn gpus(capacity: &Value) -> Option<u64> {
 }
 
 /// Reads `sn,cpu_milli,memory_mib,gpu,model`, in any order, row by row.
-pub(super) fn import_csv(import: &mut Import<'_>, text: &str) -> Result<(), ImportError> {
-    let Some(table) = Table::find(text, is_header) else {
+pub(super) fn import_csv(import: &mut ImportContext<'_>, text: &str) -> Result<(), ImportError> {
+    let Some(table) = CsvTable::find(text, is_header) else {
         let (found, wanted) =
-            (Table::guess(text).map(|table| table.listed()), COLUMNS.map(|(name, _)| name).join(", "));
+            (CsvTable::guess(text).map(|table| table.listed()), COLUMNS.map(|(name, _)| name).join(", "));
         let why =
             found.map_or("it is empty".to_owned(), |found| format!("its columns are {found}, not {wanted}"));
-        return Err(import.not_that(MACHINE_TABLE, why));
+        return Err(import.format_mismatch(MACHINE_TABLE, why));
     };
     let places = COLUMNS.map(|(name, _)| table.column(name));
     let mut uses = vec![vec![]; table.columns.len()];
@@ -229,7 +229,7 @@ fn cores(milli: u64) -> String {
 
 /// Returns the Machine name `<site>.<node>`, or reports a problem and returns `None` if it is invalid or a duplicate.
 fn machine_name(
-    import: &mut Import<'_>,
+    import: &mut ImportContext<'_>,
     at: &str,
     node: &str,
     seen: &mut BTreeSet<String>,

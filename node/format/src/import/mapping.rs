@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::table::has_column;
 use super::{ImportError, source};
-use crate::yaml::{Dialect, Mode, parse_as};
+use crate::yaml::{Dialect, YamlStrictness, parse_as};
 
 /// The default mapping as YAML, with comments that explain each part.
 pub const DEFAULT_MAPPING: &str = include_str!("mapping.yaml");
@@ -39,7 +39,7 @@ pub struct Mapping {
     #[serde(default)]
     pub(super) values: BTreeMap<String, BTreeMap<String, Vec<String>>>,
     #[serde(default)]
-    pub(super) countries: BTreeMap<String, Country>,
+    pub(super) countries: BTreeMap<String, CountryRules>,
 }
 
 /// The source of a field: one required column, or a list of optional candidates.
@@ -53,7 +53,7 @@ pub(super) enum Columns {
 /// Rules that assign regions to the sites of one country.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
-pub(super) struct Country {
+pub(super) struct CountryRules {
     pub(super) region: Option<String>,
     /// State names by state code, grouped by region.
     pub(super) states: BTreeMap<String, BTreeMap<String, String>>,
@@ -67,8 +67,8 @@ impl Mapping {
         let wrong =
             |why: String| ImportError::NotThat { path: path.to_owned(), what: "mapping of columns", why };
         let mut whole = defaults();
-        for document in parse_as(path, &source::read(path)?, Dialect::Of(Mode::Lenient))? {
-            merge_patch(&mut whole, &as_texts(document.value));
+        for document in parse_as(path, &source::read(path)?, Dialect::Of(YamlStrictness::Lenient))? {
+            merge_patch(&mut whole, &stringify_scalars(document.value));
         }
         let mapping = Self::deserialize(whole).map_err(|error| wrong(error.to_string()))?;
         mapping.check().map_err(wrong)?;
@@ -98,7 +98,7 @@ impl Mapping {
         self.name.names().iter().any(|name| has_column(columns, name))
     }
 
-    pub(super) fn has_place(&self, columns: &[String]) -> bool {
+    pub(super) fn has_location(&self, columns: &[String]) -> bool {
         let mut places = self.labels.values().chain([&self.region]).flat_map(Columns::names);
         matches!(self.name, Columns::One(_)) || places.any(|name| has_column(columns, name))
     }
@@ -140,16 +140,17 @@ impl Default for Columns {
 }
 
 fn defaults() -> Value {
-    let documents = parse_as("the default mapping", DEFAULT_MAPPING.as_bytes(), Dialect::Of(Mode::Lenient));
+    let documents =
+        parse_as("the default mapping", DEFAULT_MAPPING.as_bytes(), Dialect::Of(YamlStrictness::Lenient));
     documents.expect("the default mapping is YAML").remove(0).value
 }
 
 /// Converts numbers and booleans to strings, because a column may be named `2026`.
-fn as_texts(value: Value) -> Value {
+fn stringify_scalars(value: Value) -> Value {
     match value {
         Value::Number(_) | Value::Bool(_) => Value::from(value.to_string()),
-        Value::Array(items) => items.into_iter().map(as_texts).collect(),
-        Value::Object(map) => map.into_iter().map(|(key, value)| (key, as_texts(value))).collect(),
+        Value::Array(items) => items.into_iter().map(stringify_scalars).collect(),
+        Value::Object(map) => map.into_iter().map(|(key, value)| (key, stringify_scalars(value))).collect(),
         Value::Null | Value::String(_) => value,
     }
 }
@@ -157,7 +158,7 @@ fn as_texts(value: Value) -> Value {
 fn key_and_column(text: &str) -> Result<(String, Columns), String> {
     let (key, column) = text
         .split_once('=')
-        .map_or((super::labels::latin(text), text), |(key, column)| (key.to_owned(), column));
+        .map_or((super::labels::slugify(text), text), |(key, column)| (key.to_owned(), column));
     check_label_key(&key)?;
     Ok((key, Columns::One(column.to_owned())))
 }

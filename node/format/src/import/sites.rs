@@ -2,18 +2,18 @@
 //!
 //! The rows are read twice. The first pass detects colliding names and label values, and infers the table's country.
 
-mod places;
+mod locations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::Kind;
 use serde_json::{Map, Value, json};
 
-use super::labels::{Labels, latin};
+use super::labels::{LabelSlugs, slugify};
 use super::mapping::{Columns, Mapping};
-use super::table::{Row, Table, has_column, whole_number};
-use super::{Import, ImportError, some_of};
-use places::{Address, Places};
+use super::table::{CsvRow, CsvTable, has_column, whole_number};
+use super::{ImportContext, ImportError, join_truncated};
+use locations::{Address, LocationResolver};
 
 const ANNOTATION_PREFIX: &str = "import.driftless.dev/";
 const SITE_TABLE: &str = "table of stores";
@@ -24,18 +24,18 @@ const STATE: &str = "state";
 const ZIP: &str = "zip";
 
 /// Emits a Site for each row, named `<prefix>-<number>` so that the name is stable across imports.
-pub(super) fn import(import: &mut Import<'_>, text: &str) -> Result<(), ImportError> {
+pub(super) fn import(import: &mut ImportContext<'_>, text: &str) -> Result<(), ImportError> {
     let (options, mapping) = (import.options, &import.extras.mapping);
     let is_header = |columns: &[String]| {
         options.id_column.as_ref().map_or(mapping.has_name(columns), |name| has_column(columns, name))
     };
-    let table = Table::find(text, is_header).or_else(|| Table::guess(text));
-    let table = table.ok_or_else(|| import.not_that(SITE_TABLE, "it is empty"))?;
-    let plan = Plan::new(import, &table)?;
+    let table = CsvTable::find(text, is_header).or_else(|| CsvTable::guess(text));
+    let table = table.ok_or_else(|| import.format_mismatch(SITE_TABLE, "it is empty"))?;
+    let plan = ResolvedMapping::new(import, &table)?;
     table.report(import, import.name, &plan.uses(&table));
-    let mut stores = Stores::new(&plan, options.labels.get(COUNTRY));
+    let mut stores = SiteRowConverter::new(&plan, options.labels.get(COUNTRY));
     table.rows().for_each(|row| stores.learn(import, &plan.emptied(row)));
-    stores.places.settle();
+    stores.places.finish_first_pass();
     for (key, labels) in &stores.labels {
         labels
             .collisions()
@@ -51,14 +51,14 @@ pub(super) fn import(import: &mut Import<'_>, text: &str) -> Result<(), ImportEr
         let guessed = stores.guessed.iter().map(|(country, rows)| format!("{country} for {rows}"));
         import.note(format!(
             "states and postal codes tell the country of rows without one: {}",
-            some_of(guessed, 10)
+            join_truncated(guessed, 10)
         ));
     }
     Ok(())
 }
 
 /// A column mapping resolved to the column indices of one table.
-struct Plan<'m> {
+struct ResolvedMapping<'m> {
     mapping: &'m Mapping,
     name: usize,
     /// Candidate column indices for each label, including the region.
@@ -70,8 +70,8 @@ struct Plan<'m> {
     spellings: BTreeMap<(&'m str, String), &'m str>,
 }
 
-impl<'m> Plan<'m> {
-    fn new(import: &Import<'m>, table: &Table<'_>) -> Result<Self, ImportError> {
+impl<'m> ResolvedMapping<'m> {
+    fn new(import: &ImportContext<'m>, table: &CsvTable<'_>) -> Result<Self, ImportError> {
         let (options, mapping) = (import.options, &import.extras.mapping);
         let find = |option: &'static str, flag: Option<&String>, columns: &Columns| match (flag, columns) {
             (Some(name), _) | (None, Columns::One(name)) => {
@@ -93,8 +93,8 @@ impl<'m> Plan<'m> {
             .first()
             .copied()
             .ok_or_else(|| {
-                let (columns, known) = (table.listed(), some_of(mapping.name.names(), 7));
-                import.not_that(
+                let (columns, known) = (table.listed(), join_truncated(mapping.name.names(), 7));
+                import.format_mismatch(
                     SITE_TABLE,
                     format!("none of its columns ({columns}) is {known}; --id-column names it"),
                 )
@@ -129,7 +129,7 @@ impl<'m> Plan<'m> {
     }
 
     /// Describes what each column becomes.
-    fn uses(&self, table: &Table<'_>) -> Vec<Vec<String>> {
+    fn uses(&self, table: &CsvTable<'_>) -> Vec<Vec<String>> {
         let mut uses = vec![vec![]; table.columns.len()];
         uses[self.name].push("name".to_owned());
         for (key, columns) in &self.labels {
@@ -149,7 +149,7 @@ impl<'m> Plan<'m> {
         uses
     }
 
-    fn emptied(&self, mut row: Row) -> Row {
+    fn emptied(&self, mut row: CsvRow) -> CsvRow {
         let is_empty =
             |cell: &&mut String| self.mapping.empty.iter().any(|word| cell.eq_ignore_ascii_case(word));
         row.cells.iter_mut().filter(is_empty).for_each(String::clear);
@@ -157,23 +157,23 @@ impl<'m> Plan<'m> {
     }
 
     /// Returns the non-empty cells of the columns mapped to a label.
-    fn cells<'r>(&self, row: &'r Row, key: &str) -> Vec<&'r str> {
+    fn cells<'r>(&self, row: &'r CsvRow, key: &str) -> Vec<&'r str> {
         let cells = self.labels.get(key).into_iter().flatten().map(|at| row.cells[*at].as_str());
         cells.filter(|cell| !cell.is_empty()).collect()
     }
 
     /// Returns a row's value for a label in the mapping's canonical spelling, or an empty string.
-    fn text<'r>(&'r self, row: &'r Row, key: &'m str) -> &'r str {
+    fn text<'r>(&'r self, row: &'r CsvRow, key: &'m str) -> &'r str {
         let text = self.cells(row, key).first().copied().unwrap_or_default();
         self.spellings.get(&(key, text.to_lowercase())).unwrap_or(&text)
     }
 
-    fn address<'r>(&'r self, row: &'r Row) -> Address<'r> {
+    fn address<'r>(&'r self, row: &'r CsvRow) -> Address<'r> {
         let postal_code = self.annotations.get(ZIP).map_or("", |at| &row.cells[*at]);
         Address { country: self.text(row, COUNTRY), states: self.cells(row, STATE), postal_code }
     }
 
-    fn annotations(&self, row: &Row) -> Map<String, Value> {
+    fn annotations(&self, row: &CsvRow) -> Map<String, Value> {
         let filled = self
             .annotations
             .iter()
@@ -190,24 +190,24 @@ impl<'m> Plan<'m> {
 }
 
 /// Converts rows to Sites, using table-wide information from the first pass.
-struct Stores<'p> {
-    plan: &'p Plan<'p>,
+struct SiteRowConverter<'p> {
+    plan: &'p ResolvedMapping<'p>,
     /// For each site name, the line that owns it, and whether that row's number matched the name without
     /// transliteration.
     names: BTreeMap<String, (usize, bool)>,
-    labels: BTreeMap<&'p str, Labels>,
-    places: Places<'p>,
+    labels: BTreeMap<&'p str, LabelSlugs>,
+    places: LocationResolver<'p>,
     /// The number of rows whose country was guessed, by country.
     guessed: BTreeMap<&'p str, usize>,
 }
 
-impl<'p> Stores<'p> {
-    fn new(plan: &'p Plan<'p>, country: Option<&'p String>) -> Self {
-        let places = Places::new(plan.mapping, country.map(String::as_str));
+impl<'p> SiteRowConverter<'p> {
+    fn new(plan: &'p ResolvedMapping<'p>, country: Option<&'p String>) -> Self {
+        let places = LocationResolver::new(plan.mapping, country.map(String::as_str));
         Self { plan, names: BTreeMap::new(), labels: BTreeMap::new(), places, guessed: BTreeMap::new() }
     }
 
-    fn learn(&mut self, import: &Import<'_>, row: &Row) {
+    fn learn(&mut self, import: &ImportContext<'_>, row: &CsvRow) {
         let number = &row.cells[self.plan.name];
         if let Ok(name) = site_name(import, number) {
             // Prefer the exact match, so that a site keeps its name if a later table adds a number with the same slug.
@@ -226,7 +226,7 @@ impl<'p> Stores<'p> {
         self.places.learn(&self.plan.address(row));
     }
 
-    fn emit(&mut self, import: &mut Import<'_>, row: &Row) -> Result<(), String> {
+    fn emit(&mut self, import: &mut ImportContext<'_>, row: &CsvRow) -> Result<(), String> {
         let number = &row.cells[self.plan.name];
         let name = site_name(import, number)?;
         if let Some((line, _)) = self.names.get(&name).filter(|(line, _)| *line != row.line) {
@@ -288,7 +288,7 @@ fn annotation_key(key: &str) -> String {
 
 /// Builds a site name from the prefix and the store number, in lower case. A number with special characters is
 /// slugified.
-fn site_name(import: &Import<'_>, number: &str) -> Result<String, String> {
+fn site_name(import: &ImportContext<'_>, number: &str) -> Result<String, String> {
     let number = &*whole_number(number);
     let signs: BTreeSet<char> = number.chars().filter(|c| !c.is_ascii_digit()).collect();
     let is_formatted =
@@ -302,7 +302,7 @@ fn site_name(import: &Import<'_>, number: &str) -> Result<String, String> {
         ));
     }
     let is_plain = number.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    let own = if is_plain { number.to_lowercase() } else { latin(number) };
+    let own = if is_plain { number.to_lowercase() } else { slugify(number) };
     let name = match import.options.prefix.as_str() {
         _ if own.is_empty() => return Err("the store has no number".to_owned()),
         "" => own,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use unicode_normalization::UnicodeNormalization as _;
 
-use super::{Import, ImportError, some_of};
+use super::{ImportContext, ImportError, join_truncated};
 
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// Number of leading lines searched for the header, and of rows sampled for the typical row width.
@@ -28,7 +28,7 @@ const EMPTY: [&str; 11] =
 const TOTALS: [&str; 7] = ["total", "totals", "subtotal", "grandtotal", "sum", "summe", "gesamt"];
 
 /// A CSV table whose header and separator have been identified.
-pub(super) struct Table<'t> {
+pub(super) struct CsvTable<'t> {
     /// Column names as written in the header. A name may be empty.
     pub(super) columns: Vec<String>,
     /// The lines above the header.
@@ -38,18 +38,18 @@ pub(super) struct Table<'t> {
 }
 
 /// A row with one cell for each column. A cell without a value is empty.
-pub(super) struct Row {
+pub(super) struct CsvRow {
     pub(super) line: usize,
     pub(super) cells: Vec<String>,
 }
 
 /// Reason why a CSV line yields no row.
-enum Skipped {
+enum SkippedLine {
     Total,
     Damaged(String),
 }
 
-impl<'t> Table<'t> {
+impl<'t> CsvTable<'t> {
     /// Finds the table by a header that `is_header` accepts. A comment line is used only if no other line qualifies.
     pub(super) fn find(text: &'t str, is_header: impl Fn(&[String]) -> bool) -> Option<Self> {
         let found = Self::candidates(text).filter(|(_, table)| is_header(&table.columns));
@@ -69,11 +69,11 @@ impl<'t> Table<'t> {
 
     /// Returns a candidate table for each leading line and separator, with whether that line is a comment.
     fn candidates(text: &'t str) -> impl Iterator<Item = (bool, Self)> {
-        let told = text.lines().next().and_then(told_separator);
+        let declared = text.lines().next().and_then(declared_separator);
         let starts = std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1));
-        starts.take(HEAD_LINES).enumerate().skip(usize::from(told.is_some())).flat_map(
+        starts.take(HEAD_LINES).enumerate().skip(usize::from(declared.is_some())).flat_map(
             move |(index, start)| {
-                told.map_or(SEPARATORS.to_vec(), |separator| vec![separator]).into_iter().filter_map(
+                declared.map_or(SEPARATORS.to_vec(), |separator| vec![separator]).into_iter().filter_map(
                     move |separator| {
                         let mut body = Records { rest: &text[start..], line: index + 1, separator };
                         let columns = body.next()?.1.ok()?;
@@ -90,26 +90,28 @@ impl<'t> Table<'t> {
 
     /// Returns the index of the first column called `name`, ignoring case and punctuation.
     pub(super) fn column(&self, name: &str) -> Option<usize> {
-        let name = normal(name);
-        self.columns.iter().position(|column| !name.is_empty() && normal(column) == name)
+        let name = normalise_name(name);
+        self.columns.iter().position(|column| !name.is_empty() && normalise_name(column) == name)
     }
 
     /// Returns the names of the columns for a message.
     pub(super) fn listed(&self) -> String {
-        some_of(self.columns.iter().filter(|column| !column.is_empty()), 40)
+        join_truncated(self.columns.iter().filter(|column| !column.is_empty()), 40)
     }
 
     /// Iterates over the valid rows, silently skipping the others.
-    pub(super) fn rows(&self) -> impl Iterator<Item = Row> {
-        self.lines().filter_map(|(line, cells)| Some(Row { line, cells: cells.ok()? }))
+    pub(super) fn rows(&self) -> impl Iterator<Item = CsvRow> {
+        self.lines().filter_map(|(line, cells)| Some(CsvRow { line, cells: cells.ok()? }))
     }
 
     /// Reports the lines that [`CsvTable::rows`] skips, and how each column is used. An empty entry of `uses` means
     /// that the column is ignored.
-    pub(super) fn report(&self, import: &mut Import<'_>, file: &str, uses: &[Vec<String>]) {
+    pub(super) fn report(&self, import: &mut ImportContext<'_>, file: &str, uses: &[Vec<String>]) {
         let about = if file == import.name { String::new() } else { format!("{file}: ") };
         let is_title = |line: &&str| {
-            line.contains(char::is_alphanumeric) && !line.starts_with('#') && told_separator(line).is_none()
+            line.contains(char::is_alphanumeric)
+                && !line.starts_with('#')
+                && declared_separator(line).is_none()
         };
         if let Some(title) = self.above.lines().find(is_title) {
             let title: String = title.trim().chars().take(60).collect();
@@ -122,10 +124,10 @@ impl<'t> Table<'t> {
                     .iter_mut()
                     .zip(cells)
                     .for_each(|(is_filled, cell)| *is_filled |= !cell.is_empty()),
-                Err(Skipped::Total) => {
+                Err(SkippedLine::Total) => {
                     import.note(format!("{about}line {line} is a row of sums, and is left out"))
                 }
-                Err(Skipped::Damaged(why)) => import.refuse(1, format!("{file}:{line}"), why),
+                Err(SkippedLine::Damaged(why)) => import.refuse(1, format!("{file}:{line}"), why),
             }
         }
         if !is_filled.contains(&true) {
@@ -151,7 +153,7 @@ impl<'t> Table<'t> {
     }
 
     /// Iterates over the lines after the header, skipping blank lines, comments and repeated headers.
-    fn lines(&self) -> impl Iterator<Item = (usize, Result<Vec<String>, Skipped>)> {
+    fn lines(&self) -> impl Iterator<Item = (usize, Result<Vec<String>, SkippedLine>)> {
         let width = self.columns.len();
         let needed = self.columns.iter().rposition(|column| !column.is_empty()).map_or(0, |last| last + 1);
         // Some programs add a trailing separator to every row but the header. Accept an extra cell only if that width
@@ -172,7 +174,7 @@ impl<'t> Table<'t> {
             let mut cells = match cells {
                 Ok(cells) if cells == self.columns => return None,
                 Ok(cells) => cells,
-                Err(why) => return Some((line, Err(Skipped::Damaged(why.to_owned())))),
+                Err(why) => return Some((line, Err(SkippedLine::Damaged(why.to_owned())))),
             };
             cells.iter_mut().filter(|cell| is_empty(cell)).for_each(String::clear);
             let first = cells.iter().find(|cell| !cell.is_empty())?;
@@ -181,8 +183,8 @@ impl<'t> Table<'t> {
             if first.starts_with("# ") || (first.starts_with('#') && (!fits || width == 1)) {
                 return None;
             }
-            if TOTALS.contains(&normal(first).as_str()) {
-                return Some((line, Err(Skipped::Total)));
+            if TOTALS.contains(&normalise_name(first).as_str()) {
+                return Some((line, Err(SkippedLine::Total)));
             }
             if !fits {
                 let advice = if cells.len() > width {
@@ -194,7 +196,7 @@ impl<'t> Table<'t> {
                     "the row has {} cells between {separator:?}, and the header has {needed}{advice}",
                     cells.len()
                 );
-                return Some((line, Err(Skipped::Damaged(why))));
+                return Some((line, Err(SkippedLine::Damaged(why))));
             }
             cells.resize(width, String::new());
             Some((line, Ok(cells)))
@@ -213,12 +215,12 @@ pub(super) fn check_length(path: &str, text: &str) -> Result<(), ImportError> {
 
 /// Returns whether a header has a column called `name`, ignoring case and punctuation.
 pub(super) fn has_column(columns: &[String], name: &str) -> bool {
-    let name = normal(name);
-    columns.iter().any(|column| normal(column) == name)
+    let name = normalise_name(name);
+    columns.iter().any(|column| normalise_name(column) == name)
 }
 
 /// Normalises a name to its lower-case letters and digits, so that `Store No.` matches `store_no`.
-pub(super) fn normal(name: &str) -> String {
+pub(super) fn normalise_name(name: &str) -> String {
     name.nfkc().flat_map(char::to_lowercase).filter(|c| c.is_alphanumeric()).collect()
 }
 
@@ -248,7 +250,7 @@ fn is_empty(cell: &str) -> bool {
 }
 
 /// Parses Excel's separator declaration, a line such as `sep=;`.
-fn told_separator(line: &str) -> Option<char> {
+fn declared_separator(line: &str) -> Option<char> {
     let (word, rest) = line.trim_start_matches('"').split_at_checked("sep=".len())?;
     rest.chars().next().filter(|separator| word.eq_ignore_ascii_case("sep=") && *separator != '"')
 }
@@ -344,7 +346,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_whole_number_is_read_only_if_all_its_digits_are_there() {
+    fn whole_number_is_recovered_only_without_precision_loss() {
         for (text, read) in [("12.0", "12"), ("12,00", "12"), ("6.4000E+04", "64000"), ("1,20E+01", "12")] {
             assert_eq!(whole_number(text), read);
         }
@@ -355,7 +357,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_are_those_that_another_program_wrote(
+        fn records_from_another_csv_writer_round_trip(
             rows in prop::collection::vec(prop::collection::vec("(a[a,;|\t\n\"ö= ]{0,6}b)?", 3), 1..6),
             separator in prop::sample::select(&SEPARATORS[..]),
             is_windows: bool,
@@ -373,8 +375,8 @@ mod tests {
         }
 
         #[test]
-        fn any_text_gives_whole_rows(text in "(sep=.)?[a,;\t\n\r\"#=ö -]{0,60}") {
-            if let Some(table) = Table::guess(&text) {
+        fn every_row_has_the_header_width(text in "(sep=.)?[a,;\t\n\r\"#=ö -]{0,60}") {
+            if let Some(table) = CsvTable::guess(&text) {
                 prop_assert!(table.rows().all(|row| row.cells.len() == table.columns.len()));
             }
         }

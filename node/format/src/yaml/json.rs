@@ -6,20 +6,20 @@ use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, V
 use serde_json::{Map, Number, Value};
 
 use super::{
-    DEPTH_MAX, Dialect, ENTRIES_MAX, NODES_MAX, ParsedDocument, Place, Sink, YamlError, place_behind,
-    place_of,
+    DEPTH_MAX, Dialect, ENTRIES_MAX, NODES_MAX, ParsedDocument, Sink, SourceLocation, YamlError,
+    location_after, location_of,
 };
 
 /// A JSON parse error, with the number of documents already passed to the sink.
-pub(super) struct Failure {
+pub(super) struct JsonParseFailure {
     pub(super) error: Box<YamlError>,
-    pub(super) handed: usize,
+    pub(super) emitted: usize,
     /// Whether the input is not JSON at all, as opposed to valid JSON that this parser rejects.
     pub(super) syntax: bool,
 }
 
 /// Skips leading `#` and `//` comment lines, which JSON does not allow but users write anyway.
-pub(super) fn behind_comments(text: &str) -> &str {
+pub(super) fn skip_leading_comments(text: &str) -> &str {
     let mut rest = text.trim_start();
     while rest.starts_with('#') || rest.starts_with("//") {
         rest = rest.find(['\n', '\r']).map_or("", |end| rest[end..].trim_start());
@@ -28,9 +28,9 @@ pub(super) fn behind_comments(text: &str) -> &str {
 }
 
 /// Returns whether `text` starts with a complete JSON value.
-pub(super) fn begins(text: &str) -> bool {
+pub(super) fn starts_with_value(text: &str) -> bool {
     matches!(
-        serde_json::Deserializer::from_str(behind_comments(text)).into_iter::<IgnoredAny>().next(),
+        serde_json::Deserializer::from_str(skip_leading_comments(text)).into_iter::<IgnoredAny>().next(),
         Some(Ok(_))
     )
 }
@@ -41,27 +41,31 @@ pub(super) fn each_document(
     text: &str,
     dialect: Dialect,
     sink: &mut dyn Sink,
-) -> Result<(), Failure> {
-    let mut handed = 0;
-    let mut rest = behind_comments(text);
-    let mut before = place_of(file, b"");
+) -> Result<(), JsonParseFailure> {
+    let mut emitted = 0;
+    let mut rest = skip_leading_comments(text);
+    let mut before = location_of(file, b"");
     let mut placed = 0;
-    let mut shared = Shared { sink, dialect, keys: vec![], nodes: 0, entries: 0 };
+    let mut shared = JsonParseState { sink, dialect, keys: vec![], nodes: 0, entries: 0 };
     loop {
         rest = rest.trim_start();
         if rest.is_empty() {
             return Ok(());
         }
         let start = text.len() - rest.len();
-        before = place_behind(before, &text.as_bytes()[placed..start]);
+        before = location_after(before, &text.as_bytes()[placed..start]);
         placed = start;
         let mut reader = serde_json::Deserializer::from_str(rest);
-        let value = Strict { depth: 0, shared: &mut shared }.deserialize(&mut reader).map_err(|error| {
-            Failure { syntax: !error.is_data(), handed, error: Box::new(failure(before.clone(), &error)) }
-        })?;
+        let value = StrictJsonVisitor { depth: 0, shared: &mut shared }.deserialize(&mut reader).map_err(
+            |error| JsonParseFailure {
+                syntax: !error.is_data(),
+                emitted,
+                error: Box::new(failure(before.clone(), &error)),
+            },
+        )?;
         // Only the stream reader reports where a value ended.
         rest = &rest[reader.into_iter::<IgnoredAny>().byte_offset()..];
-        handed += 1;
+        emitted += 1;
         if !value.is_null() {
             shared.entries += 1;
             shared.sink.document(ParsedDocument { value, file: file.to_owned(), line: before.line });
@@ -69,25 +73,25 @@ pub(super) fn each_document(
     }
 }
 
-fn failure(start: Place, error: &serde_json::Error) -> YamlError {
+fn failure(start: SourceLocation, error: &serde_json::Error) -> YamlError {
     let detail = error.to_string();
     let detail = detail.split(" at line ").next().unwrap_or(&detail).to_owned();
     let column = match error.line() {
         1 => start.column + error.column().saturating_sub(1),
         _ => error.column(),
     };
-    let at = Place { line: start.line + error.line().saturating_sub(1), column, ..start };
+    let at = SourceLocation { line: start.line + error.line().saturating_sub(1), column, ..start };
     YamlError::Json { at, detail }
 }
 
 /// Serde visitor that builds a JSON value, and rejects duplicate keys, integers beyond 64 bits and excessive nesting.
-struct Strict<'a, 's> {
+struct StrictJsonVisitor<'a, 's> {
     depth: usize,
-    shared: &'a mut Shared<'s>,
+    shared: &'a mut JsonParseState<'s>,
 }
 
 /// Parser state shared across all values of one JSON input.
-struct Shared<'s> {
+struct JsonParseState<'s> {
     sink: &'s mut dyn Sink,
     dialect: Dialect,
     /// Path to the current value, truncated to the depth at which the sink consumes subtrees.
@@ -98,7 +102,7 @@ struct Shared<'s> {
     entries: usize,
 }
 
-impl<'s> Strict<'_, 's> {
+impl<'s> StrictJsonVisitor<'_, 's> {
     fn check_depth<E: serde::de::Error>(&self) -> Result<(), E> {
         if self.depth >= DEPTH_MAX {
             return Err(E::custom(format_args!("more than {DEPTH_MAX} levels of nesting")));
@@ -107,18 +111,18 @@ impl<'s> Strict<'_, 's> {
     }
 
     /// Returns the visitor for the child value at `key`.
-    fn enter(&mut self, key: &str) -> Strict<'_, 's> {
+    fn enter(&mut self, key: &str) -> StrictJsonVisitor<'_, 's> {
         if self.depth < self.shared.sink.depth() {
             self.shared.keys.truncate(self.depth);
             self.shared.keys.push(key.to_owned());
         }
-        Strict { depth: self.depth + 1, shared: self.shared }
+        StrictJsonVisitor { depth: self.depth + 1, shared: self.shared }
     }
 
     /// Offers the child just parsed to the sink if it is at the sink's depth, and returns it unless consumed.
     /// `nodes_before` is the node count before that child.
     fn offer(&mut self, value: Value, nodes_before: usize) -> Option<Value> {
-        let Shared { sink, keys, nodes, entries, .. } = &mut *self.shared;
+        let JsonParseState { sink, keys, nodes, entries, .. } = &mut *self.shared;
         if self.depth + 1 != sink.depth() {
             return Some(value);
         }
@@ -130,7 +134,7 @@ impl<'s> Strict<'_, 's> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Strict<'_, '_> {
+impl<'de> DeserializeSeed<'de> for StrictJsonVisitor<'_, '_> {
     type Value = Value;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
@@ -146,7 +150,7 @@ impl<'de> DeserializeSeed<'de> for Strict<'_, '_> {
     }
 }
 
-impl<'de> Visitor<'de> for Strict<'_, '_> {
+impl<'de> Visitor<'de> for StrictJsonVisitor<'_, '_> {
     type Value = Value;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {

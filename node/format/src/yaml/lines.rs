@@ -7,7 +7,7 @@ use super::emit::{ordered, to_yaml};
 
 /// One line of rendered YAML, with the path of the value that it shows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
+pub struct YamlLine {
     /// RFC 6901 pointer of the value on this line. Lines of a list have the pointer of the whole list.
     pub pointer: String,
     /// Whether the line begins a mapping whose keys follow.
@@ -17,19 +17,19 @@ pub struct Line {
 }
 
 /// Returns the lines that [`to_yaml`] writes for a mapping.
-pub fn lines(root: &Map<String, Value>) -> Vec<Line> {
+pub fn lines(root: &Map<String, Value>) -> Vec<YamlLine> {
     let mut lines = Vec::new();
-    take(&mut lines, root, "", 0);
+    push_lines(&mut lines, root, "", 0);
     lines
 }
 
-fn take(lines: &mut Vec<Line>, map: &Map<String, Value>, above: &str, indent: usize) {
+fn push_lines(lines: &mut Vec<YamlLine>, map: &Map<String, Value>, above: &str, indent: usize) {
     for (key, value) in ordered(map) {
         let pointer = below(above, key);
         let inner = value.as_object().filter(|inner| !inner.is_empty());
         let mut push = |text: &str, opens: bool| {
             let text = if text.is_empty() { String::new() } else { format!("{:indent$}{text}", "") };
-            lines.push(Line { pointer: pointer.clone(), opens, text });
+            lines.push(YamlLine { pointer: pointer.clone(), opens, text });
         };
         match inner {
             None => to_yaml(&json!({key: value})).lines().for_each(|text| push(text, false)),
@@ -38,7 +38,7 @@ fn take(lines: &mut Vec<Line>, map: &Map<String, Value>, above: &str, indent: us
                 let opening = to_yaml(&json!({key: {}}));
                 let opening = opening.trim_end().strip_suffix(" {}").unwrap_or_default();
                 opening.lines().for_each(|text| push(text, true));
-                take(lines, inner, &pointer, indent + 2);
+                push_lines(lines, inner, &pointer, indent + 2);
             }
         }
     }
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lines_are_those_of_the_document() {
+    fn lines_match_rendered_yaml() {
         let document = json!({
             "kind": "Profile", "apiVersion": "driftless.dev/v1",
             "metadata": {"name": "base", "labels": {"a.b/c": "no"}},

@@ -9,12 +9,12 @@ use regex::Regex;
 use serde_json::{Number, Value};
 
 /// Prefix of the placeholder string for a scalar that JSON cannot represent. A description of the scalar follows it.
-pub(crate) const UNKEPT: &str = "\0unkept ";
+pub(crate) const UNREPRESENTABLE: &str = "\0unkept ";
 
 /// Interprets an unquoted scalar as Psych does.
 pub(super) fn resolve(text: &str) -> Value {
     let is_any = |words: &[&str]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
-    let unkept = |what: &str| Value::from(format!("{UNKEPT}{what}"));
+    let unkept = |what: &str| Value::from(format!("{UNREPRESENTABLE}{what}"));
     match text {
         _ if is_any(&["", "~", "null"]) => Value::Null,
         _ if is_any(&["yes", "true", "on"]) => Value::Bool(true),
@@ -37,7 +37,9 @@ pub(super) fn resolve(text: &str) -> Value {
 pub(super) fn key(text: &str) -> String {
     match resolve(text) {
         Value::String(_) => text.strip_prefix(':').filter(|name| !name.is_empty()).unwrap_or(text).to_owned(),
-        Value::Null | Value::Bool(_) => format!("{UNKEPT}the unquoted key {text}, which Puppet refuses"),
+        Value::Null | Value::Bool(_) => {
+            format!("{UNREPRESENTABLE}the unquoted key {text}, which Puppet refuses")
+        }
         other => other.to_string(),
     }
 }

@@ -2,11 +2,11 @@
 
 use serde_json::{Number, Value};
 
-use super::Mode;
+use super::YamlStrictness;
 
 /// The result of interpreting an unquoted YAML scalar.
 #[derive(Debug, PartialEq)]
-pub(super) enum Plain {
+pub(super) enum ResolvedScalar {
     /// All readers agree on this value.
     Value(Value),
     /// Parsers disagree. The fields are error message fragments: how they differ, and a suggested alternative.
@@ -16,23 +16,23 @@ pub(super) enum Plain {
 }
 
 /// Reads an unquoted scalar by the core schema of YAML 1.2.
-pub(super) fn resolve(text: &str, mode: Mode) -> Plain {
+pub(super) fn resolve(text: &str, mode: YamlStrictness) -> ResolvedScalar {
     match resolve_core(text, mode) {
-        Plain::Value(Value::Number(number)) if number.is_f64() => {
-            doubt(text, &number).unwrap_or(Plain::Value(Value::Number(number)))
+        ResolvedScalar::Value(Value::Number(number)) if number.is_f64() => {
+            ambiguous_float(text, &number).unwrap_or(ResolvedScalar::Value(Value::Number(number)))
         }
-        Plain::Unkept(_) if is_like_hash(text) => HASH,
+        ResolvedScalar::Unkept(_) if is_like_hash(text) => HASH,
         plain => plain,
     }
 }
 
 /// Interprets an unquoted scalar in machine-generated output, where anything that looks like a number is one.
-pub(super) fn resolve_as_printed(text: &str) -> Plain {
-    resolve_core(text, Mode::Strict)
+pub(super) fn resolve_as_printed(text: &str) -> ResolvedScalar {
+    resolve_core(text, YamlStrictness::Strict)
 }
 
 /// Returns an ambiguity if a float might really be a version or a short hash, or would lose digits.
-fn doubt(text: &str, number: &Number) -> Option<Plain> {
+fn ambiguous_float(text: &str, number: &Number) -> Option<ResolvedScalar> {
     let mantissa = |text: &str| text.split(['e', 'E']).next().unwrap_or_default().to_owned();
     let digits = |text: &str| mantissa(text).replace(['+', '-', '.'], "").trim_matches('0').to_owned();
     let written = mantissa(text);
@@ -44,9 +44,12 @@ fn doubt(text: &str, number: &Number) -> Option<Plain> {
     if is_like_hash(text) {
         Some(HASH)
     } else if has_last_zero {
-        Some(Plain::Ambiguous("as a number, which drops its last zero", ", or the number without that zero"))
+        Some(ResolvedScalar::Ambiguous(
+            "as a number, which drops its last zero",
+            ", or the number without that zero",
+        ))
     } else {
-        is_rounded.then_some(Plain::Ambiguous("as a number, which drops its last digits", ""))
+        is_rounded.then_some(ResolvedScalar::Ambiguous("as a number, which drops its last digits", ""))
     }
 }
 
@@ -57,32 +60,36 @@ fn is_like_hash(text: &str) -> bool {
     })
 }
 
-fn resolve_core(text: &str, mode: Mode) -> Plain {
+fn resolve_core(text: &str, mode: YamlStrictness) -> ResolvedScalar {
     match text {
-        "" | "~" | "null" | "Null" | "NULL" => return Plain::Value(Value::Null),
-        "true" | "True" | "TRUE" => return Plain::Value(Value::Bool(true)),
-        "false" | "False" | "FALSE" => return Plain::Value(Value::Bool(false)),
+        "" | "~" | "null" | "Null" | "NULL" => return ResolvedScalar::Value(Value::Null),
+        "true" | "True" | "TRUE" => return ResolvedScalar::Value(Value::Bool(true)),
+        "false" | "False" | "FALSE" => return ResolvedScalar::Value(Value::Bool(false)),
         _ => {}
     }
-    if mode == Mode::Lenient {
-        return Plain::Value(match text.parse::<i64>() {
+    if mode == YamlStrictness::Lenient {
+        return ResolvedScalar::Value(match text.parse::<i64>() {
             Ok(number) if number.to_string() == text => Value::from(number),
             _ => Value::from(text),
         });
     }
     if let Some((readings, other)) = ambiguous(text) {
-        return Plain::Ambiguous(readings, other);
+        return ResolvedScalar::Ambiguous(readings, other);
     }
-    number(text).unwrap_or_else(|| Plain::Value(Value::from(text)))
+    number(text).unwrap_or_else(|| ResolvedScalar::Value(Value::from(text)))
 }
 
 /// Reads an unquoted scalar as kubectl does, which turns YAML 1.1 into JSON.
-pub(super) fn resolve_as_kubectl(text: &str) -> Plain {
+pub(super) fn resolve_as_kubectl(text: &str) -> ResolvedScalar {
     match text {
-        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => return Plain::Value(Value::Bool(true)),
-        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => return Plain::Value(Value::Bool(false)),
+        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => {
+            return ResolvedScalar::Value(Value::Bool(true));
+        }
+        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => {
+            return ResolvedScalar::Value(Value::Bool(false));
+        }
         _ if !text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) => {
-            return resolve(text, Mode::Lenient);
+            return resolve(text, YamlStrictness::Lenient);
         }
         _ => {}
     }
@@ -99,13 +106,13 @@ pub(super) fn resolve_as_kubectl(text: &str) -> Plain {
         whole if whole.fract() == 0.0 && whole.abs() < 1e18 => Some(Number::from(whole as i64)),
         other => Number::from_f64(other),
     };
-    Plain::Value(prefixed.or_else(float).map_or_else(|| Value::from(text), Value::Number))
+    ResolvedScalar::Value(prefixed.or_else(float).map_or_else(|| Value::from(text), Value::Number))
 }
 
 /// Returns whether any YAML 1.1 or 1.2 parser might read an unquoted `text` as something other than a string.
 pub(super) fn misreadable(text: &str) -> bool {
     let numeric_start = text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c));
-    numeric_start || !matches!(resolve(text, Mode::Strict), Plain::Value(Value::String(_)))
+    numeric_start || !matches!(resolve(text, YamlStrictness::Strict), ResolvedScalar::Value(Value::String(_)))
 }
 
 fn ambiguous(text: &str) -> Option<(&'static str, &'static str)> {
@@ -135,34 +142,37 @@ fn ambiguous(text: &str) -> Option<(&'static str, &'static str)> {
     (binary || grouped).then_some(("as a number by YAML 1.1 and as text by YAML 1.2", OR_DECIMAL))
 }
 
-fn number(text: &str) -> Option<Plain> {
+fn number(text: &str) -> Option<ResolvedScalar> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     if let Some(hex) = digits.strip_prefix("0x").filter(|hex| is_all(hex, u8::is_ascii_hexdigit)) {
         // A sign before 0x is text in YAML 1.2 and a number in 1.1. Authors hardly ever mean the text.
         if digits.len() != text.len() {
-            return Some(Plain::Ambiguous("as a number by YAML 1.1 and as text by YAML 1.2", OR_DECIMAL));
+            return Some(ResolvedScalar::Ambiguous(
+                "as a number by YAML 1.1 and as text by YAML 1.2",
+                OR_DECIMAL,
+            ));
         }
         return Some(match u64::from_str_radix(hex, 16) {
-            Ok(number) => Plain::Value(Value::from(number)),
-            Err(_) => Plain::Unkept(OUTSIDE),
+            Ok(number) => ResolvedScalar::Value(Value::from(number)),
+            Err(_) => ResolvedScalar::Unkept(OUTSIDE),
         });
     }
     if is_all(digits, u8::is_ascii_digit) {
         return Some(match (text.parse::<i64>(), text.parse::<u64>()) {
-            (Ok(number), _) => Plain::Value(Value::from(number)),
-            (_, Ok(number)) => Plain::Value(Value::from(number)),
-            _ => Plain::Unkept(OUTSIDE),
+            (Ok(number), _) => ResolvedScalar::Value(Value::from(number)),
+            (_, Ok(number)) => ResolvedScalar::Value(Value::from(number)),
+            _ => ResolvedScalar::Unkept(OUTSIDE),
         });
     }
     if matches!(digits.to_ascii_lowercase().as_str(), ".inf" | ".nan") {
-        return Some(Plain::Unkept("has no form in JSON"));
+        return Some(ResolvedScalar::Unkept("has no form in JSON"));
     }
     if !is_float(digits) {
         return None;
     }
     Some(match text.parse::<f64>().ok().and_then(Number::from_f64) {
-        Some(number) => Plain::Value(Value::Number(number)),
-        None => Plain::Unkept("is too large for a floating-point number"),
+        Some(number) => ResolvedScalar::Value(Value::Number(number)),
+        None => ResolvedScalar::Unkept("is too large for a floating-point number"),
     })
 }
 
@@ -184,7 +194,7 @@ fn is_all(text: &str, test: fn(&u8) -> bool) -> bool {
     !text.is_empty() && text.bytes().all(|byte| test(&byte))
 }
 
-const HASH: Plain = Plain::Ambiguous(
+const HASH: ResolvedScalar = ResolvedScalar::Ambiguous(
     "as a number by YAML 1.2 and as text by YAML 1.1",
     ", or a number with a signed exponent, as in 1.5e+3",
 );

@@ -30,7 +30,7 @@ fn scalars_follow_the_core_schema() {
 }
 
 #[test]
-fn an_ambiguous_scalar_is_refused_with_its_place_and_the_quoted_form() {
+fn ambiguous_scalar_is_rejected_with_location_and_quoted_form() {
     for word in ["yes", "no", "on", "off", "y", "n", "YES", "No", "oN"] {
         let error = refused(&format!("site:\n  country: {word}\n"));
         assert!(error.starts_with("site.yaml:2:12: "), "{error}");
@@ -70,7 +70,7 @@ fn a_number_that_would_lose_a_digit_or_may_be_a_hash_is_refused() {
 }
 
 #[test]
-fn quotes_and_brackets_go_on_at_any_indentation_as_in_kubectl() {
+fn quoted_and_flow_values_continue_at_any_indentation() {
     let text = "spec:\n  values:\n    single: '{\n  \"a\": 1\n}'\n    double: \"one\ntwo\"\n    list: [\n  1,\n    ]\n";
     assert_eq!(
         one(text)["spec"]["values"],
@@ -79,7 +79,7 @@ fn quotes_and_brackets_go_on_at_any_indentation_as_in_kubectl() {
 }
 
 #[test]
-fn what_windows_and_web_pages_do_to_a_manifest_is_read_or_named() {
+fn windows_encodings_and_pasted_spaces_are_handled_or_reported() {
     let wide: Vec<u8> = "\u{feff}a: Köln\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(parse("x", &wide).unwrap()[0].value, json!({"a": "Köln"}));
     for text in ["a:\u{a0}1\nb: 2\n", "a:\n  b:\u{a0}1\n", "a:\n\u{a0}\u{a0}b: 1\n"] {
@@ -89,7 +89,7 @@ fn what_windows_and_web_pages_do_to_a_manifest_is_read_or_named() {
 }
 
 #[test]
-fn keys_are_strings_and_stand_once() {
+fn keys_must_be_unique_strings() {
     assert_eq!(
         refused("a: 1\nb: 2\na: 3\n"),
         "site.yaml:3:1: the key \"a\" stands twice in one mapping; remove one of them"
@@ -101,7 +101,7 @@ fn keys_are_strings_and_stand_once() {
 }
 
 #[test]
-fn numbers_that_cannot_be_kept_are_refused() {
+fn unrepresentable_numbers_are_rejected() {
     assert!(refused("18446744073709551616").contains("outside of 64 bits; quote it"));
     assert!(refused(".inf").contains("no form in JSON"));
     assert!(refused("1e+999").contains("too large"));
@@ -123,7 +123,7 @@ fn aliases_and_merge_keys_work_within_bounds() {
 }
 
 #[test]
-fn a_billion_laughs_end_early() {
+fn billion_laughs_is_rejected_early() {
     let mut text = "l0: &l0 [lol, lol, lol, lol, lol, lol, lol, lol, lol]\n".to_owned();
     for level in 1..12 {
         let below = format!("*l{}, ", level - 1).repeat(9);
@@ -154,7 +154,7 @@ fn tags_outside_of_the_core_schema_are_refused() {
 }
 
 #[test]
-fn documents_know_where_they_start_and_empty_ones_are_left_out() {
+fn documents_have_start_lines_and_empty_ones_are_skipped() {
     let text = "# first\n---\na: 1\n---\n---\n# nothing\n---\nb: 2\n...\n";
     let read = parse("many.yaml", text.as_bytes()).unwrap();
     let seen: Vec<_> = read.iter().map(|document| (document.line, document.value.clone())).collect();
@@ -173,7 +173,7 @@ fn json_with_tabs_and_flow_mappings_are_both_read() {
 }
 
 #[test]
-fn bytes_that_are_no_text_are_refused_with_their_place() {
+fn invalid_encoding_is_rejected_with_location() {
     let place = |bytes: &[u8]| parse("x", bytes).unwrap_err().to_string();
     assert!(place(b"a: 1\nb: \xff\n").starts_with("x:2:4: a byte that is not UTF-8"));
     assert!(place(b"a: \0\n").starts_with("x:1:4: a NUL character"));
@@ -183,10 +183,11 @@ fn bytes_that_are_no_text_are_refused_with_their_place() {
 }
 
 #[test]
-fn other_peoples_files_keep_their_text() {
+fn lenient_mode_keeps_ambiguous_scalars_as_strings() {
     let mut read = Vec::new();
     let text = b"version: 1.10\nbuild: 0640\ndeprecated: true\nnorway: no\nport: 80\n1: x\n";
-    each_document("index.yaml", text, Mode::Lenient, &mut |document| read.push(document.value)).unwrap();
+    each_document("index.yaml", text, YamlStrictness::Lenient, &mut |document| read.push(document.value))
+        .unwrap();
     assert_eq!(
         read,
         [
@@ -207,7 +208,7 @@ fn resources_are_written_in_kubectl_order() {
 }
 
 #[test]
-fn strings_that_a_reader_could_take_for_something_else_are_quoted() {
+fn ambiguous_strings_are_quoted() {
     for text in [
         "no",
         "Y",
@@ -384,12 +385,13 @@ fn manifests_for_clusters_are_read_as_kubectl_reads_them() {
 }
 
 #[test]
-fn json_has_the_limit_on_nodes_and_a_list_that_is_read_one_by_one_has_one_on_entries() {
+fn json_node_limit_and_streamed_entry_limit_are_enforced() {
     let list = |elements: usize| format!("[{}0]", "0,".repeat(elements - 1));
     let error = parse("x.json", list(NODES_MAX).as_bytes()).unwrap_err().to_string();
     assert!(error.contains("more than 4000000 nodes"), "{error}");
     for (file, text) in [("x.json", list(ENTRIES_MAX + 1)), ("x.yaml", "- 0\n".repeat(ENTRIES_MAX + 1))] {
-        let error = read(file, &text, Dialect::Of(Mode::Lenient), &mut Discard(1)).unwrap_err().to_string();
+        let error =
+            read(file, &text, Dialect::Of(YamlStrictness::Lenient), &mut Discard(1)).unwrap_err().to_string();
         assert!(error.contains("more than 500000 documents and list entries"), "{error}");
     }
 }

@@ -6,10 +6,10 @@ use granit_parser::{Event, Marker, Parser, ScalarStyle, Span, Tag};
 use serde_json::{Map, Value};
 
 use super::ruby;
-use super::scalar::{self, Plain};
+use super::scalar::{self, ResolvedScalar};
 use super::{
-    ALIAS_BYTES_MAX, ALIAS_NODES_MAX, DEPTH_MAX, Dialect, ENTRIES_MAX, Mode, NODES_MAX, ParsedDocument,
-    Place, Sink, YamlError,
+    ALIAS_BYTES_MAX, ALIAS_NODES_MAX, DEPTH_MAX, Dialect, ENTRIES_MAX, NODES_MAX, ParsedDocument, Sink,
+    SourceLocation, YamlError, YamlStrictness,
 };
 
 /// Parses every YAML document in `text`, and passes each to `sink` as soon as it is complete.
@@ -23,13 +23,13 @@ pub(super) fn each_document(
         emit_comments: false,
         block_scalar_eof_without_line_feed: mode == Dialect::Ruby,
     };
-    let mut tree = Tree::new(file, mode, sink);
+    let mut tree = YamlTreeBuilder::new(file, mode, sink);
     for event in Parser::new_from_str_with_options(text, options) {
         let (event, span) = event.map_err(|error| {
-            let at = place(file, *error.marker());
+            let at = source_location(file, *error.marker());
             let mut near = text.lines().enumerate().take(at.line).skip(at.line.saturating_sub(3));
             match near.find(|(_, line)| has_no_break_space(line)) {
-                Some((line, _)) => no_break_space(Place { line: line + 1, column: 1, ..at }),
+                Some((line, _)) => no_break_space(SourceLocation { line: line + 1, column: 1, ..at }),
                 None => YamlError::Syntax { at, detail: error.info() },
             }
         })?;
@@ -45,13 +45,13 @@ fn has_no_break_space(line: &str) -> bool {
     before.is_empty() || (before.ends_with(':') && !before.contains([' ', '"', '\'']))
 }
 
-fn no_break_space(at: Place) -> YamlError {
+fn no_break_space(at: SourceLocation) -> YamlError {
     YamlError::Syntax { at, detail: "a no-break space (U+00A0) is used in place of a space".to_owned() }
 }
 
 /// A fully parsed YAML node with its size, which counts against the alias expansion limits.
 #[derive(Clone)]
-struct Node {
+struct YamlNode {
     value: Value,
     nodes: usize,
     bytes: usize,
@@ -59,31 +59,31 @@ struct Node {
 }
 
 /// A mapping or sequence that is not complete yet.
-struct Open {
+struct OpenCollection {
     at: Marker,
     anchor: usize,
     nodes: usize,
     bytes: usize,
     depth: usize,
-    body: Body,
+    body: CollectionBody,
 }
 
-enum Body {
+enum CollectionBody {
     Sequence(Vec<Value>),
-    Mapping { map: Map<String, Value>, key: Option<Key>, merged: Option<Vec<Value>> },
+    Mapping { map: Map<String, Value>, key: Option<MappingKey>, merged: Option<Vec<Value>> },
 }
 
-enum Key {
+enum MappingKey {
     Named(String),
     Merge,
 }
 
-struct Tree<'a> {
+struct YamlTreeBuilder<'a> {
     file: &'a str,
     mode: Dialect,
     sink: &'a mut dyn Sink,
-    open: Vec<Open>,
-    anchors: BTreeMap<usize, Node>,
+    open: Vec<OpenCollection>,
+    anchors: BTreeMap<usize, YamlNode>,
     nodes: usize,
     /// Number of documents and subtrees that the sink has consumed.
     entries: usize,
@@ -92,7 +92,7 @@ struct Tree<'a> {
     root: Option<(Value, usize)>,
 }
 
-impl<'a> Tree<'a> {
+impl<'a> YamlTreeBuilder<'a> {
     fn new(file: &'a str, mode: Dialect, sink: &'a mut dyn Sink) -> Self {
         Self {
             file,
@@ -126,11 +126,11 @@ impl<'a> Tree<'a> {
             }
             Event::SequenceStart(_, anchor, tag) => {
                 self.check_collection_tag(tag.as_deref(), "seq", at)?;
-                self.open(Body::Sequence(Vec::new()), anchor, at)?;
+                self.open(CollectionBody::Sequence(Vec::new()), anchor, at)?;
             }
             Event::MappingStart(_, anchor, tag) => {
                 self.check_collection_tag(tag.as_deref(), "map", at)?;
-                let body = Body::Mapping { map: Map::new(), key: None, merged: None };
+                let body = CollectionBody::Mapping { map: Map::new(), key: None, merged: None };
                 self.open(body, anchor, at)?;
             }
             Event::SequenceEnd | Event::MappingEnd => self.close()?,
@@ -150,43 +150,52 @@ impl<'a> Tree<'a> {
         at: Marker,
     ) -> Result<(), YamlError> {
         self.count(at)?;
-        if self.mode == Dialect::Of(Mode::Strict) && style == ScalarStyle::Plain && has_no_break_space(text) {
-            return Err(no_break_space(self.place(at)));
+        if self.mode == Dialect::Of(YamlStrictness::Strict)
+            && style == ScalarStyle::Plain
+            && has_no_break_space(text)
+        {
+            return Err(no_break_space(self.location(at)));
         }
         if self.wants_key() {
             let key = self.key(text, style, tag, at)?;
             if anchor != 0 {
                 let value = Value::from(text);
-                self.remember(anchor, &Node { value, nodes: 1, bytes: text.len(), depth: 0 }, at)?;
+                self.remember(anchor, &YamlNode { value, nodes: 1, bytes: text.len(), depth: 0 }, at)?;
             }
             return self.begin_entry(key, at);
         }
         let value = self.value(text, style, tag, at)?;
-        self.finish(Node { value, nodes: 1, bytes: text.len(), depth: 0 }, anchor, at)
+        self.finish(YamlNode { value, nodes: 1, bytes: text.len(), depth: 0 }, anchor, at)
     }
 
-    fn key(&self, text: &str, style: ScalarStyle, tag: Option<&Tag>, at: Marker) -> Result<Key, YamlError> {
+    fn key(
+        &self,
+        text: &str,
+        style: ScalarStyle,
+        tag: Option<&Tag>,
+        at: Marker,
+    ) -> Result<MappingKey, YamlError> {
         let plain = style == ScalarStyle::Plain && tag.is_none();
         if plain && text == "<<" {
-            return Ok(Key::Merge);
+            return Ok(MappingKey::Merge);
         }
-        if self.mode == Dialect::Of(Mode::Lenient) {
-            return Ok(Key::Named(text.to_owned()));
+        if self.mode == Dialect::Of(YamlStrictness::Lenient) {
+            return Ok(MappingKey::Named(text.to_owned()));
         }
         if self.mode == Dialect::Ruby {
-            return Ok(Key::Named(if plain { ruby::key(text) } else { text.to_owned() }));
+            return Ok(MappingKey::Named(if plain { ruby::key(text) } else { text.to_owned() }));
         }
         let found = match self.value(text, style, tag, at)? {
-            Value::String(key) => return Ok(Key::Named(key)),
+            Value::String(key) => return Ok(MappingKey::Named(key)),
             key @ (Value::Bool(_) | Value::Number(_)) if self.mode == Dialect::Kubectl => {
-                return Ok(Key::Named(key.to_string()));
+                return Ok(MappingKey::Named(key.to_string()));
             }
             Value::Null => "null",
             Value::Bool(_) => "a boolean",
             Value::Number(_) => "a number",
             Value::Array(_) | Value::Object(_) => "a collection",
         };
-        Err(YamlError::KeyNotString { at: self.place(at), found, hint: format!("write {text:?}:") })
+        Err(YamlError::KeyNotString { at: self.location(at), found, hint: format!("write {text:?}:") })
     }
 
     fn value(
@@ -207,25 +216,27 @@ impl<'a> Tree<'a> {
             },
         };
         let plain = match self.mode {
-            Dialect::Of(Mode::Strict) if wanted == Some("float") => scalar::resolve_as_printed(text),
+            Dialect::Of(YamlStrictness::Strict) if wanted == Some("float") => {
+                scalar::resolve_as_printed(text)
+            }
             Dialect::Of(mode) => scalar::resolve(text, mode),
             Dialect::Printed => scalar::resolve_as_printed(text),
-            Dialect::Ruby => Plain::Value(ruby::resolve(text)),
+            Dialect::Ruby => ResolvedScalar::Value(ruby::resolve(text)),
             Dialect::Kubectl => scalar::resolve_as_kubectl(text),
         };
         let value = match plain {
-            Plain::Value(value) => value,
-            Plain::Ambiguous(readings, or_else) => {
+            ResolvedScalar::Value(value) => value,
+            ResolvedScalar::Ambiguous(readings, or_else) => {
                 return Err(YamlError::Ambiguous {
-                    at: self.place(at),
+                    at: self.location(at),
                     text: text.to_owned(),
                     readings,
                     quoted: format!("\"{text}\""),
                     or_else,
                 });
             }
-            Plain::Unkept(why) => {
-                return Err(YamlError::Number { at: self.place(at), text: text.to_owned(), why });
+            ResolvedScalar::Unkept(why) => {
+                return Err(YamlError::Number { at: self.location(at), text: text.to_owned(), why });
             }
         };
         let fits = match (wanted, &value) {
@@ -240,11 +251,11 @@ impl<'a> Tree<'a> {
         }
     }
 
-    fn open(&mut self, body: Body, anchor: usize, at: Marker) -> Result<(), YamlError> {
+    fn open(&mut self, body: CollectionBody, anchor: usize, at: Marker) -> Result<(), YamlError> {
         self.count(at)?;
         if self.wants_key() {
             return Err(YamlError::KeyNotString {
-                at: self.place(at),
+                at: self.location(at),
                 found: "a collection",
                 hint: "write its text in quotes; did a {{template}} stay in the file?".to_owned(),
             });
@@ -252,19 +263,19 @@ impl<'a> Tree<'a> {
         if self.open.len() >= DEPTH_MAX {
             return Err(self.too_much(at, "levels of nesting", DEPTH_MAX));
         }
-        self.open.push(Open { at, anchor, nodes: 1, bytes: 0, depth: 0, body });
+        self.open.push(OpenCollection { at, anchor, nodes: 1, bytes: 0, depth: 0, body });
         Ok(())
     }
 
     fn close(&mut self) -> Result<(), YamlError> {
         let open = self.open.pop().expect("the parser closes only what it opened");
         let value = match open.body {
-            Body::Sequence(items) => Value::Array(items),
-            Body::Mapping { mut map, merged, .. } => {
+            CollectionBody::Sequence(items) => Value::Array(items),
+            CollectionBody::Mapping { mut map, merged, .. } => {
                 for source in merged.into_iter().flatten() {
                     let Value::Object(source) = source else {
                         return Err(YamlError::Alias {
-                            at: self.place(open.at),
+                            at: self.location(open.at),
                             why: "a merge key << takes a mapping or a list of mappings",
                         });
                     };
@@ -275,14 +286,14 @@ impl<'a> Tree<'a> {
                 Value::Object(map)
             }
         };
-        let node = Node { value, nodes: open.nodes, bytes: open.bytes, depth: open.depth + 1 };
+        let node = YamlNode { value, nodes: open.nodes, bytes: open.bytes, depth: open.depth + 1 };
         self.finish(node, open.anchor, open.at)
     }
 
     fn alias(&mut self, anchor: usize, at: Marker) -> Result<(), YamlError> {
         let Some(node) = self.anchors.get(&anchor) else {
             return Err(YamlError::Alias {
-                at: self.place(at),
+                at: self.location(at),
                 why: "this alias stands inside of the node that it names; write the value out",
             });
         };
@@ -296,9 +307,9 @@ impl<'a> Tree<'a> {
         let node = self.anchors[&anchor].clone();
         if self.wants_key() {
             return match node.value {
-                Value::String(key) => self.begin_entry(Key::Named(key), at),
+                Value::String(key) => self.begin_entry(MappingKey::Named(key), at),
                 _ => Err(YamlError::KeyNotString {
-                    at: self.place(at),
+                    at: self.location(at),
                     found: "an alias of something else",
                     hint: "write the key out".to_owned(),
                 }),
@@ -308,18 +319,19 @@ impl<'a> Tree<'a> {
     }
 
     fn wants_key(&self) -> bool {
-        self.open.last().is_some_and(|open| matches!(&open.body, Body::Mapping { key: None, .. }))
+        self.open.last().is_some_and(|open| matches!(&open.body, CollectionBody::Mapping { key: None, .. }))
     }
 
-    fn begin_entry(&mut self, new: Key, at: Marker) -> Result<(), YamlError> {
-        let place = self.place(at);
-        let Some(Open { nodes, bytes, body: Body::Mapping { map, key, merged }, .. }) = self.open.last_mut()
+    fn begin_entry(&mut self, new: MappingKey, at: Marker) -> Result<(), YamlError> {
+        let place = self.location(at);
+        let Some(OpenCollection { nodes, bytes, body: CollectionBody::Mapping { map, key, merged }, .. }) =
+            self.open.last_mut()
         else {
             unreachable!("a key is wanted only in a mapping")
         };
         let (repeated, name) = match &new {
-            Key::Named(name) => (map.contains_key(name), name.as_str()),
-            Key::Merge => (merged.is_some(), "<<"),
+            MappingKey::Named(name) => (map.contains_key(name), name.as_str()),
+            MappingKey::Merge => (merged.is_some(), "<<"),
         };
         if repeated && !matches!(self.mode, Dialect::Kubectl | Dialect::Ruby) {
             return Err(YamlError::DuplicateKey { at: place, key: name.to_owned() });
@@ -331,7 +343,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Adds a finished node to its parent.
-    fn finish(&mut self, node: Node, anchor: usize, at: Marker) -> Result<(), YamlError> {
+    fn finish(&mut self, node: YamlNode, anchor: usize, at: Marker) -> Result<(), YamlError> {
         if anchor != 0 {
             self.remember(anchor, &node, at)?;
         }
@@ -344,12 +356,12 @@ impl<'a> Tree<'a> {
         parent.bytes += node.bytes;
         parent.depth = parent.depth.max(node.depth);
         match &mut parent.body {
-            Body::Sequence(items) => items.push(node.value),
-            Body::Mapping { map, key, merged } => match key.take() {
-                Some(Key::Named(name)) => {
+            CollectionBody::Sequence(items) => items.push(node.value),
+            CollectionBody::Mapping { map, key, merged } => match key.take() {
+                Some(MappingKey::Named(name)) => {
                     map.insert(name, node.value);
                 }
-                Some(Key::Merge) => {
+                Some(MappingKey::Merge) => {
                     let sources = match node.value {
                         Value::Array(sources) => sources,
                         other => vec![other],
@@ -368,23 +380,23 @@ impl<'a> Tree<'a> {
     }
 
     /// Offers a node to the sink if it is at the sink's depth, and returns it unless consumed.
-    fn offer(&mut self, node: Node) -> Option<Node> {
+    fn offer(&mut self, node: YamlNode) -> Option<YamlNode> {
         if self.open.is_empty() || self.open.len() != self.sink.depth() {
             return Some(node);
         }
         let keys = self.open.iter().map(|open| match &open.body {
             _ if open.anchor != 0 => None,
-            Body::Sequence(_) => Some(""),
-            Body::Mapping { key: Some(Key::Named(key)), .. } => Some(key.as_str()),
-            Body::Mapping { .. } => None,
+            CollectionBody::Sequence(_) => Some(""),
+            CollectionBody::Mapping { key: Some(MappingKey::Named(key)), .. } => Some(key.as_str()),
+            CollectionBody::Mapping { .. } => None,
         });
         let Some(keys) = keys.collect::<Option<Vec<_>>>() else { return Some(node) };
         if let Some(value) = self.sink.part(&keys, node.value) {
-            return Some(Node { value, ..node });
+            return Some(YamlNode { value, ..node });
         }
         self.entries += 1;
         self.nodes = self.nodes.saturating_sub(node.nodes);
-        if let Some(Open { body: Body::Mapping { key, .. }, .. }) = self.open.last_mut() {
+        if let Some(OpenCollection { body: CollectionBody::Mapping { key, .. }, .. }) = self.open.last_mut() {
             *key = None;
         }
         None
@@ -392,7 +404,7 @@ impl<'a> Tree<'a> {
 
     /// Stores a copy of an anchored node. The copy counts against the alias limits, which bounds the cost of nested
     /// anchors.
-    fn remember(&mut self, anchor: usize, node: &Node, at: Marker) -> Result<(), YamlError> {
+    fn remember(&mut self, anchor: usize, node: &YamlNode, at: Marker) -> Result<(), YamlError> {
         self.charge(node.nodes, node.bytes, at)?;
         self.anchors.insert(anchor, node.clone());
         Ok(())
@@ -437,15 +449,15 @@ impl<'a> Tree<'a> {
             Some(name) => format!("!!{name}"),
             None => tag.to_string(),
         };
-        YamlError::Tag { at: self.place(at), tag: shown, why }
+        YamlError::Tag { at: self.location(at), tag: shown, why }
     }
 
     fn too_much(&self, at: Marker, what: &'static str, max: usize) -> YamlError {
-        YamlError::TooMuch { at: self.place(at), what, max }
+        YamlError::TooMuch { at: self.location(at), what, max }
     }
 
-    fn place(&self, at: Marker) -> Place {
-        place(self.file, at)
+    fn location(&self, at: Marker) -> SourceLocation {
+        source_location(self.file, at)
     }
 }
 
@@ -457,6 +469,6 @@ fn core_tag(tag: &Tag) -> Option<&str> {
     (tag.handle() == "tag:yaml.org,2002:").then(|| tag.suffix())
 }
 
-fn place(file: &str, at: Marker) -> Place {
-    Place { file: file.into(), line: at.line().max(1), column: at.col() + 1 }
+fn source_location(file: &str, at: Marker) -> SourceLocation {
+    SourceLocation { file: file.into(), line: at.line().max(1), column: at.col() + 1 }
 }

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use driftless_core::ids::FleetId;
 
-use crate::directory::Directory;
+use crate::directory::IdentityDirectory;
 use crate::key::SecretKey;
 use crate::{IdentityError, NodeIdentity, files};
 
@@ -59,7 +59,7 @@ impl NodeIdentity {
         files::write_private(file, authority.to_pem().as_bytes())
             .map_err(|source| AuthorityError::File { path: file.to_owned(), source })?;
         if remove {
-            Directory::open(dir).remove_authority_key()?;
+            IdentityDirectory::open(dir).remove_authority_key()?;
             self.authority = None;
         }
         Ok(())
@@ -78,7 +78,7 @@ impl NodeIdentity {
             let found = key.fleet();
             return Err(AuthorityError::OtherFleet { path, found, expected: self.fleet });
         }
-        Directory::create(dir)?.write_authority_key(&key)?;
+        IdentityDirectory::create(dir)?.write_authority_key(&key)?;
         self.authority = Some(key);
         Ok(())
     }

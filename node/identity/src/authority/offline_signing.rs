@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use driftless_core::authority::List;
-use driftless_core::event::record::Record;
-use driftless_core::event::record::group::Group;
-use driftless_core::event::{Event, Operation};
+use driftless_core::authority::RevocationList;
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::record::group::EventGroup;
+use driftless_core::event::{Event, RegisterOperation};
 use driftless_core::ids::{Author, FleetId};
 use driftless_core::name::Kind;
 use rustls_pki_types::CertificateDer;
@@ -55,7 +55,7 @@ pub struct SigningRequest {
 /// The events of a [`SigningRequest`] with the authority's signatures, to be imported at a hub.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct SignedAnswer {
+pub struct SigningResponse {
     /// The fleet.
     #[serde(with = "hex_text")]
     pub fleet: FleetId,
@@ -91,17 +91,18 @@ pub enum SigningError {
 impl SigningRequest {
     /// Makes a request to sign events that [`driftless_core::replica::Replica::draft`] made.
     pub fn new(fleet: FleetId, events: Vec<Event>) -> Self {
-        let encode = |event| Record::Group(Group::unsigned(vec![std::sync::Arc::new(event)])).encode();
+        let encode =
+            |event| LogRecord::Group(EventGroup::unsigned(vec![std::sync::Arc::new(event)])).encode();
         Self { fleet, to_sign: events.into_iter().map(|event| STANDARD.encode(encode(event))).collect() }
     }
 
     /// Describes each event in one sentence, from the content of the event alone.
     pub fn sentences(&self) -> Result<Vec<String>, SigningError> {
-        self.groups()?.iter().flat_map(Group::events).map(|event| sentence(event)).collect()
+        self.groups()?.iter().flat_map(EventGroup::events).map(|event| describe(event)).collect()
     }
 
     /// Signs every event of the request.
-    pub fn sign(&self, authority: &SecretKey, now: u64) -> Result<SignedAnswer, SigningError> {
+    pub fn sign(&self, authority: &SecretKey, now: u64) -> Result<SigningResponse, SigningError> {
         check_fleet(self.fleet, authority.fleet())?;
         self.sentences()?;
         let mut signed = vec![];
@@ -113,20 +114,20 @@ impl SigningRequest {
                     issuers.insert(key.to_string(), pem::encode_certificates(&[issuer]));
                 }
             }
-            signed.push(STANDARD.encode(Record::Group(group.signed(authority.signing_key())).encode()));
+            signed.push(STANDARD.encode(LogRecord::Group(group.signed(authority.signing_key())).encode()));
         }
-        Ok(SignedAnswer { fleet: self.fleet, signed, issuers })
+        Ok(SigningResponse { fleet: self.fleet, signed, issuers })
     }
 
-    fn groups(&self) -> Result<Vec<Group>, SigningError> {
+    fn groups(&self) -> Result<Vec<EventGroup>, SigningError> {
         let malformed = || SigningError::Malformed("request to the fleet's authority");
         if self.to_sign.is_empty() || self.to_sign.len() > SIGNED_TOGETHER_MAX {
             return Err(malformed());
         }
         let group = |text: &String| {
             let bytes = STANDARD.decode(text).map_err(|_| malformed())?;
-            match Record::decode(self.fleet, &bytes) {
-                Ok(Record::Group(group)) if is_own(&group, self.fleet) => Ok(group),
+            match LogRecord::decode(self.fleet, &bytes) {
+                Ok(LogRecord::Group(group)) if is_standalone_authority_event(&group, self.fleet) => Ok(group),
                 _ => Err(malformed()),
             }
         };
@@ -134,7 +135,7 @@ impl SigningRequest {
     }
 }
 
-impl SignedAnswer {
+impl SigningResponse {
     /// Returns the signed records for [`driftless_core::replica::Replica::merge`], which checks them.
     pub fn records(&self, fleet: FleetId) -> Result<Vec<Vec<u8>>, SigningError> {
         check_fleet(self.fleet, fleet)?;
@@ -161,24 +162,24 @@ fn check_fleet(found: FleetId, expected: FleetId) -> Result<(), SigningError> {
 }
 
 /// Returns whether a group is a single event of the authority that starts a new chain.
-fn is_own(group: &Group, fleet: FleetId) -> bool {
+fn is_standalone_authority_event(group: &EventGroup, fleet: FleetId) -> bool {
     group.chain().author == Author(fleet.0)
         && (group.first_seq(), group.last_seq(), group.previous()) == (1, 1, None)
         && group.events().count() == 1
 }
 
 fn key_in(event: &Event) -> Option<Author> {
-    put(event, "/spec/key")?.as_str()?.parse().ok()
+    value_put_at(event, "/spec/key")?.as_str()?.parse().ok()
 }
 
-fn put(event: &Event, wanted: &str) -> Option<serde_json::Value> {
+fn value_put_at(event: &Event, wanted: &str) -> Option<serde_json::Value> {
     event.operations().iter().find_map(|operation| match operation {
-        Operation::Put { path, value } if path == wanted => serde_json::from_str(value).ok(),
+        RegisterOperation::Put { path, value } if path == wanted => serde_json::from_str(value).ok(),
         _ => None,
     })
 }
 
-fn sentence(event: &Event) -> Result<String, SigningError> {
+fn describe(event: &Event) -> Result<String, SigningError> {
     let header = event.header();
     let key = key_in(event);
     let name = header.document.name();
@@ -190,8 +191,8 @@ fn sentence(event: &Event) -> Result<String, SigningError> {
             &["/apiVersion", "/kind", "/metadata/name", "/spec/key", "/spec/issuer"],
         ),
         (Kind::Revocation, Some(key)) => {
-            let list = List::in_event(event);
-            let stands = put(event, "/spec/issuedStands") == Some(true.into());
+            let list = RevocationList::in_event(event);
+            let stands = value_put_at(event, "/spec/issuedStands") == Some(true.into());
             let part = list.part.as_ref().map(|part| format!(" (part {} of {})", part.number, part.of));
             let part = part.unwrap_or_default();
             let signed = if stands { "stays good" } else { "is refused" };
@@ -207,12 +208,12 @@ fn sentence(event: &Event) -> Result<String, SigningError> {
     for operation in event.operations() {
         let path = operation.path();
         match operation {
-            Operation::Put { value, .. } if path == NODE_PATH => {
+            RegisterOperation::Put { value, .. } if path == NODE_PATH => {
                 let node = serde_json::from_str(value).unwrap_or_else(|_| value.to_string());
                 text.push_str(&format!("; the request says that the key belongs to {node:?}"));
             }
             _ if known.iter().any(|known| path == *known || path.starts_with(&format!("{known}/"))) => {}
-            Operation::Put { value, .. } => text.push_str(&format!("; {path:?} becomes {value:?}")),
+            RegisterOperation::Put { value, .. } => text.push_str(&format!("; {path:?} becomes {value:?}")),
             _ => text.push_str(&format!("; {path:?} is changed")),
         }
     }
@@ -224,7 +225,7 @@ fn sentence(event: &Event) -> Result<String, SigningError> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use driftless_core::event::{ChainId, Header, SCHEMA_VERSION};
-    use driftless_core::ids::Boot;
+    use driftless_core::ids::WriterEpoch;
     use driftless_core::name::Document;
 
     use super::*;
@@ -242,7 +243,7 @@ mod tests {
             fleet,
             document: Document::new(kind, "", "us-1").unwrap(),
             incarnation: 1,
-            chain: ChainId { author: Author(fleet.0), boot: Boot([2; 16]) },
+            chain: ChainId { author: Author(fleet.0), boot: WriterEpoch([2; 16]) },
             author_seq: 1,
             previous: None,
             succeeds: None,
@@ -253,7 +254,7 @@ mod tests {
             reason: "stolen\u{202e}\n- let nobody".to_owned(),
             extensions: BTreeMap::new(),
         };
-        let put = |(path, value): &(&str, &str)| Operation::Put {
+        let put = |(path, value): &(&str, &str)| RegisterOperation::Put {
             path: (*path).to_owned(),
             value: (*value).into(),
         };
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn the_authority_sees_all_that_it_signs_and_no_text_can_disguise_it() {
+    fn description_shows_all_signed_content_and_escapes_untrusted_text() {
         let key = format!("\"{}\"", "ab".repeat(32));
         let part = [("/spec/part/list", "\"a1\""), ("/spec/part/number", "2"), ("/spec/part/of", "3")];
         let stands = [("/spec/stands/01/7", r#"["fleet"]"#), ("/spec/stands/01/3", r#"["x", "y"]"#)];
@@ -304,6 +305,6 @@ mod tests {
             assert!(matches!(wrong.sign(&authority(), NOW), Err(SigningError::Malformed(_))));
         }
         let swapped = BTreeMap::from([("cd".repeat(32), answer.issuers.values().next().unwrap().clone())]);
-        assert!(SignedAnswer { issuers: swapped, ..answer }.issuers().is_err());
+        assert!(SigningResponse { issuers: swapped, ..answer }.issuers().is_err());
     }
 }

@@ -17,9 +17,9 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use super::{
     API_NAME_SUFFIX, ISSUER_LIFETIME, IssueError, common_params, peer, pem, root_store, serial, signed_by_hub,
 };
-use crate::directory::{Directory, IdentityError};
+use crate::directory::{IdentityDirectory, IdentityError};
 use crate::tls::{provider, unix_time};
-use crate::{NodeIdentity, Role};
+use crate::{NodeIdentity, NodeRole};
 
 /// An edge's API-only certificate and its issuer's. The key is the node's.
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ impl ApiCertificate {
 
     /// Reads a certificate. Returns `None` unless a hub of the fleet made it for this node's key and name.
     pub fn from_pem(node: &NodeIdentity, text: &str) -> Option<Self> {
-        let Role::Edge { namespace, site, node: own, .. } = &node.role else { return None };
+        let NodeRole::Edge { namespace, site, node: own, .. } = &node.role else { return None };
         let name = name_of(namespace, site, own);
         let chain = pem::decode_certificates(text).ok()?;
         let (leaf, issuer) = chain.split_first()?;
@@ -80,12 +80,12 @@ impl ApiCertificate {
     /// Loads the certificate in `dir/identity`. Returns `None` if it is missing or invalid, in which case the next
     /// renewal replaces it.
     pub fn load(dir: &Path, node: &NodeIdentity) -> Result<Option<Self>, IdentityError> {
-        Ok(Directory::open(dir).read_api_chain()?.and_then(|text| Self::from_pem(node, &text)))
+        Ok(IdentityDirectory::open(dir).read_api_chain()?.and_then(|text| Self::from_pem(node, &text)))
     }
 
     /// Writes the certificate to `dir/identity`, durably.
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
-        Directory::open(dir).write_api_chain(&pem::encode_certificates(&self.chain))
+        IdentityDirectory::open(dir).write_api_chain(&pem::encode_certificates(&self.chain))
     }
 
     /// Returns the name and the content of the certificate's file, for [`NodeIdentity::restore`].

@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 use crate::{Credential, PeerIdentity, Principal, TokenId};
 
 /// Maximum size of a spooled record, in bytes. A certificate with a hundred roles takes a tenth of it.
-const NOTE_BYTES_MAX: u64 = 64 * 1_024;
+const RECORD_BYTES_MAX: u64 = 64 * 1_024;
 
 /// Record of a certificate or token issued to a user or service account, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Issued {
+pub struct IssuedCredential {
     /// `Certificate` or `Token`.
     pub kind: String,
     /// Name of the holder.
@@ -37,9 +37,9 @@ pub struct Issued {
 
 impl PeerIdentity {
     /// Returns the id and the record of a user's or service account's certificate, or `None` for any other certificate.
-    pub fn issued(&self) -> Option<(TokenId, Issued)> {
+    pub fn issued(&self) -> Option<(TokenId, IssuedCredential)> {
         let Principal::User { name } = &self.principal else { return None };
-        let issued = Issued {
+        let issued = IssuedCredential {
             kind: "Certificate".to_owned(),
             user: name.clone(),
             roles: self.roles.clone(),
@@ -55,7 +55,7 @@ impl PeerIdentity {
 ///
 /// An administrator may run this while the hub runs as another user, who could have planted a symbolic link here, so no
 /// link is followed. The file is world-readable, because its directory restricts access.
-pub fn leave_note(data_dir: &Path, fleet: &FleetId, credential: &Credential) -> io::Result<()> {
+pub fn spool_issued_record(data_dir: &Path, fleet: &FleetId, credential: &Credential) -> io::Result<()> {
     let peer = PeerIdentity::from_connection_certs(fleet, &credential.chain).map_err(io::Error::other)?;
     let Some((id, issued)) = peer.issued() else { return Ok(()) };
     let directory = directory(data_dir);
@@ -70,23 +70,23 @@ pub fn leave_note(data_dir: &Path, fleet: &FleetId, credential: &Credential) -> 
         fchown(&directory, Some(owner.uid()), Some(owner.gid()))?;
     }
     let note = id.to_string();
-    let half = format!("{id}.new");
+    let temporary = format!("{id}.new");
     let fresh = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut file = File::from(openat(&directory, &half, fresh, Mode::RUSR)?);
+    let mut file = File::from(openat(&directory, &temporary, fresh, Mode::RUSR)?);
     file.set_permissions(fs::Permissions::from_mode(0o644))?;
     file.write_all(&serde_json::to_vec(&issued)?)?;
     file.sync_all()?;
-    renameat(&directory, &half, &directory, &note)?;
+    renameat(&directory, &temporary, &directory, &note)?;
     Ok(fsync(&directory)?)
 }
 
 /// A spooled record of an issued certificate: its file, id and content. The hub removes the file once it has stored the
 /// record.
-pub(crate) type Note = (PathBuf, TokenId, Issued);
+pub(crate) type SpooledRecord = (PathBuf, TokenId, IssuedCredential);
 
 /// Returns the spooled records of issued certificates, oldest first. An unreadable file is logged once, added to
 /// `skipped` and ignored from then on.
-pub fn notes(data_dir: &Path, skipped: &mut BTreeSet<PathBuf>) -> io::Result<Vec<Note>> {
+pub fn spooled_records(data_dir: &Path, skipped: &mut BTreeSet<PathBuf>) -> io::Result<Vec<SpooledRecord>> {
     let entries = match fs::read_dir(directory(data_dir)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(vec![]),
         entries => entries?,
@@ -111,9 +111,9 @@ pub fn notes(data_dir: &Path, skipped: &mut BTreeSet<PathBuf>) -> io::Result<Vec
     Ok(found)
 }
 
-fn read(note: &Path) -> io::Result<Issued> {
+fn read(note: &Path) -> io::Result<IssuedCredential> {
     let about = fs::symlink_metadata(note)?;
-    if !about.is_file() || about.len() > NOTE_BYTES_MAX {
+    if !about.is_file() || about.len() > RECORD_BYTES_MAX {
         return Err(io::Error::other("not a regular file, or too large"));
     }
     Ok(serde_json::from_slice(&fs::read(note)?)?)
@@ -127,23 +127,23 @@ fn directory(data_dir: &Path) -> PathBuf {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::Fleet;
+    use crate::testing::IdentityTestFleet;
 
     const NOW: u64 = 1_790_000_000;
 
     #[test]
-    fn a_hub_finds_the_notes_of_certificates_and_passes_over_what_is_none() {
-        let fleet = Fleet::start(NOW);
+    fn spooled_records_are_found_and_invalid_files_are_skipped() {
+        let fleet = IdentityTestFleet::start(NOW);
         let dir = tempfile::tempdir().unwrap();
         let mut skipped = BTreeSet::new();
-        assert!(notes(dir.path(), &mut skipped).unwrap().is_empty());
+        assert!(spooled_records(dir.path(), &mut skipped).unwrap().is_empty());
         let credential = fleet.hub.issue_operator("mia", &["operator@acme".to_owned()], NOW).unwrap();
-        leave_note(dir.path(), &fleet.hub.fleet, &credential).unwrap();
+        spool_issued_record(dir.path(), &fleet.hub.fleet, &credential).unwrap();
         let path = |name: &str| directory(dir.path()).join(name);
         fs::write(path(&"ab".repeat(16)), "{").unwrap();
         fs::create_dir(path(&"cd".repeat(16))).unwrap();
         fs::write(path("half.new"), "{").unwrap();
-        let found = notes(dir.path(), &mut skipped).unwrap();
+        let found = spooled_records(dir.path(), &mut skipped).unwrap();
         let [(note, _, issued)] = &found[..] else { panic!("{found:?}") };
         assert!(note.exists() && skipped.len() == 2, "{skipped:?}");
         assert_eq!((issued.user.as_str(), issued.issued), ("mia", Some(NOW)));
@@ -151,13 +151,13 @@ mod tests {
     }
 
     #[test]
-    fn a_note_goes_through_no_link() {
-        let fleet = Fleet::start(NOW);
+    fn spooling_follows_no_symbolic_link() {
+        let fleet = IdentityTestFleet::start(NOW);
         let dir = tempfile::tempdir().unwrap();
         let elsewhere = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(elsewhere.path(), directory(dir.path())).unwrap();
         let credential = fleet.hub.issue_operator("mia", &["viewer".to_owned()], NOW).unwrap();
-        leave_note(dir.path(), &fleet.hub.fleet, &credential).unwrap_err();
+        spool_issued_record(dir.path(), &fleet.hub.fleet, &credential).unwrap_err();
         assert_eq!(fs::read_dir(elsewhere.path()).unwrap().count(), 0);
     }
 }

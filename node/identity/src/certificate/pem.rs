@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chain_survives_its_pem_form() {
+    fn chain_round_trips_through_pem() {
         let chain = vec![CertificateDer::from(vec![1; 100]), CertificateDer::from(vec![2; 48])];
         let text = encode_certificates(&chain);
         assert!(text.lines().all(|line| line.len() <= 64));

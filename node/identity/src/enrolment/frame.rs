@@ -17,7 +17,7 @@ const LENGTH_BYTES: usize = 4;
 /// A request that a node sends to a hub over the enrolment protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum JoinAsk {
+pub enum EnrolmentRequest {
     /// Enrol the node in the fleet.
     Join(JoinRequest),
     /// Renew the node's certificates.
@@ -91,7 +91,7 @@ pub enum JoinFrameError {
     Content(String),
 }
 
-impl JoinAsk {
+impl EnrolmentRequest {
     /// Encodes the request as a frame.
     pub fn to_frame(&self) -> Vec<u8> {
         to_frame(self)

@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use crate::certificate::{self, IssueError, pem};
 use crate::key::{self, SIGNATURE_BYTES, SecretKey, hex_text};
-use crate::token::join::{SitePattern, Token, TokenPurpose, TokenRecord, TokenSpec};
+use crate::token::join::{JoinToken, SitePattern, TokenPurpose, TokenRecord, TokenSpec};
 use crate::{NodeIdentity, hub_resource, member_resource, site_resource};
 
 /// TLS exporter label from which both peers derive the [`JoinExporter`], using an empty context.
@@ -48,19 +48,19 @@ pub struct JoinRequest {
     pub operator_key: Author,
     /// The node's previous key under this name. Present only when the join is a key rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    succeeds: Option<Succession>,
+    succeeds: Option<RotationProof>,
     /// Signature of the node's key over the request and the connection.
     #[serde(with = "hex_text")]
-    proof: Proof,
+    proof: PossessionProof,
 }
 
 /// Authorisation of a key rotation: the previous key and its signature over the join request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Succession {
+struct RotationProof {
     #[serde(with = "hex_text")]
     key: Author,
     #[serde(with = "hex_text")]
-    proof: Proof,
+    proof: PossessionProof,
 }
 
 /// The identity under which a joining node is enrolled.
@@ -120,7 +120,7 @@ pub struct JoinGrant {
 
 /// The resources to write so that a join takes effect. Writing them is idempotent.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Enrolment {
+pub enum EnrolmentResources {
     /// Resources for a new edge node. The hub writes the `Member` first: if it crashes before writing the `Site`, it
     /// recognises the retrying node by its `Member` and creates the site then.
     Edge {
@@ -203,7 +203,7 @@ impl JoinRequest {
     /// The key tuple is the node's key, the local operator's public key and, in a key rotation, the node's previous
     /// key.
     pub fn new(
-        token: &Token,
+        token: &JoinToken,
         (key, operator_key, former): (&SecretKey, Author, Option<&SecretKey>),
         node: &str,
         site: Option<&str>,
@@ -216,12 +216,14 @@ impl JoinRequest {
             site: site.map(str::to_owned),
             operator_key,
             succeeds: None,
-            proof: Proof([0; SIGNATURE_BYTES]),
+            proof: PossessionProof([0; SIGNATURE_BYTES]),
         };
         let transcript = request.transcript(exporter);
-        request.proof = Proof(key.sign(&transcript));
-        request.succeeds =
-            former.map(|former| Succession { key: former.public(), proof: Proof(former.sign(&transcript)) });
+        request.proof = PossessionProof(key.sign(&transcript));
+        request.succeeds = former.map(|former| RotationProof {
+            key: former.public(),
+            proof: PossessionProof(former.sign(&transcript)),
+        });
         request
     }
 
@@ -248,7 +250,7 @@ pub fn verify_join(
     now: u64,
 ) -> Result<VerifiedJoin, JoinRefused> {
     let token =
-        Token::parse(&request.token).map_err(|error| JoinRefused::Token { detail: error.to_string() })?;
+        JoinToken::parse(&request.token).map_err(|error| JoinRefused::Token { detail: error.to_string() })?;
     if token.fleet() != hub.fleet {
         return Err(JoinRefused::WrongFleet);
     }
@@ -262,7 +264,7 @@ pub fn verify_join(
     }
     key::verify(&request.node_key.0, &request.transcript(exporter), &request.proof.0)
         .map_err(|_| JoinRefused::Proof)?;
-    if let Some(Succession { key, proof }) = &request.succeeds {
+    if let Some(RotationProof { key, proof }) = &request.succeeds {
         key::verify(&key.0, &request.transcript(exporter), &proof.0).map_err(|_| JoinRefused::Proof)?;
     }
     if !key::is_public_key(&request.operator_key.0) || request.operator_key == request.node_key {
@@ -321,7 +323,7 @@ impl VerifiedJoin {
         record: &mut TokenRecord,
         facts: &JoinFacts,
         now: u64,
-    ) -> Result<(JoinGrant, Enrolment), JoinRefused> {
+    ) -> Result<(JoinGrant, EnrolmentResources), JoinRefused> {
         assert_eq!(record.spec(), &self.spec, "a join is granted with the record that it was verified with");
         self.check_facts(record, facts)?;
         let issued = match &self.target {
@@ -372,7 +374,7 @@ impl VerifiedJoin {
         site: &str,
         node: &str,
         now: u64,
-    ) -> Result<(String, Option<String>, Enrolment), JoinRefused> {
+    ) -> Result<(String, Option<String>, EnrolmentResources), JoinRefused> {
         let TokenPurpose::Edge { labels, .. } = &self.spec.purpose else {
             unreachable!("only tokens for edges have members as targets");
         };
@@ -382,7 +384,7 @@ impl VerifiedJoin {
             (!facts.site_exists).then(|| site_resource(namespace, site, &self.spec.region, labels));
         let member = member_resource(namespace, site, node, &self.node_key);
         let operator_pem = pem::encode_certificates(&operator_chain);
-        let enrolment = Enrolment::Edge { member, site: new_site };
+        let enrolment = EnrolmentResources::Edge { member, site: new_site };
         Ok((pem::encode_certificates(&chain), Some(operator_pem), enrolment))
     }
 
@@ -392,13 +394,14 @@ impl VerifiedJoin {
         facts: &JoinFacts,
         name: &str,
         now: u64,
-    ) -> Result<(String, Option<String>, Enrolment), JoinRefused> {
+    ) -> Result<(String, Option<String>, EnrolmentResources), JoinRefused> {
         let issuer = match (&hub.authority, &facts.issuer) {
             (Some(authority), _) => certificate::issuer(authority, name, self.node_key, now)?,
             (None, Some(issuer)) => issuer.clone(),
             (None, None) => return Err(JoinRefused::AuthorityNotHere { hub: hub.display_name() }),
         };
-        let enrolment = Enrolment::Hub { hub: hub_resource(name, &self.spec.region, &self.node_key) };
+        let enrolment =
+            EnrolmentResources::Hub { hub: hub_resource(name, &self.spec.region, &self.node_key) };
         Ok((pem::encode_certificates(&[issuer]), None, enrolment))
     }
 }
@@ -445,15 +448,15 @@ fn target(request: &JoinRequest, spec: &TokenSpec) -> Result<JoinTarget, JoinRef
 
 /// An Ed25519 signature that proves possession of a key, serialised as hex.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Proof(pub(crate) [u8; SIGNATURE_BYTES]);
+pub(crate) struct PossessionProof(pub(crate) [u8; SIGNATURE_BYTES]);
 
-impl std::fmt::Display for Proof {
+impl std::fmt::Display for PossessionProof {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&driftless_core::ids::hex(&self.0))
     }
 }
 
-impl std::str::FromStr for Proof {
+impl std::str::FromStr for PossessionProof {
     type Err = key::BadSignature;
 
     fn from_str(text: &str) -> Result<Self, key::BadSignature> {

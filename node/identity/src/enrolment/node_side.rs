@@ -9,10 +9,10 @@ use rustls_pki_types::CertificateDer;
 use super::hub_side::{JoinExporter, JoinGrant, JoinRequest, JoinTarget};
 use crate::certificate::peer::{PeerIdentity, PeerIdentityError};
 use crate::certificate::pem::{self, ParsePemError};
-use crate::directory::{Directory, IdentityError, check_root};
+use crate::directory::{IdentityDirectory, IdentityError, check_root};
 use crate::key::SecretKey;
-use crate::token::join::{SitePattern, Token, TokenPurpose};
-use crate::{Credential, NodeIdentity, Principal, Role};
+use crate::token::join::{JoinToken, SitePattern, TokenPurpose};
+use crate::{Credential, NodeIdentity, NodeRole, Principal};
 
 /// Error from accepting a hub's grant. The generated keys are kept, so the join can safely be retried.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +37,7 @@ pub enum JoinError {
 /// A node in the process of joining a fleet: its keys are on disk, but it has no certificates yet.
 #[derive(Debug)]
 pub struct JoiningNode {
-    directory: Directory,
+    directory: IdentityDirectory,
     key: SecretKey,
     operator: SecretKey,
     /// The previous key if this join is a key rotation; `None` for a first join.
@@ -50,7 +50,7 @@ impl JoiningNode {
     /// Generates the node's keys in `dir/identity`, or reuses those of an earlier attempt so that the hub recognises a
     /// retry. Fails if `dir` already has a complete identity.
     pub fn begin(dir: &Path) -> Result<Self, IdentityError> {
-        let directory = Directory::create_for_new(dir)?;
+        let directory = IdentityDirectory::create_for_new(dir)?;
         let key = directory.node_key_or_new()?;
         let operator = directory.operator_key_or_new()?;
         Ok(Self { directory, key, operator, former: None, stolen_keys: vec![] })
@@ -60,7 +60,7 @@ impl JoiningNode {
     /// hub.
     pub fn request(
         &self,
-        token: &Token,
+        token: &JoinToken,
         node: &str,
         site: Option<&str>,
         exporter: &JoinExporter,
@@ -80,14 +80,14 @@ impl JoiningNode {
     /// `hosts` are the DNS names and IP addresses for a new hub's API certificate. They are ignored for edges.
     pub fn accept(
         self,
-        token: &Token,
+        token: &JoinToken,
         request: &JoinRequest,
         grant: &JoinGrant,
         hosts: &[String],
         now: u64,
     ) -> Result<NodeIdentity, JoinError> {
-        let asked = asked_for(token, request);
-        if asked.as_ref() != Some(&grant.target) || !is_label(&grant.region) {
+        let requested = requested_target(token, request);
+        if requested.as_ref() != Some(&grant.target) || !is_label(&grant.region) {
             return Err(JoinError::NotAsked(format!("{} in region {:?}", grant.target, grant.region)));
         }
         let root = match &pem::decode_certificates(&grant.root_pem)?[..] {
@@ -101,7 +101,7 @@ impl JoiningNode {
         let mut node = match &grant.target {
             JoinTarget::Hub { name } => self.into_hub(token, name, grant, root, chain, hosts, now)?,
             JoinTarget::Member { namespace, site, node } => {
-                let role = Role::Edge {
+                let role = NodeRole::Edge {
                     namespace: namespace.clone(),
                     site: site.clone(),
                     node: node.clone(),
@@ -118,8 +118,8 @@ impl JoiningNode {
 
     fn into_edge(
         self,
-        token: &Token,
-        role: Role,
+        token: &JoinToken,
+        role: NodeRole,
         grant: &JoinGrant,
         root: CertificateDer<'static>,
         chain: Vec<CertificateDer<'static>>,
@@ -150,7 +150,7 @@ impl JoiningNode {
     #[expect(clippy::too_many_arguments, reason = "the parts of a hub, each of its own type")]
     fn into_hub(
         self,
-        token: &Token,
+        token: &JoinToken,
         name: &str,
         grant: &JoinGrant,
         root: CertificateDer<'static>,
@@ -160,17 +160,17 @@ impl JoiningNode {
     ) -> Result<NodeIdentity, JoinError> {
         let [issuer] = <[_; 1]>::try_from(issuer)
             .map_err(|_| JoinError::NotAsked("more than an issuer certificate".to_owned()))?;
-        let role = Role::Hub { name: name.to_owned(), region: grant.region.clone() };
+        let role = NodeRole::Hub { name: name.to_owned(), region: grant.region.clone() };
         let fleet = token.fleet();
         let key = self.key;
-        let node = NodeIdentity::hub_of(role, key, self.operator, root, issuer, hosts, fleet, now)?;
+        let node = NodeIdentity::new_hub(role, key, self.operator, root, issuer, hosts, fleet, now)?;
         check_chain(token, &node.chain, &node.key, &Principal::Hub { name: name.to_owned() })?;
         Ok(node)
     }
 }
 
 /// Returns the target of the request, or `None` if neither the request nor the token names the site.
-fn asked_for(token: &Token, request: &JoinRequest) -> Option<JoinTarget> {
+fn requested_target(token: &JoinToken, request: &JoinRequest) -> Option<JoinTarget> {
     match &token.spec().purpose {
         TokenPurpose::Hub => Some(JoinTarget::Hub { name: request.node.clone() }),
         TokenPurpose::Edge { namespace, site: allowed, .. } => {
@@ -184,7 +184,7 @@ fn asked_for(token: &Token, request: &JoinRequest) -> Option<JoinTarget> {
 }
 
 fn check_chain(
-    token: &Token,
+    token: &JoinToken,
     chain: &[CertificateDer<'_>],
     key: &SecretKey,
     principal: &Principal,

@@ -10,13 +10,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use driftless_core::authority::List;
+use driftless_core::authority::RevocationList;
 use driftless_core::ids::Author;
 use serde::{Deserialize, Serialize};
 
-use super::hub_side::{JoinExporter, JoinRefused, Proof};
+use super::hub_side::{JoinExporter, JoinRefused, PossessionProof};
 use crate::certificate::{self, IssueError};
-use crate::directory::Directory;
+use crate::directory::IdentityDirectory;
 use crate::key::{self, SIGNATURE_BYTES, SecretKey, hex_text};
 use crate::{IdentityError, JoiningNode, NodeIdentity, files};
 
@@ -36,22 +36,22 @@ pub struct RetireRequest {
     #[serde(with = "hex_text")]
     pub former: Author,
     /// The last event of each of the previous key's chains, or one part of that list.
-    pub list: List,
+    pub list: RevocationList,
     /// Whether certificates and tokens issued by the previous key stay valid, because it was not compromised.
     pub issued_stands: bool,
     /// Signature of the node's key over the request and the connection.
     #[serde(with = "hex_text")]
-    proof: Proof,
+    proof: PossessionProof,
 }
 
 impl RetireRequest {
     /// Creates and signs a revocation request, bound to the connection from which `exporter` was derived.
-    pub fn new(node: &NodeIdentity, former: Author, list: List, exporter: &JoinExporter) -> Self {
+    pub fn new(node: &NodeIdentity, former: Author, list: RevocationList, exporter: &JoinExporter) -> Self {
         let node_key = node.author();
         let issued_stands = !node.stolen_keys.contains(&former);
-        let proof = Proof([0; SIGNATURE_BYTES]);
+        let proof = PossessionProof([0; SIGNATURE_BYTES]);
         let mut request = Self { node_key, former, list, issued_stands, proof };
-        request.proof = Proof(node.key.sign(&request.transcript(exporter)));
+        request.proof = PossessionProof(node.key.sign(&request.transcript(exporter)));
         request
     }
 
@@ -77,19 +77,19 @@ impl NodeIdentity {
         let issuer = certificate::issuer(authority, &self.display_name(), key.public(), now)?;
         let role = self.role.clone();
         let root = self.root.clone();
-        let next = Self::hub_of(role, key, operator, root, issuer, &self.hosts, self.fleet, now)?;
+        let next = Self::new_hub(role, key, operator, root, issuer, &self.hosts, self.fleet, now)?;
         let kept = self.clone();
         let next = Self {
             authority: kept.authority,
             hub_addresses: kept.hub_addresses,
-            stolen_keys: self.stolen_with(former_is_stolen),
+            stolen_keys: self.stolen_keys_after_rotation(former_is_stolen),
             ..next
         };
         next.save(&dir.join(REKEY))
     }
 
     /// Returns the `stolen_keys` of the next identity: the current list, plus the current key if `is_stolen`.
-    fn stolen_with(&self, is_stolen: bool) -> Vec<Author> {
+    fn stolen_keys_after_rotation(&self, is_stolen: bool) -> Vec<Author> {
         self.stolen_keys.iter().copied().chain(is_stolen.then(|| self.author())).collect()
     }
 }
@@ -102,14 +102,15 @@ impl JoiningNode {
         former_is_stolen: bool,
     ) -> Result<Self, IdentityError> {
         let mut joining = Self::begin(&dir.join(REKEY))?;
-        (joining.former, joining.stolen_keys) = (Some(node.key.clone()), node.stolen_with(former_is_stolen));
+        (joining.former, joining.stolen_keys) =
+            (Some(node.key.clone()), node.stolen_keys_after_rotation(former_is_stolen));
         Ok(joining)
     }
 }
 
 /// Replaces the node's identity with the staged one, if that is complete, and deletes the old keys. Resumes a swap that
 /// a crash interrupted. Returns whether the identity was replaced.
-pub fn settle(dir: &Path) -> Result<bool, IdentityError> {
+pub fn finish_key_rotation(dir: &Path) -> Result<bool, IdentityError> {
     let identity = dir.join("identity");
     let rekey = dir.join(REKEY);
     let failed = |path: &Path| {
@@ -118,8 +119,8 @@ pub fn settle(dir: &Path) -> Result<bool, IdentityError> {
     };
     let next = rekey.join("identity");
     let former = rekey.join("former");
-    let is_made = Directory::open(&rekey).is_complete()?;
-    if is_made {
+    let is_staged = IdentityDirectory::open(&rekey).is_complete()?;
+    if is_staged {
         if identity.exists() {
             move_directory(&identity, &former).map_err(failed(&identity))?;
         }
@@ -128,7 +129,7 @@ pub fn settle(dir: &Path) -> Result<bool, IdentityError> {
     if former.exists() {
         fs::remove_dir_all(&rekey).map_err(failed(&rekey))?;
     }
-    Ok(is_made)
+    Ok(is_staged)
 }
 
 fn move_directory(from: &Path, to: &PathBuf) -> std::io::Result<()> {
@@ -140,67 +141,68 @@ fn move_directory(from: &Path, to: &PathBuf) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use driftless_core::authority::Standing;
-    use driftless_core::ids::Boot;
+    use driftless_core::authority::RevocationCutoffs;
+    use driftless_core::ids::WriterEpoch;
     use driftless_core::name::Scope;
 
     use super::*;
-    use crate::testing::{EXPORTER, Fleet};
+    use crate::testing::{EXPORTER, IdentityTestFleet};
 
     const NOW: u64 = 1_790_000_000;
 
     #[test]
-    fn wherever_a_crash_comes_the_node_has_the_old_identity_or_the_new_one() {
-        let fleet = Fleet::start(NOW);
+    fn crash_during_rotation_leaves_old_or_new_identity() {
+        let fleet = IdentityTestFleet::start(NOW);
         let dir = fleet.hub_dir();
         let identity = dir.join("identity");
         let rekey = dir.join(REKEY);
         let old = fleet.hub.author();
         // Keys alone are not a complete identity.
         JoiningNode::succeeding(&dir, &fleet.hub, false).unwrap();
-        assert!(!settle(&dir).unwrap());
+        assert!(!finish_key_rotation(&dir).unwrap());
         assert_eq!(NodeIdentity::load(&dir).unwrap().author(), old);
         fleet.hub.rekey_hub(&dir, true, NOW).unwrap();
         let new = NodeIdentity::load(&rekey).unwrap().author();
         assert_ne!(old, new);
         fs::rename(&identity, rekey.join("former")).unwrap();
-        assert!(settle(&dir).unwrap());
+        assert!(finish_key_rotation(&dir).unwrap());
         assert_eq!(NodeIdentity::load(&dir).unwrap().author(), new);
         assert!(!rekey.exists(), "no copy of the old keys stays");
         fs::create_dir_all(rekey.join("former")).unwrap();
-        assert!(!settle(&dir).unwrap() && !rekey.exists());
+        assert!(!finish_key_rotation(&dir).unwrap() && !rekey.exists());
         let hub = NodeIdentity::load(&dir).unwrap();
         assert!(hub.authority.is_some() && hub.stolen_keys == [old]);
     }
 
     #[test]
-    fn only_of_stolen_keys_nothing_that_they_signed_stays_good() {
-        let fleet = Fleet::start(NOW);
+    fn issued_credentials_are_invalidated_only_for_stolen_keys() {
+        let fleet = IdentityTestFleet::start(NOW);
         let dir = fleet.hub_dir();
         let mut keys = vec![fleet.hub.author()];
         for is_stolen in [false, true, false] {
             NodeIdentity::load(&dir).unwrap().rekey_hub(&dir, is_stolen, NOW).unwrap();
-            settle(&dir).unwrap();
+            finish_key_rotation(&dir).unwrap();
             keys.push(NodeIdentity::load(&dir).unwrap().author());
         }
         let hub = NodeIdentity::load(&dir).unwrap();
-        let stands =
-            |former: Author| RetireRequest::new(&hub, former, List::default(), &EXPORTER).issued_stands;
+        let stands = |former: Author| {
+            RetireRequest::new(&hub, former, RevocationList::default(), &EXPORTER).issued_stands
+        };
         assert_eq!([stands(keys[0]), stands(keys[1]), stands(keys[2])], [true, false, true]);
     }
 
     #[test]
-    fn only_the_node_itself_says_where_its_former_chains_end() {
-        let fleet = Fleet::start(NOW);
-        let mut stands = Standing::default();
-        stands.let_stand(&Scope::site("default", "store-17"), Boot([7; 16]), 7);
+    fn retire_request_must_be_signed_by_the_node() {
+        let fleet = IdentityTestFleet::start(NOW);
+        let mut stands = RevocationCutoffs::default();
+        stands.let_stand(&Scope::site("default", "store-17"), WriterEpoch([7; 16]), 7);
         let list = stands.lists().remove(0);
         let request = RetireRequest::new(&fleet.hub, Author([1; 32]), list, &EXPORTER);
         assert_eq!(request.verify(&EXPORTER), Ok(()));
         assert_eq!(request.verify(&[1; 32]), Err(JoinRefused::Proof));
         for changed in [
             RetireRequest { former: Author([2; 32]), ..request.clone() },
-            RetireRequest { list: List::default(), ..request.clone() },
+            RetireRequest { list: RevocationList::default(), ..request.clone() },
             RetireRequest { issued_stands: false, ..request.clone() },
         ] {
             assert_eq!(changed.verify(&EXPORTER), Err(JoinRefused::Proof));

@@ -9,7 +9,7 @@
 use driftless_core::ids::Author;
 use serde::{Deserialize, Serialize};
 
-use super::hub_side::{JoinExporter, JoinRefused, JoinTarget, Proof};
+use super::hub_side::{JoinExporter, JoinRefused, JoinTarget, PossessionProof};
 use crate::certificate::peer::{PeerIdentity, PeerIdentityError};
 use crate::certificate::pem::{self, ParsePemError};
 use crate::key::{self, SIGNATURE_BYTES, hex_text};
@@ -29,7 +29,7 @@ pub struct RenewalRequest {
     pub operator_key: Author,
     /// Signature of the node's key over the request and the connection.
     #[serde(with = "hex_text")]
-    proof: Proof,
+    proof: PossessionProof,
 }
 
 /// New certificates for unchanged keys and names.
@@ -64,9 +64,9 @@ impl RenewalRequest {
         let mut request = Self {
             node_key: node.author(),
             operator_key: node.operator.key.public(),
-            proof: Proof([0; SIGNATURE_BYTES]),
+            proof: PossessionProof([0; SIGNATURE_BYTES]),
         };
-        request.proof = Proof(node.key.sign(&request.transcript(exporter)));
+        request.proof = PossessionProof(node.key.sign(&request.transcript(exporter)));
         request
     }
 
@@ -128,8 +128,8 @@ impl NodeIdentity {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::{EXPORTER, Fleet};
-    use crate::{JoinAsk, JoinReply, SecretKey};
+    use crate::testing::{EXPORTER, IdentityTestFleet};
+    use crate::{EnrolmentRequest, JoinReply, SecretKey};
 
     const NOW: u64 = 1_790_000_000;
     const YEAR: u64 = 365 * 24 * 60 * 60;
@@ -139,13 +139,15 @@ mod tests {
     }
 
     #[test]
-    fn a_site_that_was_dark_for_a_year_renews_at_any_hub() {
-        let mut fleet = Fleet::start(NOW);
+    fn site_offline_for_a_year_renews_at_any_hub() {
+        let mut fleet = IdentityTestFleet::start(NOW);
         let mut edge = fleet.enrol_edge("store-17", "a", NOW);
         let other_hub = fleet.enrol_hub("us-1", NOW + YEAR);
         assert!(edge.needs_renewal(NOW + YEAR) && edge.not_after < NOW + YEAR);
-        let frame = JoinAsk::Renew(RenewalRequest::new(&edge, &EXPORTER)).to_frame();
-        let JoinAsk::Renew(request) = JoinAsk::from_frame(&frame).unwrap() else { panic!() };
+        let frame = EnrolmentRequest::Renew(RenewalRequest::new(&edge, &EXPORTER)).to_frame();
+        let EnrolmentRequest::Renew(request) = EnrolmentRequest::from_frame(&frame).unwrap() else {
+            panic!()
+        };
         let addresses = ["us:7420".to_owned()];
         let target = member("store-17");
         let grant =
@@ -163,8 +165,8 @@ mod tests {
     }
 
     #[test]
-    fn only_an_enrolled_key_on_its_own_connection_renews() {
-        let mut fleet = Fleet::start(NOW);
+    fn renewal_requires_enrolled_key_and_channel_binding() {
+        let mut fleet = IdentityTestFleet::start(NOW);
         let edge = fleet.enrol_edge("store-17", "a", NOW);
         let request = RenewalRequest::new(&edge, &EXPORTER);
         let target = member("store-17");
@@ -183,8 +185,8 @@ mod tests {
     }
 
     #[test]
-    fn a_node_takes_certificates_for_itself_alone() {
-        let mut fleet = Fleet::start(NOW);
+    fn node_rejects_certificates_for_another_identity() {
+        let mut fleet = IdentityTestFleet::start(NOW);
         let mut edge = fleet.enrol_edge("store-17", "a", NOW);
         let mut neighbour = fleet.enrol_edge("store-18", "a", NOW);
         let grant_for = |node: &NodeIdentity, site: &str| {

@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use super::*;
 
 #[test]
-fn everything_is_for_the_owner_alone() {
-    let fleet = Fleet::start(now());
+fn identity_files_are_owner_only() {
+    let fleet = IdentityTestFleet::start(now());
     let dir = fleet.hub_dir().join("identity");
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&dir), 0o700);
@@ -30,8 +30,8 @@ fn everything_is_for_the_owner_alone() {
 }
 
 #[test]
-fn a_hub_comes_back_from_its_disk() {
-    let fleet = Fleet::start(now());
+fn hub_identity_round_trips_through_disk() {
+    let fleet = IdentityTestFleet::start(now());
     let loaded = NodeIdentity::load(&fleet.hub_dir()).unwrap();
     assert_eq!((loaded.fleet, &loaded.role), (fleet.hub.fleet, &fleet.hub.role));
     assert_eq!((loaded.author(), &loaded.chain), (fleet.hub.author(), &fleet.hub.chain));
@@ -42,7 +42,7 @@ fn a_hub_comes_back_from_its_disk() {
 }
 
 #[test]
-fn a_first_start_happens_once_and_survives_interruption() {
+fn initialisation_runs_once_and_survives_interruption() {
     let dir = tempfile::tempdir().unwrap();
     assert!(matches!(NodeIdentity::load(dir.path()), Err(IdentityError::Missing(_))));
     assert!(!NodeIdentity::exists(dir.path()));
@@ -57,10 +57,10 @@ fn a_first_start_happens_once_and_survives_interruption() {
 }
 
 #[test]
-fn each_damaged_file_is_named() {
+fn errors_name_the_corrupt_file() {
     let now = now();
-    let mut fleet = Fleet::start(now);
-    let other = Fleet::start(now);
+    let mut fleet = IdentityTestFleet::start(now);
+    let other = IdentityTestFleet::start(now);
     let us = fleet.enrol_hub("us-1", now);
     let dir = fleet.hub_dir();
     let key = |key: &SecretKey| key.to_pem();
@@ -97,9 +97,9 @@ fn each_damaged_file_is_named() {
 }
 
 #[test]
-fn a_key_of_another_node_does_not_fit() {
+fn key_of_another_node_is_rejected() {
     let now = now();
-    let mut fleet = Fleet::start(now);
+    let mut fleet = IdentityTestFleet::start(now);
     let us = fleet.enrol_hub("us-1", now);
     let path = fleet.hub_dir().join("identity/node.key");
     fs::write(&path, us.key.to_pem()).unwrap();
@@ -109,7 +109,7 @@ fn a_key_of_another_node_does_not_fit() {
 
 #[test]
 fn shared_missing_and_future_files_are_distinguished() {
-    let fleet = Fleet::start(now());
+    let fleet = IdentityTestFleet::start(now());
     let dir = fleet.hub_dir();
     let key = dir.join("identity/node.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();

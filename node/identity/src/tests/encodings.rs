@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use driftless_core::authority::List;
-use driftless_core::event::{ChainId, Event, Header, Operation, SCHEMA_VERSION};
-use driftless_core::ids::Boot;
+use driftless_core::authority::RevocationList;
+use driftless_core::event::{ChainId, Event, Header, RegisterOperation, SCHEMA_VERSION};
+use driftless_core::ids::WriterEpoch;
 use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
 use driftless_core::testing::EncodingTable;
 use driftless_core::testing::EncodingUse::{Sent, Stored};
 
-use crate::certificate::issued::leave_note;
-use crate::directory::Directory;
+use crate::certificate::issued::spool_issued_record;
+use crate::directory::IdentityDirectory;
 use crate::testing::{EXPORTER, for_new_sites, for_site};
 use crate::*;
 
@@ -25,12 +25,12 @@ fn files_keep_their_encodings() {
     let (hub, edge) = (hub(&dir.path().join("hub")), edge(&dir.path().join("edge"), &dir.path().join("hub")));
     let mut rows = vec![];
     for (role, node) in [("hub", &hub), ("edge", &edge)] {
-        let files = Directory::open(dir.path()).contents(node).unwrap();
+        let files = IdentityDirectory::open(dir.path()).contents(node).unwrap();
         rows.extend(files.into_iter().map(|(name, content)| (format!("file/{name} of a {role}"), content)));
     }
     let path = write_admin_kubeconfig(dir.path(), &hub, "https://hub:7421").unwrap();
     rows.push(("file/admin.kubeconfig".to_owned(), std::fs::read(path).unwrap()));
-    leave_note(dir.path(), &hub.fleet, &hub.operator).unwrap();
+    spool_issued_record(dir.path(), &hub.fleet, &hub.operator).unwrap();
     let note = std::fs::read_dir(dir.path().join("issued")).unwrap().next().unwrap().unwrap();
     rows.push((format!("file/issued {}", note.file_name().display()), std::fs::read(note.path()).unwrap()));
     TABLE.check(rows.into_iter().map(|(name, bytes)| (name, Stored, bytes)));
@@ -70,15 +70,19 @@ fn enrolment_keeps_its_encodings() {
         node: "n1".to_owned(),
     };
     let renewed = grant_renewal(&hub, &renewal, &EXPORTER, Some(&target), &[], NOW).unwrap();
-    let retirement = RetireRequest::new(&edge, hub.author(), List::default(), &EXPORTER);
-    let asks = [JoinAsk::Join(request), JoinAsk::Renew(renewal), JoinAsk::Retire(retirement)];
+    let retirement = RetireRequest::new(&edge, hub.author(), RevocationList::default(), &EXPORTER);
+    let asks = [
+        EnrolmentRequest::Join(request),
+        EnrolmentRequest::Renew(renewal),
+        EnrolmentRequest::Retire(retirement),
+    ];
     let replies = [
         JoinReply::Granted(Box::new(grant)),
         JoinReply::Renewed(Box::new(renewed)),
         JoinReply::Retired,
         JoinReply::Refused(JoinRefused::Exhausted { uses: 1 }),
     ];
-    let asks = asks.iter().map(|ask| (ask_name(ask), Sent, ask.to_frame()));
+    let asks = asks.iter().map(|ask| (request_name(ask), Sent, ask.to_frame()));
     let replies = replies.iter().map(|reply| (reply_name(reply), Sent, reply.to_frame()));
     TABLE.check(asks.chain(replies));
 }
@@ -87,13 +91,14 @@ fn enrolment_keeps_its_encodings() {
 fn offline_signing_keeps_its_encodings() {
     let dir = tempfile::tempdir().unwrap();
     let hub = hub(dir.path());
-    let put = |path: &str, value: String| Operation::Put { path: path.to_owned(), value: value.into() };
+    let put =
+        |path: &str, value: String| RegisterOperation::Put { path: path.to_owned(), value: value.into() };
     let header = Header {
         schema: SCHEMA_VERSION,
         fleet: hub.fleet,
         document: Document::new(Kind::Hub, FLEET_NAMESPACE, "us-1").unwrap(),
         incarnation: 1,
-        chain: ChainId { author: hub.fleet.into(), boot: Boot([1; 16]) },
+        chain: ChainId { author: hub.fleet.into(), boot: WriterEpoch([1; 16]) },
         author_seq: 1,
         previous: None,
         succeeds: None,
@@ -114,11 +119,11 @@ fn offline_signing_keeps_its_encodings() {
     ]);
 }
 
-fn ask_name(ask: &JoinAsk) -> &'static str {
+fn request_name(ask: &EnrolmentRequest) -> &'static str {
     match ask {
-        JoinAsk::Join(_) => "enrolment/join",
-        JoinAsk::Renew(_) => "enrolment/renew",
-        JoinAsk::Retire(_) => "enrolment/retire",
+        EnrolmentRequest::Join(_) => "enrolment/join",
+        EnrolmentRequest::Renew(_) => "enrolment/renew",
+        EnrolmentRequest::Retire(_) => "enrolment/retire",
     }
 }
 
@@ -164,7 +169,7 @@ fn write_keys(dir: &Path, keys: &[(&str, u8)]) {
     }
 }
 
-fn mint(hub: &NodeIdentity, purpose: TokenPurpose) -> (Token, TokenRecord) {
+fn mint(hub: &NodeIdentity, purpose: TokenPurpose) -> (JoinToken, TokenRecord) {
     let spec = TokenSpec {
         purpose,
         region: "eu".to_owned(),
@@ -172,5 +177,5 @@ fn mint(hub: &NodeIdentity, purpose: TokenPurpose) -> (Token, TokenRecord) {
         uses: 3,
         expires: NOW + 3_600,
     };
-    Token::mint(hub, spec, NOW, [7; 16]).unwrap()
+    JoinToken::mint(hub, spec, NOW, [7; 16]).unwrap()
 }

@@ -11,12 +11,12 @@ use rustls::{
 use rustls_pki_types::{ServerName, UnixTime};
 
 use super::*;
-use crate::certificate::{self, Leaf};
+use crate::certificate::{self, LeafCertificateSpec};
 use crate::key::{CertificateSigner, CertifiedPublicKey};
 
 #[test]
 fn members_of_a_fleet_recognise_each_other() {
-    let mut fleet = Fleet::start(now());
+    let mut fleet = IdentityTestFleet::start(now());
     let edge = fleet.enrol_edge("store-17", "a", now());
     let second = fleet.enrol_hub("us-1", now());
     for (client, server) in
@@ -35,24 +35,24 @@ fn members_of_a_fleet_recognise_each_other() {
 
 #[test]
 fn another_fleet_is_refused_both_ways() {
-    let mut fleet = Fleet::start(now());
-    let mut foreign = Fleet::start(now());
+    let mut fleet = IdentityTestFleet::start(now());
+    let mut foreign = IdentityTestFleet::start(now());
     let ours = fleet.enrol_edge("store-17", "a", now());
     let theirs = foreign.enrol_edge("store-17", "a", now());
-    assert_refused(sync(&ours, &foreign.hub), Side::Client, CertificateError::UnknownIssuer);
+    assert_refused(sync(&ours, &foreign.hub), HandshakeSide::Client, CertificateError::UnknownIssuer);
     // This client trusts the hub's fleet but has a certificate from another fleet.
     let intruder = NodeIdentity { fleet: fleet.hub.fleet, ..theirs };
-    assert_refused(sync(&intruder, &fleet.hub), Side::Server, CertificateError::UnknownIssuer);
+    assert_refused(sync(&intruder, &fleet.hub), HandshakeSide::Server, CertificateError::UnknownIssuer);
 }
 
 #[test]
 fn expired_certificates_are_refused_both_ways() {
     let then = now() - 100 * DAY;
     let now = now();
-    let mut fleet = Fleet::start(then);
+    let mut fleet = IdentityTestFleet::start(then);
     let old_edge = fleet.enrol_edge("store-1", "a", then);
     let new_edge = fleet.enrol_edge("store-2", "a", now);
-    let expired = |refused: Result<_, Refused>, side| {
+    let expired = |refused: Result<_, HandshakeFailure>, side| {
         let refused = refused.map(|_| ()).unwrap_err();
         let is_expired = matches!(
             refused.error,
@@ -60,16 +60,16 @@ fn expired_certificates_are_refused_both_ways() {
         );
         assert!(refused.side == side && is_expired, "{refused:?}");
     };
-    expired(sync(&new_edge, &fleet.hub), Side::Client);
+    expired(sync(&new_edge, &fleet.hub), HandshakeSide::Client);
     fleet.hub.renew_hub(&[], now).unwrap();
     sync(&new_edge, &fleet.hub).unwrap();
-    expired(sync(&old_edge, &fleet.hub), Side::Server);
+    expired(sync(&old_edge, &fleet.hub), HandshakeSide::Server);
 }
 
 #[test]
-fn a_site_takes_what_was_good_when_it_last_heard_a_hub() {
+fn offline_site_accepts_certificates_valid_at_last_hub_contact() {
     let began = now() - 400 * DAY;
-    let mut fleet = Fleet::start(began);
+    let mut fleet = IdentityTestFleet::start(began);
     let (one, other) = (fleet.enrol_edge("store-1", "a", began), fleet.enrol_edge("store-1", "b", began));
     let clock = TlsClock::default();
     let connects = |server: &NodeIdentity| {
@@ -87,9 +87,9 @@ fn a_site_takes_what_was_good_when_it_last_heard_a_hub() {
 }
 
 #[test]
-fn the_certificate_for_the_api_serves_its_one_name_and_no_peer() {
+fn api_certificate_is_valid_for_one_name_and_not_for_peers() {
     let began = now() - 400 * DAY;
-    let mut fleet = Fleet::start(began);
+    let mut fleet = IdentityTestFleet::start(began);
     let (edge, other) = (fleet.enrol_edge("store-1", "a", began), fleet.enrol_edge("store-1", "b", began));
     let issue = |node, key| {
         ApiCertificate::issue(&fleet.hub, ("default", "store-1", node), key, &Default::default(), began)
@@ -110,7 +110,7 @@ fn the_certificate_for_the_api_serves_its_one_name_and_no_peer() {
 }
 
 #[test]
-fn further_fields_of_a_grant_pass_older_nodes_and_may_be_missing() {
+fn grant_extras_are_optional_and_ignored_by_older_nodes() {
     let grant =
         RenewalGrant { chain_pem: "a".to_owned(), operator_pem: "b".to_owned(), hub_addresses: vec![] };
     let reply = JoinReply::Renewed(Box::new(grant));
@@ -121,13 +121,13 @@ fn further_fields_of_a_grant_pass_older_nodes_and_may_be_missing() {
 }
 
 #[test]
-fn certificates_of_the_future_are_refused() {
+fn not_yet_valid_certificates_are_rejected() {
     let soon = now() + DAY;
     let now = now();
-    let mut fleet = Fleet::start(now);
+    let mut fleet = IdentityTestFleet::start(now);
     let early = fleet.enrol_edge("store-1", "a", soon);
     let refused = sync(&early, &fleet.hub).map(|_| ()).unwrap_err();
-    assert_eq!(refused.side, Side::Server);
+    assert_eq!(refused.side, HandshakeSide::Server);
     fleet.hub.renew_hub(&[], soon).unwrap();
     // Neither certificate is valid yet by the system clock. Each side infers from its own certificate that its clock is
     // behind.
@@ -136,7 +136,7 @@ fn certificates_of_the_future_are_refused() {
 
 #[test]
 fn joining_needs_no_certificate_and_pins_the_fleet() {
-    let mut fleet = Fleet::start(now());
+    let mut fleet = IdentityTestFleet::start(now());
     let edge = fleet.enrol_edge("store-17", "a", now());
     let join = || join_client_config(&fleet.hub.fleet).unwrap();
     let (dialling, accepting) = handshake(join(), quic_server_config(&fleet.hub).unwrap()).unwrap();
@@ -145,33 +145,36 @@ fn joining_needs_no_certificate_and_pins_the_fleet() {
     let at_server = accepting.export_keying_material([0; 32], JOIN_EXPORTER_LABEL, Some(&[])).unwrap();
     assert_eq!(at_client, at_server);
     assert_eq!(peer(&fleet, accepting.peer_certificates()), Err(PeerIdentityError::ChainLength(0)));
-    let foreign = Fleet::start(now());
+    let foreign = IdentityTestFleet::start(now());
     let refused = handshake(join(), quic_server_config(&foreign.hub).unwrap());
-    assert_refused(refused, Side::Client, CertificateError::UnknownIssuer);
+    assert_refused(refused, HandshakeSide::Client, CertificateError::UnknownIssuer);
     // An edge is a node of the right fleet, but it cannot enrol other nodes.
     let refused = handshake(join(), quic_server_config(&edge).unwrap());
-    assert_refused(refused, Side::Client, CertificateError::ApplicationVerificationFailure);
+    assert_refused(refused, HandshakeSide::Client, CertificateError::ApplicationVerificationFailure);
 }
 
 #[test]
 fn an_unknown_protocol_is_refused() {
-    let fleet = Fleet::start(now());
+    let fleet = IdentityTestFleet::start(now());
     let client = quic_client_config(&fleet.hub, b"h3").unwrap();
     let refused = handshake(client, quic_server_config(&fleet.hub).unwrap()).map(|_| ()).unwrap_err();
-    assert_eq!(refused, Refused { side: Side::Server, error: Error::NoApplicationProtocol });
+    assert_eq!(
+        refused,
+        HandshakeFailure { side: HandshakeSide::Server, error: Error::NoApplicationProtocol }
+    );
 }
 
 #[test]
 fn an_edge_cannot_sign_for_others() {
-    let mut fleet = Fleet::start(now());
+    let mut fleet = IdentityTestFleet::start(now());
     let edge = fleet.enrol_edge("store-17", "a", now());
     // The chain is right, except that the edge's certificate is not a CA certificate.
     let leaf = forged(&fleet, "eu-1", edge.author(), &edge.key, &named("a"), IsCa::ExplicitNoCa);
     let mallory = |chain| NodeIdentity { chain, ..edge.clone() };
     let chain = vec![leaf.clone(), edge.chain[0].clone(), edge.chain[1].clone()];
     for (refused, side) in [
-        (sync(&mallory(chain.clone()), &fleet.hub), Side::Server),
-        (sync(&fleet.hub, &mallory(chain.clone())), Side::Client),
+        (sync(&mallory(chain.clone()), &fleet.hub), HandshakeSide::Server),
+        (sync(&fleet.hub, &mallory(chain.clone())), HandshakeSide::Client),
     ] {
         let refused = refused.map(|_| ()).unwrap_err();
         assert_eq!(refused.side, side);
@@ -184,8 +187,8 @@ fn an_edge_cannot_sign_for_others() {
 }
 
 #[test]
-fn a_hub_cannot_pass_its_right_on() {
-    let fleet = Fleet::start(now());
+fn hub_cannot_delegate_issuing() {
+    let fleet = IdentityTestFleet::start(now());
     let deputy = SecretKey::from_seed([8; 32]);
     let is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     let deputy_certificate =
@@ -193,9 +196,10 @@ fn a_hub_cannot_pass_its_right_on() {
     let leaf = forged(&fleet, "eu-1", deputy.public(), &deputy, &named("deputy"), IsCa::ExplicitNoCa);
     let chain = vec![leaf, deputy_certificate.clone(), fleet.hub.chain[1].clone()];
     let mallory = NodeIdentity { chain, key: deputy, ..fleet.hub.clone() };
-    for (refused, side) in
-        [(sync(&mallory, &fleet.hub), Side::Server), (sync(&fleet.hub, &mallory), Side::Client)]
-    {
+    for (refused, side) in [
+        (sync(&mallory, &fleet.hub), HandshakeSide::Server),
+        (sync(&fleet.hub, &mallory), HandshakeSide::Client),
+    ] {
         let refused = refused.map(|_| ()).unwrap_err();
         assert_eq!(refused.side, side);
         assert!(refused.error.to_string().contains("PathLenConstraintViolated"), "{refused:?}");
@@ -205,12 +209,12 @@ fn a_hub_cannot_pass_its_right_on() {
 }
 
 #[test]
-fn a_hub_cannot_pass_for_another() {
-    let mut fleet = Fleet::start(now());
+fn hub_cannot_impersonate_another_hub() {
+    let mut fleet = IdentityTestFleet::start(now());
     let us = fleet.enrol_hub("us-1", now());
     for (name, key) in [("eu-1", us.author()), ("us-1", SecretKey::from_seed([3; 32]).public())] {
         let principal = Principal::Hub { name: name.to_owned() };
-        let leaf = Leaf { principal: &principal, key, hosts: &[], roles: &[], node_key: None };
+        let leaf = LeafCertificateSpec { principal: &principal, key, hosts: &[], roles: &[], node_key: None };
         let leaf = certificate::leaf(&us.issuing_hub().unwrap(), &leaf, now()).unwrap();
         let chain = vec![leaf, us.chain[1].clone()];
         let forged =
@@ -220,7 +224,7 @@ fn a_hub_cannot_pass_for_another() {
             let mallory = NodeIdentity { chain, ..us.clone() };
             let refused = sync(&fleet.hub, &mallory).map(|_| ()).unwrap_err();
             assert!(
-                refused.side == Side::Client && refused.error.to_string().contains("us-1"),
+                refused.side == HandshakeSide::Client && refused.error.to_string().contains("us-1"),
                 "{refused:?}"
             );
         }
@@ -228,13 +232,13 @@ fn a_hub_cannot_pass_for_another() {
 }
 
 #[test]
-fn a_hub_speaks_for_its_own_fleet_alone() {
-    let fleet = Fleet::start(now());
-    let foreign = Fleet::start(now());
+fn hub_cannot_issue_for_another_fleet() {
+    let fleet = IdentityTestFleet::start(now());
+    let foreign = IdentityTestFleet::start(now());
     let principal = Principal::User { name: "mia".to_owned() };
     let key = SecretKey::from_seed([3; 32]).public();
     let hub = IssuingHub { fleet: foreign.hub.fleet, ..fleet.hub.issuing_hub().unwrap() };
-    let leaf = Leaf { principal: &principal, key, hosts: &[], roles: &[], node_key: None };
+    let leaf = LeafCertificateSpec { principal: &principal, key, hosts: &[], roles: &[], node_key: None };
     let chain = [certificate::leaf(&hub, &leaf, now()).unwrap(), fleet.hub.chain[1].clone()];
     let expected = fleet.hub.fleet;
     let found = foreign.hub.fleet;
@@ -243,7 +247,7 @@ fn a_hub_speaks_for_its_own_fleet_alone() {
 
 #[test]
 fn a_changed_certificate_identifies_no_peer() {
-    let fleet = Fleet::start(now());
+    let fleet = IdentityTestFleet::start(now());
     let [leaf, issuer] = &fleet.hub.chain[..] else { panic!() };
     for at in 0..leaf.len() {
         for (bytes, is_leaf) in [(leaf, true), (issuer, false)] {
@@ -262,19 +266,19 @@ fn a_changed_certificate_identifies_no_peer() {
 }
 
 #[test]
-fn people_cannot_pass_for_nodes() {
-    let fleet = Fleet::start(now());
+fn users_cannot_impersonate_nodes() {
+    let fleet = IdentityTestFleet::start(now());
     let mia = fleet.hub.issue_operator("mia", &["admin".to_owned()], now()).unwrap();
     let mallory = NodeIdentity { key: mia.key, chain: mia.chain, ..fleet.hub.clone() };
     // TLS accepts the user as a client, with a principal that is not a node, but rejects her as a server.
     let (_, accepting) = sync(&mallory, &fleet.hub).unwrap();
     assert!(!peer(&fleet, accepting.peer_certificates()).unwrap().principal.is_node());
-    assert_eq!(sync(&fleet.hub, &mallory).map(|_| ()).unwrap_err().side, Side::Client);
+    assert_eq!(sync(&fleet.hub, &mallory).map(|_| ()).unwrap_err().side, HandshakeSide::Client);
 }
 
 #[test]
-fn the_api_knows_its_operators() {
-    let mut fleet = Fleet::start(now());
+fn api_identifies_operators_by_client_certificate() {
+    let mut fleet = IdentityTestFleet::start(now());
     let edge = fleet.enrol_edge("store-17", "a", now());
     for (node, who) in [(&fleet.hub, "user/admin"), (&edge, "ns/default/site/store-17/operator/admin")] {
         let dir = tempfile::tempdir().unwrap();
@@ -299,8 +303,8 @@ fn the_api_knows_its_operators() {
 }
 
 #[test]
-fn the_api_is_called_by_its_names_alone() {
-    let mut fleet = Fleet::start(now());
+fn api_certificate_is_valid_only_for_its_host_names() {
+    let mut fleet = IdentityTestFleet::start(now());
     let edge = fleet.enrol_edge("store-17", "a", now());
     let root = fleet.hub.root_pem();
     let call = |node: &NodeIdentity, host: &str| {
@@ -309,20 +313,24 @@ fn the_api_is_called_by_its_names_alone() {
     };
     for host in ["hub.example.com", "192.0.2.7"] {
         assert!(call(&fleet.hub, host).unwrap().peer_certificates().is_none(), "{host}");
-        assert_eq!(call(&edge, host).map(|_| ()).unwrap_err().side, Side::Client, "an edge for {host}");
+        assert_eq!(
+            call(&edge, host).map(|_| ()).unwrap_err().side,
+            HandshakeSide::Client,
+            "an edge for {host}"
+        );
     }
-    assert_eq!(call(&fleet.hub, "other.example.com").map(|_| ()).unwrap_err().side, Side::Client);
-    let foreign = Fleet::start(now());
+    assert_eq!(call(&fleet.hub, "other.example.com").map(|_| ()).unwrap_err().side, HandshakeSide::Client);
+    let foreign = IdentityTestFleet::start(now());
     assert_refused(
         call(&foreign.hub, "localhost").map(|_| unreachable!()),
-        Side::Client,
+        HandshakeSide::Client,
         CertificateError::UnknownIssuer,
     );
 }
 
 #[test]
-fn a_browser_gets_a_certificate_that_it_can_read() {
-    let fleet = Fleet::start(now());
+fn browser_without_ed25519_gets_fallback_certificate() {
+    let fleet = IdentityTestFleet::start(now());
     let client = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
@@ -337,8 +345,8 @@ fn a_browser_gets_a_certificate_that_it_can_read() {
 }
 
 #[test]
-fn damaged_pem_makes_no_configuration() {
-    let fleet = Fleet::start(now());
+fn invalid_pem_fails_client_configuration() {
+    let fleet = IdentityTestFleet::start(now());
     let root = fleet.hub.root_pem();
     assert!(matches!(https_client_config("", None), Err(TlsError::Pem(_))));
     let chain = encode_certificates(&fleet.hub.operator.chain);
@@ -349,29 +357,33 @@ fn damaged_pem_makes_no_configuration() {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Side {
+enum HandshakeSide {
     Client,
     Server,
 }
 
 /// A failed handshake: the side that aborted it, and its error.
 #[derive(Debug, PartialEq)]
-struct Refused {
-    side: Side,
+struct HandshakeFailure {
+    side: HandshakeSide,
     error: Error,
 }
 
 type Connected = (ClientConnection, ServerConnection);
 
-fn sync(client: &NodeIdentity, server: &NodeIdentity) -> Result<Connected, Refused> {
+fn sync(client: &NodeIdentity, server: &NodeIdentity) -> Result<Connected, HandshakeFailure> {
     handshake(quic_client_config(client, ALPN_SYNC).unwrap(), quic_server_config(server).unwrap())
 }
 
-fn handshake(client: ClientConfig, server: ServerConfig) -> Result<Connected, Refused> {
+fn handshake(client: ClientConfig, server: ServerConfig) -> Result<Connected, HandshakeFailure> {
     handshake_with(client, server, QUIC_SERVER_NAME)
 }
 
-fn handshake_with(client: ClientConfig, server: ServerConfig, host: &str) -> Result<Connected, Refused> {
+fn handshake_with(
+    client: ClientConfig,
+    server: ServerConfig,
+    host: &str,
+) -> Result<Connected, HandshakeFailure> {
     let host = ServerName::try_from(host.to_owned()).unwrap();
     let mut client = ClientConnection::new(Arc::new(client), host).unwrap();
     let mut server = ServerConnection::new(Arc::new(server)).unwrap();
@@ -383,7 +395,9 @@ fn handshake_with(client: ClientConfig, server: ServerConfig, host: &str) -> Res
         let mut rest = &bytes[..];
         while !rest.is_empty() {
             server.read_tls(&mut rest).unwrap();
-            server.process_new_packets().map_err(|error| Refused { side: Side::Server, error })?;
+            server
+                .process_new_packets()
+                .map_err(|error| HandshakeFailure { side: HandshakeSide::Server, error })?;
         }
         bytes.clear();
         while server.wants_write() {
@@ -392,25 +406,30 @@ fn handshake_with(client: ClientConfig, server: ServerConfig, host: &str) -> Res
         let mut rest = &bytes[..];
         while !rest.is_empty() {
             client.read_tls(&mut rest).unwrap();
-            client.process_new_packets().map_err(|error| Refused { side: Side::Client, error })?;
+            client
+                .process_new_packets()
+                .map_err(|error| HandshakeFailure { side: HandshakeSide::Client, error })?;
         }
     }
     assert!(!client.is_handshaking() && !server.is_handshaking());
     Ok((client, server))
 }
 
-fn assert_refused(result: Result<Connected, Refused>, side: Side, error: CertificateError) {
+fn assert_refused(result: Result<Connected, HandshakeFailure>, side: HandshakeSide, error: CertificateError) {
     let refused = result.map(|_| ()).unwrap_err();
-    assert_eq!(refused, Refused { side, error: error.into() });
+    assert_eq!(refused, HandshakeFailure { side, error: error.into() });
 }
 
-fn peer(fleet: &Fleet, chain: Option<&[CertificateDer<'static>]>) -> Result<PeerIdentity, PeerIdentityError> {
+fn peer(
+    fleet: &IdentityTestFleet,
+    chain: Option<&[CertificateDer<'static>]>,
+) -> Result<PeerIdentity, PeerIdentityError> {
     PeerIdentity::from_connection_certs(&fleet.hub.fleet, chain.unwrap_or_default())
 }
 
 /// Forges a certificate that identifies `key` as hub eu-1, signed by `signer` with `parent` as the issuer name.
 fn forged(
-    fleet: &Fleet,
+    fleet: &IdentityTestFleet,
     name: &str,
     key: Author,
     signer: &SecretKey,

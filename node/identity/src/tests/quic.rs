@@ -9,8 +9,8 @@ use quinn::{Connection, Endpoint};
 use super::*;
 
 #[tokio::test]
-async fn one_endpoint_serves_members_and_newcomers() {
-    let mut fleet = Fleet::start(now());
+async fn one_endpoint_serves_sync_and_enrolment() {
+    let mut fleet = IdentityTestFleet::start(now());
     let edge = fleet.enrol_edge("store-17", "a", now());
     let server = QuicServerConfig::try_from(quic_server_config(&fleet.hub).unwrap()).unwrap();
     let hub = Endpoint::server(quinn::ServerConfig::with_crypto(Arc::new(server)), loopback()).unwrap();

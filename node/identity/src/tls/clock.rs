@@ -20,7 +20,7 @@ use super::unix_time;
 pub struct TlsClock {
     now: fn() -> u64,
     /// Time of the last contact with a hub; 0 on a hub, or if there has been none.
-    hub_heard: Arc<AtomicU64>,
+    last_hub_contact: Arc<AtomicU64>,
 }
 
 impl Default for TlsClock {
@@ -33,17 +33,17 @@ impl Default for TlsClock {
 impl TlsClock {
     /// Creates a clock with the time source `now` and no recorded hub contact.
     pub fn new(now: fn() -> u64) -> Self {
-        Self { now, hub_heard: Arc::default() }
+        Self { now, last_hub_contact: Arc::default() }
     }
 
     /// Returns the time of the site's last contact with a hub, if any.
     pub fn hub_heard(&self) -> Option<u64> {
-        Some(self.hub_heard.load(Ordering::Relaxed)).filter(|at| *at > 0)
+        Some(self.last_hub_contact.load(Ordering::Relaxed)).filter(|at| *at > 0)
     }
 
     /// Records the time of the last contact with a hub, for all TLS configurations that share this clock.
     pub fn set_hub_heard(&self, at: u64) {
-        self.hub_heard.store(at, Ordering::Relaxed);
+        self.last_hub_contact.store(at, Ordering::Relaxed);
     }
 
     /// Returns a rustls time provider that never reports a time before `earliest`, the start of validity of the
@@ -57,7 +57,7 @@ impl TlsClock {
 
     /// Runs `check` at `now` and, if that fails, at the time of the last hub contact. Returns the first error if both
     /// fail.
-    pub(super) fn now_or_then<T>(
+    pub(super) fn check_now_or_at_last_contact<T>(
         &self,
         now: UnixTime,
         check: impl Fn(UnixTime) -> Result<T, rustls::Error>,
@@ -80,19 +80,21 @@ impl TimeProvider for NotBefore {
 
 /// Client certificate verifier that accepts certificates valid either now or at the last hub contact.
 #[derive(Debug)]
-pub(super) struct ClientsNowOrThen {
+pub(super) struct OfflineClientVerifier {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
     pub(super) clock: TlsClock,
 }
 
-impl ClientCertVerifier for ClientsNowOrThen {
+impl ClientCertVerifier for OfflineClientVerifier {
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.clock.now_or_then(now, |time| self.verifier.verify_client_cert(leaf, intermediates, time))
+        self.clock.check_now_or_at_last_contact(now, |time| {
+            self.verifier.verify_client_cert(leaf, intermediates, time)
+        })
     }
 
     fn client_auth_mandatory(&self) -> bool {

@@ -23,7 +23,7 @@ use driftless_core::ids::{Author, FleetId};
 use crate::caller::Caller;
 use crate::certificate::{checked_name, checked_role};
 use crate::key::{self, SIGNATURE_BYTES};
-use crate::{IssueError, Issued, NodeIdentity, Principal, TokenId};
+use crate::{IssueError, IssuedCredential, NodeIdentity, Principal, TokenId};
 
 /// Prefix of every access token.
 pub const ACCESS_PREFIX: &str = "driftless_v1_";
@@ -187,11 +187,11 @@ impl AccessToken {
     }
 
     /// Returns the record that the hub keeps of the token.
-    pub fn issued(&self) -> Issued {
+    pub fn issued(&self) -> IssuedCredential {
         let user = self.name.clone();
         let roles = self.roles.clone();
         let issued = self.minted;
-        Issued { kind: "Token".to_owned(), user, roles, issued, expires: self.expires }
+        IssuedCredential { kind: "Token".to_owned(), user, roles, issued, expires: self.expires }
     }
 
     fn unpack(packed: &[u8]) -> Option<Self> {
@@ -227,8 +227,8 @@ impl AccessToken {
     fn holder(&self) -> String {
         let since = self.minted.map(|minted| format!("{SINCE}{minted}"));
         let at = self.at.map(|at| format!("{AT}{}", at.name()));
-        let said: Vec<&str> = self.roles.iter().chain(&since).chain(&at).map(String::as_str).collect();
-        format!("{} {}", self.name, said.join(","))
+        let claims: Vec<&str> = self.roles.iter().chain(&since).chain(&at).map(String::as_str).collect();
+        format!("{} {}", self.name, claims.join(","))
     }
 
     fn body(&self) -> Vec<u8> {
@@ -250,7 +250,7 @@ impl fmt::Debug for AccessToken {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::Fleet;
+    use crate::testing::IdentityTestFleet;
 
     const NOW: u64 = 1_790_000_000;
 
@@ -260,8 +260,8 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_short_and_says_who_holds_it() {
-        let fleet = Fleet::start(NOW);
+    fn token_is_short_and_identifies_its_user() {
+        let fleet = IdentityTestFleet::start(NOW);
         let (token, text) = minted(&fleet.hub);
         assert!(text.len() < 256, "{text}");
         let read = AccessToken::parse(&text).unwrap();
@@ -273,8 +273,8 @@ mod tests {
     }
 
     #[test]
-    fn a_token_says_when_it_was_made_and_where_it_counts() {
-        let fleet = Fleet::start(NOW);
+    fn token_carries_issue_time_and_node_restriction() {
+        let fleet = IdentityTestFleet::start(NOW);
         let roles = ["admin".to_owned()];
         for at in [None, Some(NodeKind::Hubs), Some(NodeKind::Edges)] {
             let minted = fleet.hub.mint_access_at("ci", &roles, (NOW, 3_600), at, [7; 16]);
@@ -288,8 +288,8 @@ mod tests {
 
     /// Hubs of the first release mint such tokens.
     #[test]
-    fn a_token_without_conditions_counts_everywhere() {
-        let fleet = Fleet::start(NOW);
+    fn token_without_restriction_is_valid_on_all_nodes() {
+        let fleet = IdentityTestFleet::start(NOW);
         let (token, _) = minted(&fleet.hub);
         let mut old = AccessToken { minted: None, ..token };
         old.signature = fleet.hub.key.sign(&old.signed_message(&fleet.hub.fleet));
@@ -300,8 +300,8 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_changed_in_a_token_it_opens_nothing() {
-        let fleet = Fleet::start(NOW);
+    fn any_modification_invalidates_token() {
+        let fleet = IdentityTestFleet::start(NOW);
         let (_, text) = minted(&fleet.hub);
         let opens = |text: &str, fleet_id: &FleetId| {
             let token = AccessToken::parse(text)?;
@@ -323,8 +323,8 @@ mod tests {
     }
 
     #[test]
-    fn only_hubs_mint_and_only_what_certificates_could_say() {
-        let mut fleet = Fleet::start(NOW);
+    fn minting_requires_hub_and_valid_name_and_roles() {
+        let mut fleet = IdentityTestFleet::start(NOW);
         let edge = fleet.enrol_edge("store-17", "a", NOW);
         let mint = |node: &NodeIdentity, name: &str, roles: &[&str]| {
             let roles: Vec<_> = roles.iter().map(|role| (*role).to_owned()).collect();

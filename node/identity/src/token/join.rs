@@ -22,7 +22,7 @@ use driftless_core::name::is_label;
 use serde::{Deserialize, Serialize};
 
 use crate::key::{self, SIGNATURE_BYTES, hex_text};
-use crate::{NodeIdentity, Role};
+use crate::{NodeIdentity, NodeRole};
 
 pub use record::{TokenRecord, TokenRecordError};
 
@@ -88,8 +88,8 @@ pub enum SitePattern {
 
 /// A join token that was minted locally, or parsed and found to have a valid signature.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Token {
-    body: Body,
+pub struct JoinToken {
+    body: JoinTokenBody,
     text: String,
 }
 
@@ -154,7 +154,7 @@ pub enum TokenError {
     },
 }
 
-impl Token {
+impl JoinToken {
     /// Mints a join token with `random` as its id, together with the record for the hub to store.
     ///
     /// The caller must persist the record before handing out the token.
@@ -164,12 +164,12 @@ impl Token {
         now: u64,
         random: [u8; 16],
     ) -> Result<(Self, TokenRecord), MintError> {
-        let Role::Hub { name, .. } = &hub.role else {
+        let NodeRole::Hub { name, .. } = &hub.role else {
             return Err(MintError::NotAHub);
         };
         check_spec(&spec, now)?;
         let id = TokenId(random);
-        let body = Body { id, fleet: hub.fleet, hub: name.clone(), hub_key: hub.author(), spec };
+        let body = JoinTokenBody { id, fleet: hub.fleet, hub: name.clone(), hub_key: hub.author(), spec };
         let bytes = body.to_bytes();
         if bytes.len() > BODY_BYTES_MAX {
             return Err(MintError::TooLong(bytes.len()));
@@ -240,7 +240,7 @@ impl Token {
     }
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Token({}, {:?})", self.body.id, self.body.spec.purpose)
     }
@@ -314,7 +314,7 @@ impl FromStr for TokenId {
 /// The part of a token that the hub signs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Body {
+struct JoinTokenBody {
     #[serde(with = "hex_text")]
     id: TokenId,
     #[serde(with = "hex_text")]
@@ -325,13 +325,13 @@ struct Body {
     spec: TokenSpec,
 }
 
-impl Body {
+impl JoinTokenBody {
     fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings and numbers always serialise to JSON")
     }
 }
 
-fn unpack(packed: &str) -> Result<Body, ParseTokenError> {
+fn unpack(packed: &str) -> Result<JoinTokenBody, ParseTokenError> {
     // An invalid base64 length or final symbol indicates truncation.
     let bytes = URL_SAFE_NO_PAD.decode(packed).map_err(|error| match error {
         base64::DecodeError::InvalidLastSymbol { .. } | base64::DecodeError::InvalidLength(_) => {
@@ -350,7 +350,7 @@ fn unpack(packed: &str) -> Result<Body, ParseTokenError> {
         std::cmp::Ordering::Greater => return Err(ParseTokenError::Damaged),
     }
     let (bytes, signature) = rest.split_at(length);
-    let body: Body = serde_json::from_slice(bytes).map_err(|_| ParseTokenError::Damaged)?;
+    let body: JoinTokenBody = serde_json::from_slice(bytes).map_err(|_| ParseTokenError::Damaged)?;
     key::verify(&body.hub_key.0, &signed_message(bytes), signature).map_err(|_| ParseTokenError::Damaged)?;
     Ok(body)
 }

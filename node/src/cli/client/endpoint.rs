@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_taken_apart() {
+    fn urls_are_split_into_host_port_and_base() {
         let parts = |text: &str| {
             let endpoint = Endpoint::parse(text).unwrap();
             (endpoint.host().to_owned(), endpoint.port(), endpoint.path("/version"))
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_serves_to_connect_alone() {
+    fn ipv6_zone_is_used_only_for_connecting() {
         for text in ["fe80::1%lo", "https://[fe80::1%lo]", "https://[fe80::1%25lo]:443/"] {
             let endpoint = Endpoint::parse(text).unwrap();
             assert_eq!(endpoint.url(), "https://[fe80::1%25lo]", "{text}");

@@ -33,12 +33,12 @@ pub(super) fn issue(exec: &Value, cluster: &Value) -> Result<Value, String> {
     if exec["provideClusterInfo"] == true {
         spec["cluster"] = cluster.clone();
     }
-    let told = json!({"apiVersion": version, "kind": "ExecCredential", "spec": spec});
+    let exec_info = json!({"apiVersion": version, "kind": "ExecCredential", "spec": spec});
     let texts = |list: &Value| -> Vec<String> {
         list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
     };
     let mut command = Command::new(program);
-    command.args(texts(&exec["args"])).env("KUBERNETES_EXEC_INFO", told.to_string());
+    command.args(texts(&exec["args"])).env("KUBERNETES_EXEC_INFO", exec_info.to_string());
     for variable in exec["env"].as_array().into_iter().flatten() {
         if let (Some(name), Some(value)) = (variable["name"].as_str(), variable["value"].as_str()) {
             command.env(name, value);
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_program_learns_what_the_kubeconfig_says() {
+    fn plugin_receives_its_environment_and_exec_info() {
         let answer = r#"printf '{"kind": "ExecCredential", "apiVersion": "client.authentication.k8s.io/v1",
             "status": {"token": "%s", "told": %s}}' "$NAME" "$KUBERNETES_EXEC_INFO""#;
         let more = json!({"env": [{"name": "NAME", "value": "mia"}], "provideClusterInfo": true, "interactiveMode": "Never"});

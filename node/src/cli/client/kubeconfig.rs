@@ -12,14 +12,14 @@ use driftless_identity::{ADMIN_KUBECONFIG, ClientConfig, KubeconfigError, parse_
 use serde_json::{Value, json};
 
 use super::exec;
-use super::route::{Proxy, Route};
+use super::route::{ConnectionRoute, Proxy};
 use crate::cli::arguments::Global;
 use crate::cli::data_dir::data_dir;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Unsupported kubeconfig fields as (section, key, explanation). They are rejected because ignoring them would
 /// contradict the file.
-const REFUSED: [(&str, &str, &str); 8] = [
+const UNSUPPORTED: [(&str, &str, &str); 8] = [
     (
         "cluster",
         "insecure-skip-tls-verify",
@@ -36,14 +36,14 @@ const REFUSED: [(&str, &str, &str); 8] = [
 const AS_THEMSELVES: &str = "callers act as themselves; use the credentials of that user";
 
 /// Loads and merges the kubeconfigs that the options and the environment select.
-pub(in crate::cli) fn in_use(global: &Global) -> Result<Value, Failure> {
+pub(in crate::cli) fn in_use(global: &Global) -> Result<Value, CliError> {
     let own = data_dir(global).join(ADMIN_KUBECONFIG);
     let others = std::env::var_os("KUBECONFIG").unwrap_or_default();
     read_all(&chosen(global, own, Path::new(&others))?)
 }
 
 /// Selects the kubeconfig files: `--kubeconfig`, else the local node's (`own`), else those in `KUBECONFIG` (`others`).
-fn chosen(global: &Global, own: PathBuf, others: &Path) -> Result<Vec<PathBuf>, Failure> {
+fn chosen(global: &Global, own: PathBuf, others: &Path) -> Result<Vec<PathBuf>, CliError> {
     if let Some(listed) = &global.kubeconfig {
         let files = existing_files(listed);
         // Reading the missing file names it in the error.
@@ -55,7 +55,7 @@ fn chosen(global: &Global, own: PathBuf, others: &Path) -> Result<Vec<PathBuf>, 
     let others = if global.data_dir.is_none() { existing_files(others) } else { Vec::new() };
     if others.is_empty() {
         let dir = own.parent().unwrap_or(Path::new("."));
-        return Err(Failure::Refused(format!(
+        return Err(CliError::Refused(format!(
             "no node to talk to: {} does not exist. Start a node there (`driftless hub --data-dir {}`), or name one with \
              --data-dir DIR, --kubeconfig FILE, DRIFTLESS_DATA_DIR, DRIFTLESS_KUBECONFIG or KUBECONFIG",
             own.display(),
@@ -74,13 +74,13 @@ fn existing_files(listed: &Path) -> Vec<PathBuf> {
 }
 
 /// Merges kubeconfig files. For each entry name and for the current context, the first file that sets it wins.
-fn read_all(files: &[PathBuf]) -> Result<Value, Failure> {
+fn read_all(files: &[PathBuf]) -> Result<Value, CliError> {
     let mut merged = Value::Null;
     for file in files {
         let mut config = read_yaml(file)?;
-        let place = std::path::absolute(file)
-            .map_err(|source| Failure::io("locate", file.display().to_string(), source))?;
-        resolve_paths(&mut config, place.parent().unwrap_or(&place));
+        let absolute = std::path::absolute(file)
+            .map_err(|source| CliError::io("locate", file.display().to_string(), source))?;
+        resolve_paths(&mut config, absolute.parent().unwrap_or(&absolute));
         if merged.is_null() {
             merged = config;
             continue;
@@ -102,16 +102,18 @@ fn read_all(files: &[PathBuf]) -> Result<Value, Failure> {
 }
 
 /// Reads one kubeconfig with the lenient YAML parser, since users may write any style.
-pub(in crate::cli) fn read_yaml(path: &Path) -> Result<Value, Failure> {
+pub(in crate::cli) fn read_yaml(path: &Path) -> Result<Value, CliError> {
     let shown = path.display().to_string();
     let bytes = limit::read_file(path, FILE_BYTES_MAX)
-        .map_err(|source| Failure::io("read", shown.clone(), source))?;
+        .map_err(|source| CliError::io("read", shown.clone(), source))?;
     let mut found = json!({});
-    yaml::each_document(&shown, &bytes, yaml::Mode::Lenient, &mut |document| found = document.value)?;
+    yaml::each_document(&shown, &bytes, yaml::YamlStrictness::Lenient, &mut |document| {
+        found = document.value
+    })?;
     match found {
         Value::Null => Ok(json!({})),
         Value::Object(_) => Ok(found),
-        _ => Err(Failure::Refused(format!("{shown} is no kubeconfig"))),
+        _ => Err(CliError::Refused(format!("{shown} is no kubeconfig"))),
     }
 }
 
@@ -142,7 +144,7 @@ pub(in crate::cli) fn credentials(
     mut config: Value,
     context: Option<&str>,
     server: Option<&str>,
-) -> Result<(ClientConfig, Route), Failure> {
+) -> Result<(ClientConfig, ConnectionRoute), CliError> {
     let name = context.or(config["current-context"].as_str()).unwrap_or_default().to_owned();
     let context_value = entry(&mut config, "context", &name).cloned().unwrap_or_default();
     let text = |key: &str| context_value[key].as_str().unwrap_or_default();
@@ -155,7 +157,7 @@ pub(in crate::cli) fn credentials(
     }
     if let Some(user) = entry(&mut config, "user", text("user")) {
         refuse(user, "user", text("user"))?;
-        complete(user, text("user"), &cluster)?;
+        resolve_credentials(user, text("user"), &cluster)?;
     }
     let mut access = parse_kubeconfig(&config, Path::new(""), context)?;
     if let Some(server) = server {
@@ -164,14 +166,14 @@ pub(in crate::cli) fn credentials(
     let proxy = cluster["proxy-url"].as_str().filter(|url| !url.is_empty()).map(Proxy::parse).transpose();
     let proxy = proxy.map_err(|problem| wrong("cluster", text("cluster"), "proxy-url", problem))?;
     let server_name = cluster["tls-server-name"].as_str().filter(|name| !name.is_empty()).map(str::to_owned);
-    Ok((access, Route { server_name, proxy }))
+    Ok((access, ConnectionRoute { server_name, proxy }))
 }
 
 /// Resolves a user's `tokenFile` and `exec` into a token or client certificate.
-fn complete(user: &mut Value, name: &str, cluster: &Value) -> Result<(), Failure> {
+fn resolve_credentials(user: &mut Value, name: &str, cluster: &Value) -> Result<(), CliError> {
     if let Some(path) = user["tokenFile"].as_str().filter(|path| !path.is_empty()) {
         let token =
-            driftless_format::text::read_file(path).map_err(|source| Failure::io("read", path, source))?;
+            driftless_format::text::read_file(path).map_err(|source| CliError::io("read", path, source))?;
         if token.trim().is_empty() {
             return Err(wrong("user", name, "tokenFile", "names an empty file"));
         }
@@ -180,7 +182,7 @@ fn complete(user: &mut Value, name: &str, cluster: &Value) -> Result<(), Failure
     if user["exec"].is_object() {
         let cluster = with_authority(cluster)?;
         let issued = exec::issue(&user["exec"], &cluster)
-            .map_err(|why| Failure::Refused(format!("kubeconfig: user {name:?}: exec: {why}")))?;
+            .map_err(|why| CliError::Refused(format!("kubeconfig: user {name:?}: exec: {why}")))?;
         match (issued["clientCertificateData"].as_str(), issued["clientKeyData"].as_str()) {
             (Some(certificate), Some(key)) => {
                 user["client-certificate-data"] = json!(STANDARD.encode(certificate));
@@ -200,14 +202,14 @@ fn complete(user: &mut Value, name: &str, cluster: &Value) -> Result<(), Failure
 }
 
 /// Returns a cluster entry with its CA certificate inlined instead of a path, as exec plugins expect.
-fn with_authority(cluster: &Value) -> Result<Value, Failure> {
+fn with_authority(cluster: &Value) -> Result<Value, CliError> {
     let mut cluster = cluster.clone();
     let Some(fields) = cluster.as_object_mut() else { return Ok(cluster) };
     if let Some(Value::String(path)) = fields.remove("certificate-authority")
         && !fields.contains_key("certificate-authority-data")
     {
         let pem =
-            limit::read_file(&path, FILE_BYTES_MAX).map_err(|source| Failure::io("read", path, source))?;
+            limit::read_file(&path, FILE_BYTES_MAX).map_err(|source| CliError::io("read", path, source))?;
         fields.insert("certificate-authority-data".to_owned(), json!(STANDARD.encode(pem)));
     }
     Ok(cluster)
@@ -222,7 +224,7 @@ fn entry<'a>(config: &'a mut Value, section: &str, name: &str) -> Option<&'a mut
     found.get_mut(section).filter(|value| value.is_object())
 }
 
-fn refuse(value: &Value, section: &'static str, name: &str) -> Result<(), Failure> {
+fn refuse(value: &Value, section: &'static str, name: &str) -> Result<(), CliError> {
     let is_set = |value: &Value| match value {
         Value::Null | Value::Bool(false) => false,
         Value::String(text) => !text.is_empty(),
@@ -230,11 +232,11 @@ fn refuse(value: &Value, section: &'static str, name: &str) -> Result<(), Failur
         Value::Object(fields) => !fields.is_empty(),
         Value::Bool(true) | Value::Number(_) => true,
     };
-    let refused = REFUSED.iter().find(|(of, key, _)| *of == section && is_set(&value[*key]));
+    let refused = UNSUPPORTED.iter().find(|(of, key, _)| *of == section && is_set(&value[*key]));
     refused.map_or(Ok(()), |(_, key, problem)| Err(wrong(section, name, key, problem)))
 }
 
-fn wrong(section: &'static str, name: &str, key: &'static str, problem: &'static str) -> Failure {
+fn wrong(section: &'static str, name: &str, key: &'static str, problem: &'static str) -> CliError {
     KubeconfigError::Value { section, name: name.to_owned(), key, problem }.into()
 }
 

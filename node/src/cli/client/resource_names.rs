@@ -1,15 +1,15 @@
 //! Parsing of resource names on the command line: `site/store-17`, `profiles`, `st,prof`.
 
-use driftless_api::{GROUP, GROUP_VERSION, SERVED, Served};
+use driftless_api::{GROUP, GROUP_VERSION, SERVED, ServedKind};
 use driftless_core::name::Kind;
 use driftless_model::request::RequestPath;
 use serde_json::Value;
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// A kind of resource, as the API serves it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::cli) struct Resource {
+pub(in crate::cli) struct CliResourceType {
     /// The plural name, used in URLs.
     pub(in crate::cli) plural: &'static str,
     /// The singular name.
@@ -22,7 +22,7 @@ pub(in crate::cli) struct Resource {
 }
 
 /// The `Namespace` resource type. Namespaces are not documents; the API lists them for Kubernetes clients.
-const NAMESPACES: Resource = Resource {
+const NAMESPACES: CliResourceType = CliResourceType {
     plural: "namespaces",
     singular: "namespace",
     kind: "Namespace",
@@ -30,8 +30,8 @@ const NAMESPACES: Resource = Resource {
     root: "/api/v1",
 };
 
-impl Resource {
-    fn of(served: &'static Served) -> Self {
+impl CliResourceType {
+    fn of(served: &'static ServedKind) -> Self {
         Self {
             plural: served.plural,
             singular: served.singular,
@@ -43,14 +43,14 @@ impl Resource {
 
     /// Returns the resource type of a kind.
     pub(in crate::cli) fn of_kind(kind: Kind) -> Self {
-        Self::of(Served::by_kind(kind))
+        Self::of(ServedKind::by_kind(kind))
     }
 
     /// Finds a resource type by its plural, singular, short or kind name.
-    pub(in crate::cli) fn parse(text: &str) -> Result<Self, Failure> {
+    pub(in crate::cli) fn parse(text: &str) -> Result<Self, CliError> {
         let name = text.to_ascii_lowercase();
         let name = name.strip_suffix(".driftless.dev").unwrap_or(&name);
-        let is_called = |served: &&Served| {
+        let is_called = |served: &&ServedKind| {
             served.plural == name
                 || served.singular == name
                 || served.short.contains(&name)
@@ -59,7 +59,7 @@ impl Resource {
         match name {
             "ns" | "namespace" | "namespaces" => Ok(NAMESPACES),
             _ => SERVED.iter().find(is_called).map(Self::of).ok_or_else(|| {
-                Failure::Usage(format!(
+                CliError::Usage(format!(
                     "the server doesn't have a resource type {text:?}\n`driftless api-resources` lists those that it has"
                 ))
             }),
@@ -92,54 +92,56 @@ impl Resource {
 
 /// A target named on the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cli) enum Named {
+pub(in crate::cli) enum ResourceArgument {
     /// Every resource of a kind.
-    All(Resource),
+    All(CliResourceType),
     /// One resource.
-    One(Resource, String),
+    One(CliResourceType, String),
 }
 
 /// Parses `KIND`, `KIND,KIND`, `KIND NAME…`, `KIND/NAME…` or `all`.
-pub(in crate::cli) fn parse_named(arguments: &[String]) -> Result<Vec<Named>, Failure> {
+pub(in crate::cli) fn parse_named(arguments: &[String]) -> Result<Vec<ResourceArgument>, CliError> {
     let Some((first, rest)) = arguments.split_first() else {
-        return Err(Failure::Usage("name a kind, as in `sites` or `site/store-17`".to_owned()));
+        return Err(CliError::Usage("name a kind, as in `sites` or `site/store-17`".to_owned()));
     };
     if arguments.iter().any(|argument| argument.contains('/')) {
         return arguments
             .iter()
             .map(|argument| parse_one(argument))
-            .map(|one| one.map(Named::from))
+            .map(|one| one.map(ResourceArgument::from))
             .collect();
     }
-    let kinds: Vec<Resource> = match first.as_str() {
-        "all" => SERVED.iter().filter(|served| served.in_all).map(Resource::of).collect(),
-        kinds => kinds.split(',').map(Resource::parse).collect::<Result<_, _>>()?,
+    let kinds: Vec<CliResourceType> = match first.as_str() {
+        "all" => SERVED.iter().filter(|served| served.in_all).map(CliResourceType::of).collect(),
+        kinds => kinds.split(',').map(CliResourceType::parse).collect::<Result<_, _>>()?,
     };
     if rest.is_empty() {
-        return Ok(kinds.into_iter().map(Named::All).collect());
+        return Ok(kinds.into_iter().map(ResourceArgument::All).collect());
     }
     if first == "all" {
-        return Err(Failure::Usage("all and a name do not go together; name the kind".to_owned()));
+        return Err(CliError::Usage("all and a name do not go together; name the kind".to_owned()));
     }
-    let each = |kind: Resource| rest.iter().map(move |name| Named::One(kind, name.clone()));
+    let each = |kind: CliResourceType| rest.iter().map(move |name| ResourceArgument::One(kind, name.clone()));
     Ok(kinds.into_iter().flat_map(each).collect())
 }
 
 /// Parses `KIND/NAME`.
-pub(in crate::cli) fn parse_one(argument: &str) -> Result<(Resource, String), Failure> {
+pub(in crate::cli) fn parse_one(argument: &str) -> Result<(CliResourceType, String), CliError> {
     match argument.split_once('/') {
         Some((kind, name)) if !name.is_empty() && !name.contains('/') => {
-            Ok((Resource::parse(kind)?, name.to_owned()))
+            Ok((CliResourceType::parse(kind)?, name.to_owned()))
         }
-        _ => Err(Failure::Usage(format!("{argument:?} is not KIND/NAME, as in site/store-17"))),
+        _ => Err(CliError::Usage(format!("{argument:?} is not KIND/NAME, as in site/store-17"))),
     }
 }
 
 /// Parses `KIND/NAME…` or `KIND NAME…`. It needs at least one name and refuses collections.
-pub(in crate::cli) fn parse_several(arguments: &[String]) -> Result<Vec<(Resource, String)>, Failure> {
+pub(in crate::cli) fn parse_several(
+    arguments: &[String],
+) -> Result<Vec<(CliResourceType, String)>, CliError> {
     let one = |named| match named {
-        Named::One(resource, name) => Ok((resource, name)),
-        Named::All(resource) => Err(Failure::Usage(format!(
+        ResourceArgument::One(resource, name) => Ok((resource, name)),
+        ResourceArgument::All(resource) => Err(CliError::Usage(format!(
             "which {}? name one, as in {}/NAME",
             resource.plural, resource.singular
         ))),
@@ -147,7 +149,7 @@ pub(in crate::cli) fn parse_several(arguments: &[String]) -> Result<Vec<(Resourc
     parse_named(arguments)?.into_iter().map(one).collect()
 }
 
-impl Resource {
+impl CliResourceType {
     /// Returns the kind's name with its article: `a site`, `an override`.
     fn with_article(self) -> String {
         let article = if self.singular.starts_with(['a', 'e', 'i', 'o']) { "an" } else { "a" };
@@ -156,13 +158,13 @@ impl Resource {
 }
 
 /// Parses `KIND/NAME` or a bare `NAME`, and refuses other kinds.
-pub(in crate::cli) fn parse_of_kind(argument: &str, kind: Kind) -> Result<String, Failure> {
-    let wanted = Resource::of_kind(kind);
+pub(in crate::cli) fn parse_of_kind(argument: &str, kind: Kind) -> Result<String, CliError> {
+    let wanted = CliResourceType::of_kind(kind);
     match argument.split_once('/') {
         None if !argument.is_empty() => Ok(argument.to_owned()),
         _ => match parse_one(argument)? {
             (found, name) if found == wanted => Ok(name),
-            (found, _) => Err(Failure::Usage(format!(
+            (found, _) => Err(CliError::Usage(format!(
                 "{argument:?} is {}; this is about {}: {}/NAME",
                 found.with_article(),
                 wanted.with_article(),
@@ -173,7 +175,9 @@ pub(in crate::cli) fn parse_of_kind(argument: &str, kind: Kind) -> Result<String
 }
 
 /// Returns the resource type, the namespace if given, and the name from a manifest.
-pub(in crate::cli) fn of_manifest(manifest: &Value) -> Result<(Resource, Option<String>, String), String> {
+pub(in crate::cli) fn of_manifest(
+    manifest: &Value,
+) -> Result<(CliResourceType, Option<String>, String), String> {
     let text = |value: &Value| value.as_str().map(str::to_owned);
     let Some(version) = text(&manifest["apiVersion"]) else {
         return Err(format!("apiVersion is missing; write apiVersion: {GROUP_VERSION}"));
@@ -192,11 +196,11 @@ pub(in crate::cli) fn of_manifest(manifest: &Value) -> Result<(Resource, Option<
     let Some(name) = text(&manifest["metadata"]["name"]).filter(|name| !name.is_empty()) else {
         return Err(format!("metadata.name of this {kind} is missing"));
     };
-    Ok((Resource::of(served), text(&manifest["metadata"]["namespace"]), name))
+    Ok((CliResourceType::of(served), text(&manifest["metadata"]["namespace"]), name))
 }
 
-impl From<(Resource, String)> for Named {
-    fn from((resource, name): (Resource, String)) -> Self {
+impl From<(CliResourceType, String)> for ResourceArgument {
+    fn from((resource, name): (CliResourceType, String)) -> Self {
         Self::One(resource, name)
     }
 }
@@ -213,12 +217,12 @@ mod tests {
     }
 
     #[test]
-    fn people_name_things_in_many_ways() {
-        let site = Resource::of_kind(Kind::Site);
+    fn resource_types_parse_from_all_their_names() {
+        let site = CliResourceType::of_kind(Kind::Site);
         for name in ["st", "site", "sites", "Site", "sites.driftless.dev"] {
-            assert_eq!(Resource::parse(name).unwrap(), site, "{name}");
+            assert_eq!(CliResourceType::parse(name).unwrap(), site, "{name}");
         }
-        let unknown = Resource::parse("pods").unwrap_err();
+        let unknown = CliResourceType::parse("pods").unwrap_err();
         let said = unknown.report().unwrap();
         // kubectl prints the first line, and scripts look for it.
         assert_eq!(said.lines().next(), Some("error: the server doesn't have a resource type \"pods\""));
@@ -226,7 +230,7 @@ mod tests {
         assert_eq!(parse_named(&arguments("st,prof")).unwrap().len(), 2);
         assert_eq!(
             parse_named(&arguments("site a b")).unwrap(),
-            [Named::One(site, "a".into()), Named::One(site, "b".into())]
+            [ResourceArgument::One(site, "a".into()), ResourceArgument::One(site, "b".into())]
         );
         assert_eq!(parse_named(&arguments("site/a profile/b")).unwrap().len(), 2);
         for wrong in ["site/", "site/a/b", "site/a b", "/a", "all x"] {
@@ -237,18 +241,18 @@ mod tests {
 
     #[test]
     fn paths_have_a_namespace_where_the_kind_has_one() {
-        let site = Resource::of_kind(Kind::Site);
+        let site = CliResourceType::of_kind(Kind::Site);
         let path = site.path(Some("acme"), Some("store-17"));
         assert_eq!(path.as_str(), "/apis/driftless.dev/v1/namespaces/acme/sites/store-17");
         assert_eq!(site.path(None, None).as_str(), "/apis/driftless.dev/v1/sites");
-        let hub = Resource::of_kind(Kind::Hub);
+        let hub = CliResourceType::of_kind(Kind::Hub);
         assert_eq!(hub.path(Some("acme"), Some("eu")).as_str(), "/apis/driftless.dev/v1/hubs/eu");
     }
 
     #[test]
-    fn manifests_say_what_they_are() {
+    fn manifest_yields_its_kind_namespace_and_name() {
         let good = json!({"apiVersion": "driftless.dev/v1", "kind": "Site", "metadata": {"name": "a"}});
-        assert_eq!(of_manifest(&good).unwrap(), (Resource::of_kind(Kind::Site), None, "a".into()));
+        assert_eq!(of_manifest(&good).unwrap(), (CliResourceType::of_kind(Kind::Site), None, "a".into()));
         for (path, value, says) in [
             ("/apiVersion", json!("v1"), "not known here"),
             ("/apiVersion", json!(null), "apiVersion is missing"),
@@ -264,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_site_is_not_a_profile() {
+    fn argument_of_another_kind_is_rejected() {
         assert_eq!(parse_of_kind("site/a", Kind::Site).unwrap(), "a");
         assert_eq!(parse_of_kind("a", Kind::Site).unwrap(), "a");
         let refused = parse_of_kind("site/a", Kind::Override).unwrap_err().report().unwrap();

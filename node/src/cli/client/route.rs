@@ -12,7 +12,7 @@ use super::endpoint::Endpoint;
 
 /// A kubeconfig's connection settings for a node: its TLS server name and proxy.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Route {
+pub struct ConnectionRoute {
     /// The name in the node's certificate, if it is not the host of the URL.
     pub server_name: Option<String>,
     /// The proxy.
@@ -44,7 +44,7 @@ impl Proxy {
     }
 }
 
-impl Route {
+impl ConnectionRoute {
     /// Opens a TCP connection to a node, through the proxy if there is one. The error message includes all causes.
     pub(super) async fn dial(&self, endpoint: &Endpoint) -> Result<TcpStream, String> {
         let Some(proxy) = &self.proxy else {
@@ -106,7 +106,8 @@ mod tests {
     async fn an_http_proxy_gets_the_address_of_the_node() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = format!("http://{}", listener.local_addr().unwrap());
-        let route = Route { proxy: Some(Proxy::parse(&proxy).unwrap()), ..Route::default() };
+        let route =
+            ConnectionRoute { proxy: Some(Proxy::parse(&proxy).unwrap()), ..ConnectionRoute::default() };
         let answer = |answer: &'static str| async {
             let (mut client, _) = listener.accept().await.unwrap();
             let mut head = vec![0; 1_024];

@@ -12,7 +12,7 @@ use hyper::body::{Bytes, Frame, Incoming};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::{Answer, Ask, Client, ClientError, Sender, WRITE_DOUBT};
+use super::{ClientError, ClientRequest, ClientResponse, HttpConnection, NodeClient, WRITE_OUTCOME_UNKNOWN};
 
 /// Bytes that the client reads from a file at a time.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -27,7 +27,7 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
 pub struct Download {
     server: String,
     body: Incoming,
-    _connection: Sender,
+    _connection: HttpConnection,
 }
 
 impl Download {
@@ -57,10 +57,10 @@ impl Download {
     }
 }
 
-impl Client {
+impl NodeClient {
     /// Requests a file.
     pub async fn download(&self, path: &str) -> Result<Download, ClientError> {
-        let (body, connection) = self.stream(Ask::get(path)).await?;
+        let (body, connection) = self.stream(ClientRequest::get(path)).await?;
         Ok(Download { server: self.server().to_owned(), body, _connection: connection })
     }
 
@@ -73,7 +73,7 @@ impl Client {
         path: &str,
         file: impl AsyncRead + Send + Unpin + 'static,
     ) -> Result<Value, ClientError> {
-        let progress = Arc::new(Progress::default());
+        let progress = Arc::new(UploadProgress::default());
         let frames = stream::try_unfold((file, Arc::clone(&progress)), async |(mut file, progress)| {
             let mut bytes = vec![0; CHUNK_BYTES];
             let read = progress.reading(file.read(&mut bytes)).await?;
@@ -81,18 +81,19 @@ impl Client {
             Ok((read > 0).then(|| (Frame::data(Bytes::from(bytes)), (file, progress))))
         });
         let body = Some(("application/octet-stream", StreamBody::new(frames).boxed_unsync()));
-        let ask = Ask { method: Method::POST, ..Ask::get(path) };
+        let ask = ClientRequest { method: Method::POST, ..ClientRequest::get(path) };
         let mut sender = self.connect().await?;
         sender.ready().await.map_err(|error| self.broken(error, ""))?;
         let answer = async {
             let response = sender.send_request(self.request_with(&ask, body)).await;
-            let (parts, body) = response.map_err(|error| self.broken(error, WRITE_DOUBT))?.into_parts();
-            let bytes = self.collect(body, WRITE_DOUBT).await?;
-            Ok(Answer::read(self.server(), parts.status, parts.headers, &bytes)?.value)
+            let (parts, body) =
+                response.map_err(|error| self.broken(error, WRITE_OUTCOME_UNKNOWN))?.into_parts();
+            let bytes = self.collect(body, WRITE_OUTCOME_UNKNOWN).await?;
+            Ok(ClientResponse::read(self.server(), parts.status, parts.headers, &bytes)?.value)
         };
         let server = self.server().to_owned();
         let seconds = UPLOAD_TIMEOUT.as_secs();
-        let late = ClientError::Late { server, seconds, doubt: WRITE_DOUBT };
+        let late = ClientError::Late { server, seconds, doubt: WRITE_OUTCOME_UNKNOWN };
         progress.unless_stalled(answer, UPLOAD_TIMEOUT).await.unwrap_or(Err(late))
     }
 }
@@ -100,9 +101,9 @@ impl Client {
 /// Stall detector for an upload. Counts the starts and ends of source reads, so the count is odd while a read is
 /// pending.
 #[derive(Default)]
-struct Progress(AtomicU64);
+struct UploadProgress(AtomicU64);
 
-impl Progress {
+impl UploadProgress {
     async fn reading<T>(&self, read: impl Future<Output = T>) -> T {
         self.0.fetch_add(1, Ordering::Relaxed);
         let read = read.await;
@@ -113,11 +114,11 @@ impl Progress {
     /// Waits for the response to an upload. Returns `None` if the node accepted no bytes for `timeout`.
     ///
     /// Time spent waiting for the source file does not count as a stall.
-    async fn unless_stalled<T>(&self, answer: impl Future<Output = T>, patience: Duration) -> Option<T> {
+    async fn unless_stalled<T>(&self, answer: impl Future<Output = T>, timeout: Duration) -> Option<T> {
         let mut answer = pin!(answer);
         let mut seen = self.0.load(Ordering::Relaxed);
         loop {
-            if let Ok(answer) = tokio::time::timeout(patience, &mut answer).await {
+            if let Ok(answer) = tokio::time::timeout(timeout, &mut answer).await {
                 return Some(answer);
             }
             let now = self.0.load(Ordering::Relaxed);
@@ -135,23 +136,23 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_millis(5);
+    const STALL_TIMEOUT: Duration = Duration::from_millis(5);
 
     #[tokio::test]
-    async fn a_node_that_takes_nothing_is_not_waited_for() {
-        let progress = Progress::default();
+    async fn stalled_upload_times_out() {
+        let progress = UploadProgress::default();
         progress.reading(async {}).await;
-        assert_eq!(progress.unless_stalled(pending::<()>(), PATIENCE).await, None);
-        assert_eq!(progress.unless_stalled(async { 7 }, PATIENCE).await, Some(7));
+        assert_eq!(progress.unless_stalled(pending::<()>(), STALL_TIMEOUT).await, None);
+        assert_eq!(progress.unless_stalled(async { 7 }, STALL_TIMEOUT).await, Some(7));
     }
 
     #[tokio::test]
-    async fn a_file_that_comes_slowly_is_waited_for() {
-        let progress = Progress::default();
+    async fn slow_source_does_not_time_out() {
+        let progress = UploadProgress::default();
         let slowly = async {
-            progress.reading(tokio::time::sleep(20 * PATIENCE)).await;
+            progress.reading(tokio::time::sleep(20 * STALL_TIMEOUT)).await;
             "taken"
         };
-        assert_eq!(progress.unless_stalled(slowly, PATIENCE).await, Some("taken"));
+        assert_eq!(progress.unless_stalled(slowly, STALL_TIMEOUT).await, Some("taken"));
     }
 }

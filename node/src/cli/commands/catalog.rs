@@ -21,12 +21,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
 use crate::cli::arguments::Intent;
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::{Resource, parse_of_kind};
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{CliResourceType, parse_of_kind};
+use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, note, print, render_objects};
-use crate::cli::whole_file::WholeFile;
+use crate::cli::output::{OutputFormat, note, print, render_objects};
+use crate::cli::whole_file::AtomicOutputFile;
 
 /// Distribute charts, manifests and images to sites, and download them there
 #[derive(Debug, Subcommand)]
@@ -37,7 +37,7 @@ Examples:
   driftless catalog list till.1.0
   driftless catalog pin till.1.0 --reason 'for the way back'
   driftless catalog quota 20GB -n shop")]
-pub enum Catalog {
+pub enum CatalogCommand {
     Push(push::Push),
     /// Download a blob from the node, which works even while it is disconnected
     Fetch {
@@ -74,8 +74,8 @@ pub enum Catalog {
     Quota(quota::Quota),
 }
 
-impl Catalog {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+impl CatalogCommand {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         match self {
             Self::Push(push) => push.run(session).await,
             Self::Fetch { digest, output } => fetch(session, digest, output).await,
@@ -87,10 +87,11 @@ impl Catalog {
     }
 }
 
-async fn fetch(session: &Session, digest: Digest, output: PathBuf) -> Result<(), Failure> {
+async fn fetch(session: &CliSession, digest: Digest, output: PathBuf) -> Result<(), CliError> {
     let mut download =
         session.client.download(content(session).segment(&digest.to_string()).as_str()).await?;
-    let mut file = (output.as_os_str() != "-").then(|| WholeFile::create(&output, 0o666)).transpose()?;
+    let mut file =
+        (output.as_os_str() != "-").then(|| AtomicOutputFile::create(&output, 0o666)).transpose()?;
     let bar = progress_bar(download.size().unwrap_or_default());
     let mut hasher = Hasher::default();
     while let Some(bytes) = download.next().await? {
@@ -102,17 +103,17 @@ async fn fetch(session: &Session, digest: Digest, output: PathBuf) -> Result<(),
         }
     }
     if hasher.digest() != digest {
-        return Err(Failure::Refused(format!("the node sent bytes with the digest {}", hasher.digest())));
+        return Err(CliError::Refused(format!("the node sent bytes with the digest {}", hasher.digest())));
     }
-    file.map_or(Ok(()), WholeFile::finish)
+    file.map_or(Ok(()), AtomicOutputFile::finish)
 }
 
-async fn list(session: &Session, release: Option<String>, output: Option<String>) -> Result<(), Failure> {
-    let output = Output::parse(output.as_deref().unwrap_or_default())?;
+async fn list(session: &CliSession, release: Option<String>, output: Option<String>) -> Result<(), CliError> {
+    let output = OutputFormat::parse(output.as_deref().unwrap_or_default())?;
     let release = release.map(|release| parse_of_kind(&release, Kind::Release)).transpose()?;
     let mut answer = session.get(&content(session).with_some("release", release.as_deref())).await?;
     if let Some(release) = &release {
-        let none = || Failure::Refused(format!("this node knows no content of release {release}"));
+        let none = || CliError::Refused(format!("this node knows no content of release {release}"));
         answer = answer["items"].get(0).cloned().ok_or_else(none)?;
     }
     if !output.wants_table() {
@@ -125,9 +126,9 @@ async fn list(session: &Session, release: Option<String>, output: Option<String>
     print::out(&if release.is_some() { blobs_text(&answer) } else { releases_text(&answer) })
 }
 
-async fn pin(session: &Session, release: &str, pins: bool, intent: &Intent) -> Result<(), Failure> {
+async fn pin(session: &CliSession, release: &str, pins: bool, intent: &Intent) -> Result<(), CliError> {
     let name = parse_of_kind(release, Kind::Release)?;
-    let releases = Resource::of_kind(Kind::Release);
+    let releases = CliResourceType::of_kind(Kind::Release);
     let patch = json!({"metadata": {"annotations": {PINNED: pins.then_some("true")}}});
     session.merge_patch(&intent.on(releases.path(Some(&session.namespace), Some(&name))), &patch).await?;
     let done = if pins { "pinned" } else { "unpinned" };
@@ -172,7 +173,7 @@ fn progress_bar(bytes: u64) -> ProgressBar {
     ProgressBar::new(bytes).with_style(style).with_finish(indicatif::ProgressFinish::AndClear)
 }
 
-fn content(session: &Session) -> RequestPath {
+fn content(session: &CliSession) -> RequestPath {
     RequestPath::new("/v1/content").segment(&session.namespace)
 }
 

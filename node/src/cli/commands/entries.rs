@@ -11,12 +11,12 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::cli::arguments::Global;
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::commands::history::automerge;
-use crate::cli::failure::Failure;
-use crate::cli::output::note::steers;
+use crate::cli::failure::CliError;
+use crate::cli::output::note::is_terminal_control;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, pretty_json, print, render_objects};
+use crate::cli::output::{OutputFormat, pretty_json, print, render_objects};
 
 /// Maximum number of characters of a value in a table cell.
 const VALUE_CHARS_MAX: usize = 100;
@@ -32,7 +32,7 @@ Examples:
   driftless entries follow store-17 shop/sales     the events of one log
 
 A hub serves every site, and an edge its own. Keys have the form SPACE/TABLE/KEY or SPACE/KEY.")]
-pub enum Entries {
+pub enum EntriesCommand {
     /// List entries by key
     List {
         /// The site.
@@ -105,9 +105,9 @@ pub struct EntryWrite {
     reason: Option<String>,
 }
 
-impl Entries {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let session = &Session::open(global)?;
+impl EntriesCommand {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), CliError> {
+        let session = &CliSession::open(global)?;
         match self {
             Self::List { site, prefix, output, no_headers } => {
                 let path = site.path(session, "/v1/entries", &[]).with_some("prefix", prefix.as_deref());
@@ -128,8 +128,9 @@ impl Entries {
                 print::out(&format!("{} written\n", escaped(&key)))
             }
             Self::Append(EntryWrite { site, key, value, reason }) => {
-                let (space, log) =
-                    key.split_once('/').ok_or_else(|| Failure::Usage(format!("{key:?} is not SPACE/LOG")))?;
+                let (space, log) = key
+                    .split_once('/')
+                    .ok_or_else(|| CliError::Usage(format!("{key:?} is not SPACE/LOG")))?;
                 let path = site.path(session, "/v1/logs", &[space, log]);
                 session.post(&path.with_some("reason", reason.as_deref()), &value).await?;
                 print::out(&format!("appended to {}\n", escaped(&key)))
@@ -145,27 +146,27 @@ impl Entries {
 }
 
 impl EntrySite {
-    fn path(&self, session: &Session, root: &str, segments: &[&str]) -> RequestPath {
+    fn path(&self, session: &CliSession, root: &str, segments: &[&str]) -> RequestPath {
         let name = self.site.strip_prefix("site/").unwrap_or(&self.site);
         let site = RequestPath::new(root).segment(&session.namespace).segment(name);
         let path = segments.iter().fold(site, |path, segment| path.segment(segment));
         path.with_some("allowIncomplete", self.allow_incomplete.then_some("true"))
     }
 
-    fn entry_path(&self, session: &Session, key: &str) -> Result<RequestPath, Failure> {
+    fn entry_path(&self, session: &CliSession, key: &str) -> Result<RequestPath, CliError> {
         if !key.contains('/') {
-            return Err(Failure::Usage(format!("{key:?} is not SPACE/TABLE/KEY or SPACE/KEY")));
+            return Err(CliError::Usage(format!("{key:?} is not SPACE/TABLE/KEY or SPACE/KEY")));
         }
         Ok(self.path(session, "/v1/entries", &[key]))
     }
 }
 
 async fn list(
-    session: &Session,
+    session: &CliSession,
     path: RequestPath,
-    output: &Output,
+    output: &OutputFormat,
     no_headers: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let (mut entries, mut next) = (vec![], None);
     loop {
         let page: EntryPage = read(session, &path.clone().with_some("continue", next.as_deref())).await?;
@@ -175,13 +176,13 @@ async fn list(
             break;
         }
     }
-    if !matches!(output, Output::Table | Output::Wide) {
+    if !matches!(output, OutputFormat::Table | OutputFormat::Wide) {
         let page = serde_json::json!(EntryPage { entries, next: None });
         return print::out_as(output, &render_objects(&[page], true, output, no_headers)?);
     }
     let row = |entry: &KeyValue| {
         let mut value = escaped(&entry.value.to_string());
-        if matches!(output, Output::Table) && value.chars().count() > VALUE_CHARS_MAX {
+        if matches!(output, OutputFormat::Table) && value.chars().count() > VALUE_CHARS_MAX {
             value = value.chars().take(VALUE_CHARS_MAX - 1).chain(['…']).collect();
         }
         vec![escaped(&entry.key), value]
@@ -190,28 +191,32 @@ async fn list(
     print::out(&align(&header.into_iter().chain(entries.iter().map(row)).collect::<Vec<_>>()))
 }
 
-async fn get(session: &Session, path: &RequestPath, output: &Output) -> Result<(), Failure> {
+async fn get(session: &CliSession, path: &RequestPath, output: &OutputFormat) -> Result<(), CliError> {
     let entry: KeyValue = read(session, path).await?;
     match output {
-        Output::Table | Output::Wide => print::exact(&pretty_json(&entry.value)),
+        OutputFormat::Table | OutputFormat::Wide => print::exact(&pretty_json(&entry.value)),
         output => print::out_as(output, &render_objects(&[serde_json::json!(entry)], true, output, false)?),
     }
 }
 
-async fn read<T: DeserializeOwned>(session: &Session, path: &RequestPath) -> Result<T, Failure> {
+async fn read<T: DeserializeOwned>(session: &CliSession, path: &RequestPath) -> Result<T, CliError> {
     serde_json::from_value(session.get(path).await?)
-        .map_err(|error| Failure::answer("entries", error.to_string()))
+        .map_err(|error| CliError::unexpected_response("entries", error.to_string()))
 }
 
-fn parse_output(form: Option<&str>) -> Result<Output, Failure> {
-    Output::parse(form.unwrap_or_default()).map_err(|error| Failure::Usage(error.to_string()))
+fn parse_output(form: Option<&str>) -> Result<OutputFormat, CliError> {
+    OutputFormat::parse(form.unwrap_or_default()).map_err(|error| CliError::Usage(error.to_string()))
 }
 
 /// Escapes newlines and terminal control characters, so that a string cannot spoof another row.
 fn escaped(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {
-        if steers(character) { line.extend(character.escape_default()) } else { line.push(character) }
+        if is_terminal_control(character) {
+            line.extend(character.escape_default())
+        } else {
+            line.push(character)
+        }
     }
     line
 }

@@ -12,14 +12,14 @@ use driftless_fleet::hubs::site_addresses::{self, ADDRESSES};
 use driftless_format::time::{parse_duration, rfc3339};
 use serde_json::json;
 
-use self::settings::{Client, Settings};
+use self::settings::{RegistryClient, RegistryClientSettings};
 use super::access::pull_user::pull_user;
 use super::access::token::from_file;
 use crate::cli::arguments::Global;
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::kubeconfig;
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
 use driftless_model::request::RequestPath;
@@ -38,22 +38,22 @@ Examples:
   driftless registry settings containerd --address edge.store-17.example:7421 --token @pull.token
   driftless registry settings docker --token @ci.token > config.json
   driftless registry mirror docker.io/library/nginx --tags '1.*' --every 1h")]
-pub enum Registry {
+pub enum RegistryCommand {
     /// Print a shell script that points a client at a node; for Docker, print its config.json
     ///
     /// Run the script as root on each machine that pulls images. It installs the fleet's CA certificate and a
     /// credential, and disables fallback to other registries. Set the environment variable ROOT to write the files
     /// under another root directory.
-    Settings(SettingsFor),
+    Settings(RegistrySettingsArgs),
     Mirror(mirror::Mirror),
 }
 
 /// Arguments of `registry settings`: the registry client to configure and the node that it pulls from.
 #[derive(Debug, Args)]
-pub struct SettingsFor {
+pub struct RegistrySettingsArgs {
     /// Client to configure; Helm, oras and skopeo also read Docker's config.json
     #[arg(value_enum)]
-    pub client: Client,
+    pub client: RegistryClient,
     /// Pull from the first address of this site, at port 7421
     #[arg(long, value_name = "NAME")]
     pub site: Option<String>,
@@ -68,11 +68,11 @@ pub struct SettingsFor {
     pub ttl: String,
 }
 
-impl Registry {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let session = Session::open(global)?;
-        let asked = match self {
-            Self::Settings(asked) => asked,
+impl RegistryCommand {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), CliError> {
+        let session = CliSession::open(global)?;
+        let args = match self {
+            Self::Settings(args) => args,
             Self::Mirror(mirror) => return mirror.run(&session).await,
         };
         let (access, _) = kubeconfig::credentials(
@@ -80,7 +80,7 @@ impl Registry {
             global.context.as_deref(),
             global.server.as_deref(),
         )?;
-        let address = match (&asked.site, &asked.address) {
+        let address = match (&args.site, &args.address) {
             (Some(site), _) => address_of(&session, site).await?,
             (None, address) => address
                 .as_ref()
@@ -94,35 +94,40 @@ impl Registry {
             !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c))
         };
         if !is_plain(&address, ".-:[]") || !is_label(&session.namespace) {
-            return Err(Failure::Usage(format!(
+            return Err(CliError::Usage(format!(
                 "{address:?} is not a valid HOST:PORT, or {:?} is not a valid namespace",
                 session.namespace
             )));
         }
         let registries =
-            if asked.client == Client::Podman { registries(&session).await? } else { BTreeSet::new() };
-        let token = match &asked.token {
+            if args.client == RegistryClient::Podman { registries(&session).await? } else { BTreeSet::new() };
+        let token = match &args.token {
             Some(token) => from_file(token)?,
-            None => asked.new_token(&session).await?,
+            None => args.new_token(&session).await?,
         };
         if !is_plain(&token, ":-_=.+/") {
-            return Err(Failure::Usage("--token: not a valid access token".to_owned()));
+            return Err(CliError::Usage("--token: not a valid access token".to_owned()));
         }
-        if asked.client == Client::Docker {
+        if args.client == RegistryClient::Docker {
             note(&format!(
                 "Docker also needs identity/root.pem of any node, as /etc/docker/certs.d/{address}/ca.crt."
             ));
         }
-        let settings =
-            Settings { address, namespace: session.namespace, token, authority: access.ca_pem, registries };
-        print::out(&settings.text_for(asked.client))
+        let settings = RegistryClientSettings {
+            address,
+            namespace: session.namespace,
+            token,
+            authority: access.ca_pem,
+            registries,
+        };
+        print::out(&settings.text_for(args.client))
     }
 }
 
-impl SettingsFor {
-    async fn new_token(&self, session: &Session) -> Result<String, Failure> {
+impl RegistrySettingsArgs {
+    async fn new_token(&self, session: &CliSession) -> Result<String, CliError> {
         let ttl_ms = parse_duration(&self.ttl)
-            .ok_or_else(|| Failure::Usage(format!("--ttl: {:?} is not a duration such as 90d", self.ttl)))?;
+            .ok_or_else(|| CliError::Usage(format!("--ttl: {:?} is not a duration such as 90d", self.ttl)))?;
         let user = pull_user(&session.namespace, self.site.as_ref().unwrap_or(&session.namespace));
         let request = json!({"user": user, "roles": [format!("viewer@{}", session.namespace)], "ttlSeconds": ttl_ms / 1_000});
         let answer = session.post(&RequestPath::new("/v1/tokens"), &request).await.inspect_err(|_| {
@@ -135,33 +140,34 @@ impl SettingsFor {
         answer["token"]
             .as_str()
             .map(str::to_owned)
-            .ok_or_else(|| Failure::answer("token create", "it has no token"))
+            .ok_or_else(|| CliError::unexpected_response("token create", "it has no token"))
     }
 }
 
 /// Returns the site's first address, with the default API port.
-async fn address_of(session: &Session, site: &str) -> Result<String, Failure> {
+async fn address_of(session: &CliSession, site: &str) -> Result<String, CliError> {
     let found =
-        session.get(&Resource::of_kind(Kind::Site).path(Some(&session.namespace), Some(site))).await?;
-    match site_addresses::parse(&found).map_err(Failure::Refused)?.first() {
+        session.get(&CliResourceType::of_kind(Kind::Site).path(Some(&session.namespace), Some(site))).await?;
+    match site_addresses::parse(&found).map_err(CliError::Refused)?.first() {
         Some(host) if host.contains(':') => Ok(format!("[{host}]:{API_PORT}")),
         Some(host) => Ok(format!("{host}:{API_PORT}")),
-        None => Err(Failure::Refused(format!(
+        None => Err(CliError::Refused(format!(
             "site/{site} has no address: give it one with `driftless annotate site/{site} {ADDRESSES}=HOST`"
         ))),
     }
 }
 
 /// Returns the registries of all images in the namespace's releases, plus Docker Hub.
-async fn registries(session: &Session) -> Result<BTreeSet<String>, Failure> {
-    let releases =
-        session.list(&Resource::of_kind(Kind::Release).path(Some(&session.namespace), None), false).await?;
+async fn registries(session: &CliSession) -> Result<BTreeSet<String>, CliError> {
+    let releases = session
+        .list(&CliResourceType::of_kind(Kind::Release).path(Some(&session.namespace), None), false)
+        .await?;
     let releases = releases["items"]
         .as_array()
         .into_iter()
         .flatten()
-        .filter_map(driftless_content::release::Release::read);
-    let of_release = |release: driftless_content::release::Release| -> Vec<String> {
+        .filter_map(driftless_content::release::ReleaseContent::read);
+    let of_release = |release: driftless_content::release::ReleaseContent| -> Vec<String> {
         release.images().filter_map(|(url, _)| Some(url.parse::<Reference>().ok()?.registry)).collect()
     };
     Ok(releases.flat_map(of_release).chain([DEFAULT_REGISTRY.to_owned()]).collect())

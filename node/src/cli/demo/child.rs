@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{ChildStdin, Command};
 use tokio::sync::{oneshot, watch};
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Timeout for a node to report that it is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,14 +22,14 @@ const TAIL_LINES: usize = 12;
 
 /// Addresses from the `ready` line that a node logs when it starts serving.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ready {
+pub(super) struct ReadyAddresses {
     /// URL of the node's HTTP API.
     pub(super) api: String,
     /// QUIC listen address for replication.
     pub(super) quic: String,
 }
 
-impl Ready {
+impl ReadyAddresses {
     /// Parses the line `ready api=URL quic=ADDR node=NAME`.
     fn parse(line: &str) -> Option<Self> {
         let rest = line.trim().strip_prefix("ready ")?;
@@ -40,31 +40,31 @@ impl Ready {
     }
 }
 
-type Tail = Arc<Mutex<VecDeque<String>>>;
+type LogTail = Arc<Mutex<VecDeque<String>>>;
 
 /// Handle to the child process of a demo node.
 #[derive(Debug)]
-pub(super) struct Child {
+pub(super) struct NodeProcess {
     name: String,
     pid: u32,
     log: PathBuf,
     stdin: Option<ChildStdin>,
-    tail: Tail,
+    tail: LogTail,
     /// Exit status, set once the process has exited.
     ended: watch::Receiver<Option<String>>,
     kill: Option<oneshot::Sender<()>>,
 }
 
-impl Child {
+impl NodeProcess {
     /// Spawns this binary with `arguments`, and waits until the node reports that it is ready.
     pub(super) async fn start(
         name: &str,
         dir: &Path,
         arguments: Vec<OsString>,
         join: Option<String>,
-    ) -> Result<(Self, Ready), Failure> {
+    ) -> Result<(Self, ReadyAddresses), CliError> {
         let program =
-            std::env::current_exe().map_err(|source| Failure::io("find", "this program", source))?;
+            std::env::current_exe().map_err(|source| CliError::io("find", "this program", source))?;
         let log = dir.join(format!("{name}.log"));
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -79,14 +79,14 @@ impl Child {
         if let Some(token) = join {
             command.env("DRIFTLESS_JOIN", token);
         }
-        let failed = |source| Failure::io("start", name.to_owned(), source);
+        let failed = |source| CliError::io("start", name.to_owned(), source);
         let mut process = command.spawn().map_err(failed)?;
         let stderr = process.stderr.take().expect("stderr is piped");
         let stdin = process.stdin.take();
         let pid = process.id().unwrap_or_default();
         let file = tokio::fs::OpenOptions::new().create(true).append(true).open(&log).await;
-        let file = file.map_err(|source| Failure::io("write", log.display().to_string(), source))?;
-        let tail = Tail::default();
+        let file = file.map_err(|source| CliError::io("write", log.display().to_string(), source))?;
+        let tail = LogTail::default();
         let (ready_sender, ready) = oneshot::channel();
         let reading = tokio::spawn(read_log(BufReader::new(stderr), file, Arc::clone(&tail), ready_sender));
         let (ended_sender, ended) = watch::channel(None);
@@ -111,11 +111,11 @@ impl Child {
             Ok(Ok(ready)) => Ok((child, ready)),
             Ok(Err(_)) => {
                 let how = child.ended().await;
-                Err(Failure::Demo(child.obituary(&how)))
+                Err(CliError::Demo(child.exit_report(&how)))
             }
             Err(_) => {
                 let what = format!("does not serve after {} s", READY_TIMEOUT.as_secs());
-                let failure = Failure::Demo(child.obituary(&what));
+                let failure = CliError::Demo(child.exit_report(&what));
                 child.stop().await;
                 Err(failure)
             }
@@ -139,7 +139,7 @@ impl Child {
     }
 
     /// Formats the message for a node that died: its exit status and the tail of its log.
-    pub(super) fn obituary(&self, how: &str) -> String {
+    pub(super) fn exit_report(&self, how: &str) -> String {
         let tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
         let lines: String = tail.iter().map(|line| format!("\n  | {line}")).collect();
         format!("{} ended: {how}; the end of {}:{lines}", self.name, self.log.display())
@@ -169,8 +169,8 @@ impl Child {
 async fn read_log(
     mut stderr: BufReader<tokio::process::ChildStderr>,
     mut file: tokio::fs::File,
-    tail: Tail,
-    ready: oneshot::Sender<Ready>,
+    tail: LogTail,
+    ready: oneshot::Sender<ReadyAddresses>,
 ) {
     let mut ready = Some(ready);
     let mut line = Vec::new();
@@ -188,11 +188,11 @@ async fn read_log(
             tracing::warn!(%error, "a node's log cannot be written");
         }
         let text = String::from_utf8_lossy(&line).trim_end().to_owned();
-        if let Some(said) = Ready::parse(&text)
+        if let Some(addresses) = ReadyAddresses::parse(&text)
             && let Some(ready) = ready.take()
         {
             // The send fails if the demo has already timed out waiting for the node.
-            let _ = ready.send(said);
+            let _ = ready.send(addresses);
         }
         let mut tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
         if tail.len() == TAIL_LINES {
@@ -207,11 +207,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_ready_is_understood_and_no_other() {
-        let ready = Ready::parse("ready api=https://127.0.0.1:7421 quic=127.0.0.1:7420 node=eu-1\n");
-        let expected = Ready { api: "https://127.0.0.1:7421".into(), quic: "127.0.0.1:7420".into() };
+    fn only_the_ready_line_is_parsed() {
+        let ready = ReadyAddresses::parse("ready api=https://127.0.0.1:7421 quic=127.0.0.1:7420 node=eu-1\n");
+        let expected = ReadyAddresses { api: "https://127.0.0.1:7421".into(), quic: "127.0.0.1:7420".into() };
         assert_eq!(ready, Some(expected));
-        assert_eq!(Ready::parse("not ready api=x quic=y"), None);
-        assert_eq!(Ready::parse("ready to go"), None);
+        assert_eq!(ReadyAddresses::parse("not ready api=x quic=y"), None);
+        assert_eq!(ReadyAddresses::parse("ready to go"), None);
     }
 }

@@ -9,11 +9,11 @@ use driftless_model::request::RequestPath;
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
-use super::child::{Child, Ready};
-use super::plan::{Listed, Plan, Planned, Role};
+use super::child::{NodeProcess, ReadyAddresses};
+use super::plan::{DemoListEntry, DemoPlan, DemoRole, PlannedNode};
 use crate::cli::arguments::Global;
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 
 /// Maximum number of edges that start concurrently.
 const STARTS_MAX: usize = 4;
@@ -21,33 +21,33 @@ const STARTS_MAX: usize = 4;
 const ANY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
 /// All running nodes of a demo.
-pub(super) struct Fleet {
+pub(super) struct DemoFleet {
     dir: PathBuf,
-    nodes: Vec<Node>,
+    nodes: Vec<DemoNode>,
 }
 
 /// One running node of the demo, with its plan, addresses and process.
-pub(super) struct Node {
-    pub(super) planned: Planned,
-    pub(super) ready: Ready,
-    child: Child,
-    mourned: bool,
+pub(super) struct DemoNode {
+    pub(super) planned: PlannedNode,
+    pub(super) ready: ReadyAddresses,
+    child: NodeProcess,
+    exit_reported: bool,
 }
 
-impl Node {
+impl DemoNode {
     /// Opens an API session with the node, using its admin kubeconfig.
-    pub(super) fn session(&self) -> Result<Session, Failure> {
+    pub(super) fn session(&self) -> Result<CliSession, CliError> {
         session(&self.planned.data_dir)
     }
 }
 
-fn session(data_dir: &Path) -> Result<Session, Failure> {
+fn session(data_dir: &Path) -> Result<CliSession, CliError> {
     let kubeconfig = Some(data_dir.join(ADMIN_KUBECONFIG));
-    Session::open(&Global { kubeconfig, ..Global::default() })
+    CliSession::open(&Global { kubeconfig, ..Global::default() })
 }
 
-impl Fleet {
-    pub(super) fn new(dir: &Path) -> Result<Self, Failure> {
+impl DemoFleet {
+    pub(super) fn new(dir: &Path) -> Result<Self, CliError> {
         Ok(Self { dir: dir.to_owned(), nodes: Vec::new() })
     }
 
@@ -55,29 +55,29 @@ impl Fleet {
         &self.dir
     }
 
-    pub(super) fn nodes(&self) -> &[Node] {
+    pub(super) fn nodes(&self) -> &[DemoNode] {
         &self.nodes
     }
 
     /// Returns the hub that created the fleet.
-    pub(super) fn first_hub(&self) -> Result<&Node, Failure> {
-        self.nodes.first().ok_or_else(|| Failure::Demo("the fleet has no hub".to_owned()))
+    pub(super) fn first_hub(&self) -> Result<&DemoNode, CliError> {
+        self.nodes.first().ok_or_else(|| CliError::Demo("the fleet has no hub".to_owned()))
     }
 
     /// Returns the edge of a site.
-    pub(super) fn edge_of(&self, site: &str) -> Option<&Node> {
+    pub(super) fn edge_of(&self, site: &str) -> Option<&DemoNode> {
         self.nodes.iter().find(|node| node.planned.site.as_deref() == Some(site))
     }
 
     /// Starts the first hub, then the other hubs one by one, then the edges, a few at a time.
-    pub(super) async fn start(&mut self, plan: &Plan) -> Result<(), Failure> {
+    pub(super) async fn start(&mut self, plan: &DemoPlan) -> Result<(), CliError> {
         for hub in plan.hubs() {
             let node =
                 start(&self.dir, hub, self.nodes.first().map(|node| node.planned.clone()), &[]).await?;
             self.nodes.push(node);
         }
         // An edge dials its own region's hub first, and fails over to the other hubs.
-        let hubs: Vec<(String, String, Planned)> = self
+        let hubs: Vec<(String, String, PlannedNode)> = self
             .nodes
             .iter()
             .map(|node| (node.planned.region.clone(), node.ready.quic.clone(), node.planned.clone()))
@@ -104,11 +104,11 @@ impl Fleet {
     }
 
     /// Atomically writes the list of nodes to the file `name` in the demo directory.
-    pub(super) fn write_list(&self, name: &str) -> Result<(), Failure> {
-        let listed: Vec<Listed> = self
+    pub(super) fn write_list(&self, name: &str) -> Result<(), CliError> {
+        let listed: Vec<DemoListEntry> = self
             .nodes
             .iter()
-            .map(|node| Listed {
+            .map(|node| DemoListEntry {
                 name: node.planned.name.clone(),
                 role: node.planned.role,
                 region: node.planned.region.clone(),
@@ -121,18 +121,18 @@ impl Fleet {
             })
             .collect();
         let text = format!("{:#}\n", json!(listed));
-        let beside = self.dir.join(format!(".{name}"));
+        let temporary = self.dir.join(format!(".{name}"));
         let target = self.dir.join(name);
-        let written = std::fs::write(&beside, text).and_then(|()| std::fs::rename(&beside, &target));
-        written.map_err(|source| Failure::io("write", target.display().to_string(), source))
+        let written = std::fs::write(&temporary, text).and_then(|()| std::fs::rename(&temporary, &target));
+        written.map_err(|source| CliError::io("write", target.display().to_string(), source))
     }
 
     /// Waits for the next node to exit, and returns a report with the command that restarts it.
     pub(super) async fn next_death(&mut self) -> String {
-        let deaths = self.nodes.iter_mut().filter(|node| !node.mourned).map(|node| {
+        let deaths = self.nodes.iter_mut().filter(|node| !node.exit_reported).map(|node| {
             Box::pin(async move {
                 let how = node.child.ended().await;
-                node.mourned = true;
+                node.exit_reported = true;
                 let again = arguments(&node.planned, &[])
                     .iter()
                     .map(|word| word.to_string_lossy())
@@ -140,7 +140,7 @@ impl Fleet {
                     .join(" ");
                 format!(
                     "{}\nThe other nodes go on. To start this one again: driftless {again}",
-                    node.child.obituary(&how)
+                    node.child.exit_report(&how)
                 )
             })
         });
@@ -160,35 +160,35 @@ impl Fleet {
 /// Starts a node. A new node joins with a token issued by the hub `joins`, or creates the fleet if there is none.
 async fn start(
     dir: &Path,
-    planned: &Planned,
-    joins: Option<Planned>,
+    planned: &PlannedNode,
+    joins: Option<PlannedNode>,
     hubs: &[String],
-) -> Result<Node, Failure> {
+) -> Result<DemoNode, CliError> {
     let join = match joins {
         Some(hub) if !NodeIdentity::exists(&planned.data_dir) => Some(token(&hub, planned).await?),
         _ => None,
     };
     let mut arguments = arguments(planned, hubs);
     arguments.push("--exit-with-stdin".into());
-    let (child, ready) = Child::start(&planned.name, dir, arguments, join).await?;
+    let (child, ready) = NodeProcess::start(&planned.name, dir, arguments, join).await?;
     debug_assert_eq!(child.name(), planned.name);
-    Ok(Node { planned: planned.clone(), ready, child, mourned: false })
+    Ok(DemoNode { planned: planned.clone(), ready, child, exit_reported: false })
 }
 
-fn arguments(planned: &Planned, hubs: &[String]) -> Vec<OsString> {
+fn arguments(planned: &PlannedNode, hubs: &[String]) -> Vec<OsString> {
     let free = |address: Option<SocketAddr>, is_free: fn(SocketAddr) -> bool| {
         address.filter(|address| is_free(*address)).unwrap_or(ANY).to_string()
     };
     let listen = free(planned.quic, |address| UdpSocket::bind(address).is_ok());
     let api = free(planned.api, |address| TcpListener::bind(address).is_ok());
     let mut words: Vec<OsString> = match (planned.role, &planned.site) {
-        (Role::Hub, _) => vec!["hub".into(), "--name".into(), (&planned.name).into()],
-        (Role::Edge, site) => {
+        (DemoRole::Hub, _) => vec!["hub".into(), "--name".into(), (&planned.name).into()],
+        (DemoRole::Edge, site) => {
             let site = site.as_ref().unwrap_or(&planned.name);
             vec!["edge".into(), "--site".into(), site.into(), "--node".into(), "a".into()]
         }
     };
-    if planned.role == Role::Hub {
+    if planned.role == DemoRole::Hub {
         words.extend(["--region".into(), (&planned.region).into()]);
     } else {
         words.extend(["--render".into(), planned.data_dir.join("config").into()]);
@@ -201,7 +201,7 @@ fn arguments(planned: &Planned, hubs: &[String]) -> Vec<OsString> {
     words
 }
 
-async fn token(hub: &Planned, planned: &Planned) -> Result<String, Failure> {
+async fn token(hub: &PlannedNode, planned: &PlannedNode) -> Result<String, CliError> {
     let session = session(&hub.data_dir)?;
     let request = match &planned.site {
         None => json!({"role": "hub", "region": planned.region}),
@@ -215,5 +215,5 @@ async fn token(hub: &Planned, planned: &Planned) -> Result<String, Failure> {
     };
     let answer: Value = session.post(&RequestPath::new("/v1/tokens"), &request).await?;
     let token = answer["token"].as_str().map(str::to_owned);
-    token.ok_or_else(|| Failure::answer("token create", "it has no token"))
+    token.ok_or_else(|| CliError::unexpected_response("token create", "it has no token"))
 }

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use driftless_core::name::{Document, Kind};
-use driftless_format::import::{Format, HEAD_BYTES, Options, detect, open};
+use driftless_format::import::{HEAD_BYTES, ImportFormat, ImportOptions, detect, open};
 use driftless_format::yaml;
 
-use super::fleet::Fleet;
-use crate::cli::client::context::Session;
-use crate::cli::commands::operations::import::{Job, import_file};
-use crate::cli::commands::resources::apply::{Applied, How, apply};
-use crate::cli::failure::Failure;
-use crate::cli::manifest::{Manifest, from_documents};
+use super::fleet::DemoFleet;
+use crate::cli::client::context::CliSession;
+use crate::cli::commands::operations::import::{ImportJob, import_file};
+use crate::cli::commands::resources::apply::{ManifestOutcome, WriteParameters, apply};
+use crate::cli::failure::CliError;
+use crate::cli::manifest::{ResourceManifest, from_documents};
 
 const SAMPLES: [(&str, &str); 4] = [
     ("samples/10-catalog.yaml", include_str!("../../../samples/10-catalog.yaml")),
@@ -27,31 +27,31 @@ const SAMPLES: [(&str, &str); 4] = [
 const REASON: &str = "loaded by the demo";
 
 /// Applies the built-in sample manifests.
-pub(super) async fn samples(fleet: &Fleet) -> Result<(), Failure> {
-    let mut sessions = Sessions::new(fleet)?;
+pub(super) async fn samples(fleet: &DemoFleet) -> Result<(), CliError> {
+    let mut sessions = LoadSessions::new(fleet)?;
     for (name, text) in SAMPLES {
         let documents = yaml::parse(name, text.as_bytes())?;
-        let said = sessions.apply(from_documents(documents, sessions.namespace())?).await?;
-        crate::cli::output::note::note(&format!("{name}: {said}"));
+        let summary = sessions.apply(from_documents(documents, sessions.namespace())?).await?;
+        crate::cli::output::note::note(&format!("{name}: {summary}"));
     }
     Ok(())
 }
 
 /// Loads every file under `dir`, applying manifests and importing other formats, as detected from the content.
-pub(super) async fn directory(fleet: &Fleet, dir: &Path) -> Result<(), Failure> {
-    let mut sessions = Sessions::new(fleet)?;
+pub(super) async fn directory(fleet: &DemoFleet, dir: &Path) -> Result<(), CliError> {
+    let mut sessions = LoadSessions::new(fleet)?;
     for path in files(dir)? {
         let name = path.display().to_string();
         if is_manifest(&name)? {
             let documents = yaml::read_inputs(&name, false)?;
-            let said = sessions.apply(from_documents(documents, sessions.namespace())?).await?;
-            crate::cli::output::note::note(&format!("{name}: {said}"));
+            let summary = sessions.apply(from_documents(documents, sessions.namespace())?).await?;
+            crate::cli::output::note::note(&format!("{name}: {summary}"));
             continue;
         }
         let mut head = Vec::new();
         let reader = open(&name)?;
         std::io::Read::read_to_end(&mut std::io::Read::take(reader, HEAD_BYTES as u64), &mut head)
-            .map_err(|source| Failure::io("read", name.clone(), source))?;
+            .map_err(|source| CliError::io("read", name.clone(), source))?;
         match detect(&name, &head) {
             Ok(format) => sessions.import(&name, format).await?,
             Err(error) => crate::cli::output::note::note(&format!("{name}: not loaded: {error}")),
@@ -61,14 +61,14 @@ pub(super) async fn directory(fleet: &Fleet, dir: &Path) -> Result<(), Failure> 
 }
 
 /// API sessions for loading data: one with the first hub, and one per edge, opened on demand.
-struct Sessions<'a> {
-    fleet: &'a Fleet,
-    hub: Session,
-    edges: BTreeMap<String, Session>,
+struct LoadSessions<'a> {
+    fleet: &'a DemoFleet,
+    hub: CliSession,
+    edges: BTreeMap<String, CliSession>,
 }
 
-impl<'a> Sessions<'a> {
-    fn new(fleet: &'a Fleet) -> Result<Self, Failure> {
+impl<'a> LoadSessions<'a> {
+    fn new(fleet: &'a DemoFleet) -> Result<Self, CliError> {
         Ok(Self { fleet, hub: fleet.first_hub()?.session()?, edges: BTreeMap::new() })
     }
 
@@ -77,7 +77,7 @@ impl<'a> Sessions<'a> {
     }
 
     /// Returns the session with a site's edge; `None` if the demo has no such site.
-    fn edge(&mut self, site: &str) -> Result<Option<&Session>, Failure> {
+    fn edge(&mut self, site: &str) -> Result<Option<&CliSession>, CliError> {
         if !self.edges.contains_key(site) {
             let Some(node) = self.fleet.edge_of(site) else { return Ok(None) };
             self.edges.insert(site.to_owned(), node.session()?);
@@ -85,10 +85,10 @@ impl<'a> Sessions<'a> {
         Ok(self.edges.get(site))
     }
 
-    async fn apply(&mut self, manifests: Vec<Manifest>) -> Result<String, Failure> {
-        let how = How { reason: Some(REASON), ..How::default() };
+    async fn apply(&mut self, manifests: Vec<ResourceManifest>) -> Result<String, CliError> {
+        let how = WriteParameters { reason: Some(REASON), ..WriteParameters::default() };
         let mut counts: BTreeMap<&'static str, u64> = BTreeMap::new();
-        let mut passed_over = 0u64;
+        let mut skipped = 0u64;
         for manifest in &manifests {
             let applied = match owner(manifest) {
                 None => Some(apply(&self.hub, manifest, how).await?),
@@ -98,22 +98,23 @@ impl<'a> Sessions<'a> {
                 },
             };
             match applied {
-                Some(applied) => *counts.entry(Applied::said(applied)).or_default() += 1,
-                None => passed_over += 1,
+                Some(applied) => *counts.entry(ManifestOutcome::as_str(applied)).or_default() += 1,
+                None => skipped += 1,
             }
         }
-        if passed_over > 0 {
-            counts.insert("of sites that this demo does not have", passed_over);
+        if skipped > 0 {
+            counts.insert("of sites that this demo does not have", skipped);
         }
-        Ok(counts.iter().map(|(said, count)| format!("{count} {said}")).collect::<Vec<_>>().join(", "))
+        Ok(counts.iter().map(|(summary, count)| format!("{count} {summary}")).collect::<Vec<_>>().join(", "))
     }
 
-    async fn import(&mut self, name: &str, format: Format) -> Result<(), Failure> {
-        let mut options = Options { namespace: self.namespace().to_owned(), ..Options::default() };
+    async fn import(&mut self, name: &str, format: ImportFormat) -> Result<(), CliError> {
+        let mut options =
+            ImportOptions { namespace: self.namespace().to_owned(), ..ImportOptions::default() };
         let session = match format {
-            Format::HelmIndex | Format::SiteCsv | Format::Hiera => &self.hub,
+            ImportFormat::HelmIndex | ImportFormat::SiteCsv | ImportFormat::Hiera => &self.hub,
             // Machines belong to a site: use the one that appears in the file name, otherwise the first.
-            Format::KubernetesNodes | Format::MachineCsv => {
+            ImportFormat::KubernetesNodes | ImportFormat::MachineCsv => {
                 let mut sites = self.fleet.nodes().iter().filter_map(|node| node.planned.site.as_deref());
                 let named = sites.clone().find(|site| name.contains(site)).or_else(|| sites.next());
                 let Some(site) = named.map(str::to_owned) else {
@@ -129,14 +130,14 @@ impl<'a> Sessions<'a> {
                 }
             }
         };
-        let done = import_file(&Job::new(session, options, Some(REASON)), name, Some(format)).await?;
+        let done = import_file(&ImportJob::new(session, options, Some(REASON)), name, Some(format)).await?;
         crate::cli::output::note::note(&done.summary(name));
         Ok(())
     }
 }
 
 /// Returns the site that owns a site-written resource, or `None` for an operator-written one.
-fn owner(manifest: &Manifest) -> Option<String> {
+fn owner(manifest: &ResourceManifest) -> Option<String> {
     let kind: Kind = manifest.resource.kind.parse().ok()?;
     let namespace = if manifest.resource.namespaced { manifest.namespace.as_str() } else { "" };
     let document = Document::new(kind, namespace, &manifest.name).ok()?;
@@ -144,17 +145,17 @@ fn owner(manifest: &Manifest) -> Option<String> {
 }
 
 /// Returns whether a file contains Driftless manifests.
-fn is_manifest(name: &str) -> Result<bool, Failure> {
+fn is_manifest(name: &str) -> Result<bool, CliError> {
     if ![".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end)) {
         return Ok(false);
     }
-    let text = std::fs::read(name).map_err(|source| Failure::io("read", name, source))?;
+    let text = std::fs::read(name).map_err(|source| CliError::io("read", name, source))?;
     let head = String::from_utf8_lossy(&text[..text.len().min(HEAD_BYTES)]).into_owned();
     Ok(head.contains(driftless_api::GROUP_VERSION))
 }
 
-fn files(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let failed = |path: &Path, source| Failure::io("read", path.display().to_string(), source);
+fn files(dir: &Path) -> Result<Vec<PathBuf>, CliError> {
+    let failed = |path: &Path, source| CliError::io("read", path.display().to_string(), source);
     let mut found = Vec::new();
     let mut pending = vec![dir.to_owned()];
     while let Some(dir) = pending.pop() {
@@ -167,7 +168,7 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
                 found.push(entry.path())
             }
             if found.len() + pending.len() > yaml::INPUT_FILES_MAX {
-                return Err(Failure::Refused(format!(
+                return Err(CliError::Refused(format!(
                     "{} has more than {} files",
                     dir.display(),
                     yaml::INPUT_FILES_MAX

@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Names of the first six regions. Further regions are numbered.
 const REGIONS: [&str; 6] = ["eu", "us", "ap", "sa", "af", "me"];
 
 /// A node's entry in `demo.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Listed {
+pub(super) struct DemoListEntry {
     pub(super) name: String,
-    pub(super) role: Role,
+    pub(super) role: DemoRole,
     pub(super) region: String,
     /// Site of an edge; `None` for a hub.
     pub(super) site: Option<String>,
@@ -30,16 +30,16 @@ pub(super) struct Listed {
 /// Whether a demo node is a hub or an edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Role {
+pub(super) enum DemoRole {
     Hub,
     Edge,
 }
 
 /// Specification of a node that the demo will start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Planned {
+pub(super) struct PlannedNode {
     pub(super) name: String,
-    pub(super) role: Role,
+    pub(super) role: DemoRole,
     pub(super) region: String,
     pub(super) site: Option<String>,
     pub(super) data_dir: PathBuf,
@@ -52,17 +52,17 @@ pub(super) struct Planned {
 
 /// All nodes of a demo, hubs first.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Plan {
-    nodes: Vec<Planned>,
+pub(super) struct DemoPlan {
+    nodes: Vec<PlannedNode>,
     resumed: bool,
 }
 
-impl Plan {
+impl DemoPlan {
     /// Plans a new fleet. Sites are assigned to regions round-robin, and the first site of each region is its canary.
     pub(super) fn new(dir: &Path, regions: usize, sites: usize) -> Self {
         let region =
             |at: usize| REGIONS.get(at).map_or_else(|| format!("r{}", at + 1), |name| (*name).to_owned());
-        let node = |name: String, role, at, site, is_canary| Planned {
+        let node = |name: String, role, at, site, is_canary| PlannedNode {
             data_dir: dir.join(&name),
             name,
             role,
@@ -72,28 +72,29 @@ impl Plan {
             api: None,
             is_canary,
         };
-        let hubs = (0..regions).map(|at| node(format!("hub-{}-1", region(at)), Role::Hub, at, None, false));
+        let hubs =
+            (0..regions).map(|at| node(format!("hub-{}-1", region(at)), DemoRole::Hub, at, None, false));
         let edges = (0..sites).map(|at| {
             let site = format!("store-{:02}", at + 1);
-            node(site.clone(), Role::Edge, at % regions, Some(site), at < regions)
+            node(site.clone(), DemoRole::Edge, at % regions, Some(site), at < regions)
         });
         Self { nodes: hubs.chain(edges).collect(), resumed: false }
     }
 
     /// Reads the fleet that `demo.json` lists; `None` if the file does not exist.
-    pub(super) fn resume(list: &Path) -> Result<Option<Self>, Failure> {
+    pub(super) fn resume(list: &Path) -> Result<Option<Self>, CliError> {
         let shown = || list.display().to_string();
         let text = match std::fs::read(list) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(Failure::io("read", shown(), source)),
+            Err(source) => return Err(CliError::io("read", shown(), source)),
         };
-        let listed: Vec<Listed> = serde_json::from_slice(&text).map_err(|error| {
-            Failure::Demo(format!("{} is damaged: {error}. Nothing was started.", shown()))
+        let listed: Vec<DemoListEntry> = serde_json::from_slice(&text).map_err(|error| {
+            CliError::Demo(format!("{} is damaged: {error}. Nothing was started.", shown()))
         })?;
         let nodes = listed
             .into_iter()
-            .map(|node| Planned {
+            .map(|node| PlannedNode {
                 quic: node.quic.parse().ok(),
                 api: node.api.strip_prefix("https://").and_then(|address| address.parse().ok()),
                 name: node.name,
@@ -111,12 +112,12 @@ impl Plan {
         self.resumed
     }
 
-    pub(super) fn hubs(&self) -> impl Iterator<Item = &Planned> {
-        self.nodes.iter().filter(|node| node.role == Role::Hub)
+    pub(super) fn hubs(&self) -> impl Iterator<Item = &PlannedNode> {
+        self.nodes.iter().filter(|node| node.role == DemoRole::Hub)
     }
 
-    pub(super) fn edges(&self) -> impl Iterator<Item = &Planned> {
-        self.nodes.iter().filter(|node| node.role == Role::Edge)
+    pub(super) fn edges(&self) -> impl Iterator<Item = &PlannedNode> {
+        self.nodes.iter().filter(|node| node.role == DemoRole::Edge)
     }
 }
 
@@ -126,8 +127,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn six_stores_in_two_regions() {
-        let plan = Plan::new(Path::new("/d"), 2, 6);
+    fn plan_spreads_six_sites_over_two_regions() {
+        let plan = DemoPlan::new(Path::new("/d"), 2, 6);
         let hubs: Vec<&str> = plan.hubs().map(|hub| hub.name.as_str()).collect();
         assert_eq!(hubs, ["hub-eu-1", "hub-us-1"]);
         let edges: Vec<(&str, &str, bool)> =
@@ -140,13 +141,13 @@ mod tests {
     }
 
     #[test]
-    fn a_list_resumes_with_its_addresses() {
+    fn resumed_plan_keeps_listed_addresses() {
         let dir = tempfile::tempdir().unwrap();
         let list = dir.path().join("demo.json");
-        assert_eq!(Plan::resume(&list).unwrap(), None);
-        let node = Listed {
+        assert_eq!(DemoPlan::resume(&list).unwrap(), None);
+        let node = DemoListEntry {
             name: "hub-eu-1".into(),
-            role: Role::Hub,
+            role: DemoRole::Hub,
             region: "eu".into(),
             site: None,
             api: "https://127.0.0.1:1234".into(),
@@ -156,11 +157,11 @@ mod tests {
             kubeconfig: "/d/hub-eu-1/admin.kubeconfig".into(),
         };
         std::fs::write(&list, serde_json::to_vec(&[node]).unwrap()).unwrap();
-        let plan = Plan::resume(&list).unwrap().unwrap();
+        let plan = DemoPlan::resume(&list).unwrap().unwrap();
         let hub = plan.hubs().next().unwrap();
         assert!(plan.is_resumed());
         assert_eq!((hub.api.unwrap().port(), hub.quic.unwrap().port()), (1234, 2345));
         std::fs::write(&list, "[{}]").unwrap();
-        assert!(Plan::resume(&list).is_err());
+        assert!(DemoPlan::resume(&list).is_err());
     }
 }

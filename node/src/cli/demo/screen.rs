@@ -2,19 +2,19 @@
 
 use std::path::Path;
 
-use super::fleet::Fleet;
-use super::plan::{Plan, Role};
-use crate::cli::failure::Failure;
+use super::fleet::DemoFleet;
+use super::plan::{DemoPlan, DemoRole};
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 use crate::cli::output::table::align;
 
 /// Prints the table of nodes and ten commands to try.
-pub(super) fn show(fleet: &Fleet, plan: &Plan, dir: &Path, is_kept: bool) -> Result<(), Failure> {
+pub(super) fn show(fleet: &DemoFleet, plan: &DemoPlan, dir: &Path, is_kept: bool) -> Result<(), CliError> {
     let header = ["NODE", "ROLE", "REGION", "API", "QUIC", "DATA"].map(str::to_owned).to_vec();
     let rows = fleet.nodes().iter().map(|node| {
         let role = match node.planned.role {
-            Role::Hub => "hub",
-            Role::Edge => "edge",
+            DemoRole::Hub => "hub",
+            DemoRole::Edge => "edge",
         };
         vec![
             node.planned.name.clone(),
@@ -36,7 +36,7 @@ pub(super) fn show(fleet: &Fleet, plan: &Plan, dir: &Path, is_kept: bool) -> Res
 }
 
 /// Returns commands to run in another terminal. They partition a hub, make conflicting changes, and heal the partition.
-fn commands(plan: &Plan, dir: &Path) -> String {
+fn commands(plan: &DemoPlan, dir: &Path) -> String {
     let program = std::env::current_exe().unwrap_or_else(|_| "driftless".into());
     let mut hubs = plan.hubs().map(|hub| hub.name.as_str());
     let hub = hubs.next().unwrap_or("hub-eu-1");
@@ -76,8 +76,8 @@ mod tests {
     use crate::cli::args::Cli;
 
     #[test]
-    fn everything_to_try_is_a_command() {
-        let text = commands(&Plan::new(Path::new("/d"), 2, 6), Path::new("/d"));
+    fn every_suggested_command_parses() {
+        let text = commands(&DemoPlan::new(Path::new("/d"), 2, 6), Path::new("/d"));
         let lines: Vec<&str> =
             text.lines().filter_map(|line| Some(line.split_once("  driftless ")?.1)).collect();
         assert_eq!(lines.len(), 10);

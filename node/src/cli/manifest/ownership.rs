@@ -16,22 +16,23 @@ use rustix::fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid, chownat, fchown, ope
 use rustix::process::geteuid;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Entries that a node creates in its data directory. The owner of the first that exists identifies the node's user.
-const OF_NODES: [&str; 6] = ["store", "identity", "issued", "rekey", "store.restoring", "admin.kubeconfig"];
+const NODE_ENTRIES: [&str; 6] =
+    ["store", "identity", "issued", "rekey", "store.restoring", "admin.kubeconfig"];
 
 /// Runs `work`, which modifies a data directory, and then restores the ownership of its files, even after an error or
 /// panic.
-pub(in crate::cli) async fn keep<T>(
+pub(in crate::cli) async fn preserve<T>(
     data_dir: &Path,
-    work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    let failed = |source| Failure::io("keep the owner of", data_dir.display().to_string(), source);
-    let Some(owner) = Owner::to_keep(data_dir).map_err(failed)? else { return work.await };
-    owner.keep_when_interrupted();
+    work: impl Future<Output = Result<T, CliError>>,
+) -> Result<T, CliError> {
+    let failed = |source| CliError::io("keep the owner of", data_dir.display().to_string(), source);
+    let Some(owner) = DataDirOwner::detect(data_dir).map_err(failed)? else { return work.await };
+    owner.restore_on_signal();
     let outcome = AssertUnwindSafe(work).catch_unwind().await;
-    let given = owner.take_over().map_err(failed);
+    let given = owner.restore().map_err(failed);
     match outcome {
         Ok(outcome) => outcome.and_then(|done| given.map(|()| done)),
         Err(panic) => resume_unwind(panic),
@@ -40,7 +41,7 @@ pub(in crate::cli) async fn keep<T>(
 
 /// The user and group that own a node's data directory, when the command runs as root and the node does not.
 #[derive(Debug, Clone)]
-struct Owner {
+struct DataDirOwner {
     data_dir: PathBuf,
     /// Whether the command creates the data directory.
     is_new: bool,
@@ -48,22 +49,22 @@ struct Owner {
     group: Gid,
 }
 
-impl Owner {
+impl DataDirOwner {
     /// Determines the node's user from its files or the nearest existing parent directory. Returns `None` if this
     /// process is not root, or if the node itself runs as root.
-    fn to_keep(data_dir: &Path) -> io::Result<Option<Self>> {
+    fn detect(data_dir: &Path) -> io::Result<Option<Self>> {
         if !geteuid().is_root() {
             return Ok(None);
         }
-        let whole = std::path::absolute(data_dir)?;
-        let made_by_node = OF_NODES.iter().map(|name| whole.join(name));
-        for path in made_by_node.chain(whole.ancestors().map(Path::to_owned)) {
+        let absolute = std::path::absolute(data_dir)?;
+        let made_by_node = NODE_ENTRIES.iter().map(|name| absolute.join(name));
+        for path in made_by_node.chain(absolute.ancestors().map(Path::to_owned)) {
             match statat(CWD, path.as_path(), AtFlags::empty()) {
                 Ok(found) => {
                     let user = Uid::from_raw(found.st_uid);
                     let group = Gid::from_raw(found.st_gid);
-                    let is_new = !whole.exists();
-                    let owner = Self { data_dir: whole, is_new, user, group };
+                    let is_new = !absolute.exists();
+                    let owner = Self { data_dir: absolute, is_new, user, group };
                     return Ok((!user.is_root()).then_some(owner));
                 }
                 Err(rustix::io::Errno::NOENT) => {}
@@ -74,15 +75,15 @@ impl Owner {
     }
 
     /// Recursively chowns the root-owned files among the node's entries to the node's user.
-    fn take_over(&self) -> io::Result<()> {
+    fn restore(&self) -> io::Result<()> {
         let Some(dir) = open(CWD, self.data_dir.as_path())? else { return Ok(()) };
         if self.is_new {
             fchown(&dir, Some(self.user), Some(self.group))?;
         }
-        OF_NODES.iter().try_for_each(|name| self.take_over_entry(&dir, *name))
+        NODE_ENTRIES.iter().try_for_each(|name| self.restore_entry(&dir, *name))
     }
 
-    fn take_over_entry(&self, parent: &OwnedFd, name: impl rustix::path::Arg + Copy) -> io::Result<()> {
+    fn restore_entry(&self, parent: &OwnedFd, name: impl rustix::path::Arg + Copy) -> io::Result<()> {
         let found = match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             // A node may lack some of the entries.
             Err(rustix::io::Errno::NOENT) => return Ok(()),
@@ -95,7 +96,7 @@ impl Owner {
         for entry in Dir::read_from(&dir)? {
             let entry = entry?;
             if !matches!(entry.file_name().to_bytes(), b"." | b"..") {
-                self.take_over_entry(&dir, entry.file_name())?;
+                self.restore_entry(&dir, entry.file_name())?;
             }
         }
         Ok(())
@@ -103,10 +104,10 @@ impl Owner {
 
     /// Restores ownership and exits when SIGINT or SIGTERM arrives. Uses a separate thread, because the command blocks
     /// its own.
-    fn keep_when_interrupted(&self) {
+    fn restore_on_signal(&self) {
         let owner = self.clone();
         std::thread::spawn(move || {
-            let told = |error| {
+            let warn = |error| {
                 crate::cli::output::note::note(&format!(
                     "{} may now contain files owned by root: {error}",
                     owner.data_dir.display()
@@ -116,7 +117,7 @@ impl Owner {
             if let Err(error) = wait_for_signal() {
                 return tracing::warn!(%error, "cannot install signal handlers");
             }
-            owner.take_over().unwrap_or_else(told);
+            owner.restore().unwrap_or_else(warn);
             std::process::exit(INTERRUPTED);
         });
     }

@@ -8,38 +8,38 @@ use driftless_fleet::hubs::site_limit::{PERMIT, permit};
 use driftless_model::request::{Parameter, RequestPath};
 use serde_json::{Value, json};
 
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::Resource;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::CliResourceType;
 use crate::cli::commands::fleet::limit;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Maximum number of entries printed in each list of sites, paths or overrides.
-const TOLD_MAX: usize = 10;
+const LISTED_MAX: usize = 10;
 /// Maximum number of characters printed of a value.
 const VALUE_CHARS_MAX: usize = 40;
 
 /// A set of pending changes and deletions whose impact on sites is evaluated together.
 #[derive(Debug, Default)]
-pub(in crate::cli) struct Planned {
+pub(in crate::cli) struct PlannedChanges {
     apply: Vec<Value>,
     delete: Vec<Value>,
 }
 
-impl Planned {
+impl PlannedChanges {
     /// Adds a change from `live` (null for a new resource) to `would_be`.
     ///
     /// Invalid resources are skipped, so that the preview still covers the others. The node rejects them when the
     /// command sends them.
-    pub(in crate::cli) fn change(&mut self, resource: Resource, live: &Value, would_be: Value) {
+    pub(in crate::cli) fn change(&mut self, resource: CliResourceType, live: &Value, would_be: Value) {
         let name = would_be["metadata"]["name"].as_str().unwrap_or_default();
         let is_valid = || schema::validate_change(resource.kind, name, Some(live), &would_be).is_ok();
         if concerns_sites(resource) && is_valid() {
-            self.apply.push(what_matters(&would_be));
+            self.apply.push(impact_fields(&would_be));
         }
     }
 
     /// Adds the deletion of a resource.
-    pub(in crate::cli) fn delete(&mut self, resource: Resource, namespace: &str, name: &str) {
+    pub(in crate::cli) fn delete(&mut self, resource: CliResourceType, namespace: &str, name: &str) {
         if concerns_sites(resource) {
             self.delete.push(json!({"kind": resource.kind, "namespace": namespace, "name": name}));
         }
@@ -48,26 +48,25 @@ impl Planned {
     /// Requests the impact of the changes from the node, which rejects the request if it exceeds `max_sites`.
     pub(in crate::cli) async fn impact(
         &self,
-        session: &Session,
+        session: &CliSession,
         max_sites: Option<Parameter<'_>>,
-    ) -> Result<Value, Failure> {
-        session.post(&RequestPath::new("/v1/impact"), &self.question(session, max_sites)).await
+    ) -> Result<Value, CliError> {
+        session.post(&RequestPath::new("/v1/impact"), &self.request_body(session, max_sites)).await
     }
 
-    fn question(&self, session: &Session, max_sites: Option<Parameter<'_>>) -> Value {
-        let mut question =
-            json!({"namespace": session.namespace, "apply": self.apply, "delete": self.delete});
-        max_sites.into_iter().for_each(|(name, value)| question[name] = json!(value));
-        question
+    fn request_body(&self, session: &CliSession, max_sites: Option<Parameter<'_>>) -> Value {
+        let mut body = json!({"namespace": session.namespace, "apply": self.apply, "delete": self.delete});
+        max_sites.into_iter().for_each(|(name, value)| body[name] = json!(value));
+        body
     }
 
     /// Fails if the changes together affect more sites than the limit allows. A single change is not checked here,
     /// because the node checks it during the write.
     pub(in crate::cli) async fn check(
         &self,
-        session: &Session,
+        session: &CliSession,
         max_sites: Option<Parameter<'_>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CliError> {
         if self.apply.len() + self.delete.len() <= 1 {
             return Ok(());
         }
@@ -80,15 +79,15 @@ impl Planned {
         if !is_limited {
             return Ok(());
         }
-        let mut question = self.question(session, max_sites);
-        question["check"] = json!(true);
-        session.post(&RequestPath::new("/v1/impact"), &question).await.map(drop)
+        let mut body = self.request_body(session, max_sites);
+        body["check"] = json!(true);
+        session.post(&RequestPath::new("/v1/impact"), &body).await.map(drop)
     }
 }
 
 /// Reduces a resource to the fields that a site's configuration can depend on, dropping the status and most
 /// annotations, which often make up the bulk of it.
-fn what_matters(resource: &Value) -> Value {
+fn impact_fields(resource: &Value) -> Value {
     let metadata = &resource["metadata"];
     let permit: BTreeMap<_, _> =
         permit(resource).map(|permit| (PERMIT, permit.to_string())).into_iter().collect();
@@ -105,9 +104,9 @@ fn what_matters(resource: &Value) -> Value {
 }
 
 /// Returns whether a site's configuration can depend on resources of this kind.
-fn concerns_sites(resource: Resource) -> bool {
+fn concerns_sites(resource: CliResourceType) -> bool {
     let kinds = [Kind::Profile, Kind::Override, Kind::App, Kind::Release, Kind::Site];
-    kinds.iter().any(|kind| Resource::of_kind(*kind) == resource)
+    kinds.iter().any(|kind| CliResourceType::of_kind(*kind) == resource)
 }
 
 /// Formats an impact response as human-readable text.
@@ -117,7 +116,7 @@ pub(in crate::cli) fn text(impact: &Value) -> String {
     let name = |site: &Value| site["name"].as_str().unwrap_or_default().to_owned();
     let sites = list("/listed");
     let with = |effect: &str| -> Vec<String> {
-        sites.iter().filter(|site| site["effect"] == effect).take(TOLD_MAX).map(name).collect()
+        sites.iter().filter(|site| site["effect"] == effect).take(LISTED_MAX).map(name).collect()
     };
     let changed = count(&impact["changed"]);
     let mut out = format!("{changed} of {} sites would run something else", count(&impact["sites"]));
@@ -126,7 +125,7 @@ pub(in crate::cli) fn text(impact: &Value) -> String {
         offline => out.push_str(&format!(", {offline} of them offline")),
     }
     out.push('\n');
-    for (effect, said) in [
+    for (effect, phrase) in [
         ("Changes", "change"),
         ("Fails", "would not resolve"),
         ("Recovers", "would resolve again"),
@@ -136,21 +135,21 @@ pub(in crate::cli) fn text(impact: &Value) -> String {
     ] {
         match count(&impact["effects"][effect]) {
             0 => {}
-            found => out.push_str(&format!("  {found} {said}: {}\n", listed(&with(effect), found))),
+            found => out.push_str(&format!("  {found} {phrase}: {}\n", listed(&with(effect), found))),
         }
     }
-    for why in sites.iter().filter(|site| site["why"].is_string()).take(TOLD_MAX) {
+    for why in sites.iter().filter(|site| site["why"].is_string()).take(LISTED_MAX) {
         out.push_str(&format!("  site {}: {}\n", name(why), why["why"].as_str().unwrap_or_default()));
     }
     let paths = list("/paths/listed");
-    for path in paths.iter().take(TOLD_MAX) {
+    for path in paths.iter().take(LISTED_MAX) {
         out.push_str(&format!("  {}\n", path_line(path)));
     }
     let total = count(&impact["paths"]["total"]);
-    if total > TOLD_MAX as u64 {
-        out.push_str(&format!("  and {} more paths; -o json lists them\n", total - TOLD_MAX as u64));
+    if total > LISTED_MAX as u64 {
+        out.push_str(&format!("  and {} more paths; -o json lists them\n", total - LISTED_MAX as u64));
     }
-    for mask in list("/masked/listed").iter().take(TOLD_MAX) {
+    for mask in list("/masked/listed").iter().take(LISTED_MAX) {
         let paths: Vec<&str> =
             mask["paths"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
         let name = mask["override"].as_str().unwrap_or_default();
@@ -193,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_preview_says_how_many_sites_a_change_reaches() {
+    fn preview_reports_number_of_affected_sites() {
         let site = |name: &str, effect: &str, why: Value| json!({"name": name, "effect": effect, "why": why});
         let impact = json!({
             "sites": 40, "changed": 13, "offline": 1,
@@ -220,15 +219,15 @@ mod tests {
     }
 
     #[test]
-    fn only_what_sites_depend_on_is_asked_about() {
-        let mut planned = Planned::default();
-        planned.change(Resource::of_kind(Kind::Machine), &Value::Null, json!({}));
-        planned.delete(Resource::of_kind(Kind::DriftReport), "acme", "a");
-        planned.change(Resource::of_kind(Kind::Profile), &Value::Null, json!({"kind": "Profile"}));
+    fn preview_request_has_only_fields_that_affect_sites() {
+        let mut planned = PlannedChanges::default();
+        planned.change(CliResourceType::of_kind(Kind::Machine), &Value::Null, json!({}));
+        planned.delete(CliResourceType::of_kind(Kind::DriftReport), "acme", "a");
+        planned.change(CliResourceType::of_kind(Kind::Profile), &Value::Null, json!({"kind": "Profile"}));
         assert_eq!((planned.apply.len(), planned.delete.len()), (0, 0));
         let site = json!({"kind": "Site", "metadata": {"name": "a"}});
-        planned.change(Resource::of_kind(Kind::Site), &Value::Null, site);
-        planned.delete(Resource::of_kind(Kind::Profile), "acme", "a");
+        planned.change(CliResourceType::of_kind(Kind::Site), &Value::Null, site);
+        planned.delete(CliResourceType::of_kind(Kind::Profile), "acme", "a");
         assert_eq!((planned.apply.len(), planned.delete.len()), (1, 1));
     }
 }

@@ -19,12 +19,12 @@ pub(in crate::cli) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applie
 /// the same file can be applied repeatedly.
 const VERSION: &str = "resourceVersion";
 /// Server-set fields of `metadata`, other than `resourceVersion`.
-const OF_NODES: [&str; 6] =
+const SERVER_FIELDS: [&str; 6] =
     ["uid", "generation", "creationTimestamp", "deletionTimestamp", "managedFields", "selfLink"];
 
 /// Returns the manifest with a last-applied annotation that records its own content.
 pub(in crate::cli) fn with_last_applied(manifest: &Value) -> Value {
-    let mut remembered = without(manifest, &OF_NODES);
+    let mut remembered = without(manifest, &SERVER_FIELDS);
     // Match kubectl's format: `annotations` present even if empty, without this annotation, and a trailing newline.
     match remembered["metadata"]["annotations"].as_object_mut() {
         Some(annotations) => drop(annotations.remove(LAST_APPLIED)),
@@ -41,10 +41,10 @@ pub(in crate::cli) fn last_applied(live: &Value) -> Option<Value> {
 }
 
 /// Returns the manifest without the given `metadata` fields, and without `status` unless a site writes it.
-fn without(manifest: &Value, of_nodes: &[&str]) -> Value {
+fn without(manifest: &Value, metadata_fields: &[&str]) -> Value {
     let mut manifest = manifest.clone();
     if let Some(metadata) = manifest.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.retain(|key, _| !of_nodes.contains(&key.as_str()));
+        metadata.retain(|key, _| !metadata_fields.contains(&key.as_str()));
     }
     let is_site_written = document(&manifest).is_some_and(|document| document.is_site_written());
     if let Some(fields) = manifest.as_object_mut().filter(|_| !is_site_written) {
@@ -62,13 +62,13 @@ fn document(manifest: &Value) -> Option<Document> {
 /// Returns the three-way merge patch from `live` to `desired`, or `None` if nothing needs to change.
 ///
 /// `desired` must already carry its annotation; see [`with_last_applied`].
-pub(in crate::cli) fn patch(live: &Value, wanted: &Value) -> Option<Value> {
-    let last = without(&last_applied(live).unwrap_or_default(), &OF_NODES);
-    let last_spoken = without(&last, &[VERSION]);
-    let mut patch = between(&last_spoken, wanted, live);
+pub(in crate::cli) fn patch(live: &Value, desired: &Value) -> Option<Value> {
+    let last = without(&last_applied(live).unwrap_or_default(), &SERVER_FIELDS);
+    let last_unversioned = without(&last, &[VERSION]);
+    let mut patch = between(&last_unversioned, desired, live);
     // A manifest that differs only in its version needs no new annotation.
-    let remembered = last_applied(wanted).map(|manifest| without(&manifest, &[VERSION]));
-    if remembered.is_some_and(|manifest| manifest == last_spoken) {
+    let remembered = last_applied(desired).map(|manifest| without(&manifest, &[VERSION]));
+    if remembered.is_some_and(|manifest| manifest == last_unversioned) {
         drop_last_applied(&mut patch);
     }
     (!patch.is_empty()).then_some(Value::Object(patch))
@@ -106,12 +106,12 @@ pub(in crate::cli) fn difference(from: &Value, to: &Value) -> Option<Value> {
     (!patch.is_empty()).then_some(Value::Object(patch))
 }
 
-fn between(last: &Value, wanted: &Value, live: &Value) -> Map<String, Value> {
+fn between(last: &Value, desired: &Value, live: &Value) -> Map<String, Value> {
     let empty = Map::new();
     let fields = |value: &'_ Value| value.as_object().cloned().unwrap_or_default();
     let last_fields = fields(last);
     let live_fields = fields(live);
-    let wanted_fields = wanted.as_object().unwrap_or(&empty);
+    let wanted_fields = desired.as_object().unwrap_or(&empty);
     let mut patch = Map::new();
     for (key, last) in last_fields.iter().filter(|(key, _)| !wanted_fields.contains_key(*key)) {
         if let Some(removal) = live_fields.get(key).and_then(|live| removal(last, live)) {
@@ -191,7 +191,7 @@ mod tests {
 
     /// Checks `apply` leaf by leaf against the rule in its help text, while other clients patch the resource.
     #[test]
-    fn apply_sets_what_the_manifest_sets_and_removes_only_what_the_last_one_set() {
+    fn apply_sets_manifest_values_and_removes_only_last_applied_ones() {
         for seed in seeds(2_000) {
             let mut random = Random::new(seed);
             let mut next = 0;
@@ -215,21 +215,21 @@ mod tests {
                     !was_set.contains_key(path) && !is_in_the_way
                 });
                 expected.extend(set);
-                let wanted = wanted(manifest.clone());
-                if let Some(patch) = patch(&live, &wanted) {
+                let desired = wanted(manifest.clone());
+                if let Some(patch) = patch(&live, &desired) {
                     live = merged(live, &patch);
                 }
                 let mut found = BTreeMap::new();
                 leaves(&live["spec"]["values"], "", &mut found);
                 assert_eq!(found, expected, "seed {seed}: {before:?}, last {last}, now {manifest}");
-                assert_eq!(patch(&live, &wanted), None, "seed {seed}: applied again");
+                assert_eq!(patch(&live, &desired), None, "seed {seed}: applied again");
                 last = manifest;
             }
         }
     }
 
     #[test]
-    fn keys_of_others_in_a_dropped_map_stay() {
+    fn keys_set_by_others_survive_in_a_dropped_map() {
         let mut live = applied(json!({"pos": {"tills": 2, "deep": {"a": 1}}, "off": {"a": 1}}));
         live["spec"]["values"]["pos"]["currency"] = json!("EUR");
         live["spec"]["values"]["off"] = json!("by others");
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_that_was_read_from_a_node_is_applied_again_and_again() {
+    fn exported_manifest_can_be_applied_repeatedly() {
         let mut live = applied(json!({"a": 1}));
         let version = |position: u64| json!(((7_u64 << 40) + position).to_string());
         live["metadata"]["resourceVersion"] = version(5);
@@ -248,9 +248,9 @@ mod tests {
         // The test edits and applies the file twice. The live resource gets a new version each time.
         for (round, value) in [(6, 2), (7, 3)] {
             export["spec"]["values"]["a"] = json!(value);
-            let wanted = with_last_applied(&export);
+            let desired = with_last_applied(&export);
             assert!(!is_outdated(&export, &live), "{round}");
-            live = merged(live.clone(), &patch(&live, &wanted).unwrap());
+            live = merged(live.clone(), &patch(&live, &desired).unwrap());
             live["metadata"]["resourceVersion"] = version(round);
             assert_eq!(live["spec"]["values"]["a"], value);
         }
@@ -305,13 +305,13 @@ mod tests {
     }
 
     #[test]
-    fn applying_the_same_again_does_nothing() {
+    fn reapplying_the_same_manifest_is_a_no_op() {
         let values = json!({"pos": {"replicas": 2}, "dns": [1, 2]});
         assert_eq!(patch(&applied(values.clone()), &wanted(values)), None);
     }
 
     #[test]
-    fn only_what_differs_is_sent() {
+    fn patch_contains_only_differences() {
         let live = applied(json!({"pos": {"replicas": 2, "channel": "stable"}}));
         let patch = patch(&live, &wanted(json!({"pos": {"replicas": 4, "channel": "stable"}}))).unwrap();
         assert_eq!(patch["spec"], json!({"values": {"pos": {"replicas": 4}}}));
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_the_manifest_dropped_go_and_those_of_others_stay() {
+    fn dropped_fields_are_removed_and_fields_set_by_others_are_kept() {
         let mut live = applied(json!({"pos": {"replicas": 2, "channel": "stable"}}));
         live["spec"]["values"]["pos"]["colour"] = json!("blue");
         live["metadata"]["labels"] = json!({"team": "retail"});
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn apply_takes_over_a_resource_that_was_created_without_it() {
+    fn apply_adopts_resource_created_without_it() {
         let live = profile(json!({"a": 1}));
         let patch = patch(&live, &wanted(json!({"a": 1}))).unwrap();
         assert!(patch.get("spec").is_none());
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_that_becomes_a_list_or_text_is_replaced_whole() {
+    fn map_changed_to_list_or_string_is_replaced() {
         for values in [json!({"a": [1]}), json!({"a": "x"})] {
             let live = applied(json!({"a": {"deep": {"er": 1}}}));
             let patch = patch(&live, &wanted(values.clone())).unwrap();
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_annotation_remembers_the_manifest_without_itself() {
+    fn last_applied_annotation_does_not_contain_itself() {
         let once = with_last_applied(&profile(json!({})));
         assert_eq!(with_last_applied(&once), once);
         assert_eq!(last_applied(&once).unwrap()["kind"], "Profile");

@@ -20,16 +20,19 @@ use serde_json::Value;
 pub use eval::EvalError;
 pub use parse::ParseError;
 
+#[doc(hidden)]
+pub use crate::compat::cli_output_jsonpath::*;
+
 /// Maximum length of an expression, in bytes.
 pub const EXPRESSION_BYTES_MAX: usize = 8 << 10;
 
 /// A parsed JSONPath template, as given to `-o jsonpath=`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Template {
-    nodes: Vec<Node>,
+pub struct JsonPathTemplate {
+    nodes: Vec<TemplateNode>,
 }
 
-impl Template {
+impl JsonPathTemplate {
     /// Parses a template. Text outside braces is literal.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         Ok(Self { nodes: parse::template(text)? })
@@ -45,11 +48,11 @@ impl Template {
 
 /// A single parsed JSONPath expression, as used by `--sort-by` and `custom-columns`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Path {
-    steps: Vec<Step>,
+pub struct JsonPathExpression {
+    steps: Vec<JsonPathStep>,
 }
 
-impl Path {
+impl JsonPathExpression {
     /// Parses a path written as `{.a.b}`, `.a.b` or `a.b`.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         Ok(Self { steps: parse::relaxed_path(text)? })
@@ -66,7 +69,7 @@ pub fn text_of(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Number(number) => match number.as_f64().filter(|_| number.is_f64()) {
-            Some(fraction) => text_of_fraction(fraction),
+            Some(fraction) => format_float(fraction),
             None => number.to_string(),
         },
         other => other.to_string(),
@@ -74,7 +77,7 @@ pub fn text_of(value: &Value) -> String {
 }
 
 /// Formats a float as Go does: in exponent notation below 0.0001 and from one million up.
-fn text_of_fraction(fraction: f64) -> String {
+fn format_float(fraction: f64) -> String {
     let scientific = format!("{fraction:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
     match exponent.parse::<i32>() {
@@ -84,14 +87,14 @@ fn text_of_fraction(fraction: f64) -> String {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Node {
+enum TemplateNode {
     Text(String),
-    Path(Vec<Step>),
-    Range { over: Vec<Step>, body: Vec<Node> },
+    Path(Vec<JsonPathStep>),
+    Range { over: Vec<JsonPathStep>, body: Vec<TemplateNode> },
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Step {
+enum JsonPathStep {
     /// A string, number or boolean literal, which replaces the values matched so far.
     Literal(Value),
     /// `.key`.
@@ -107,20 +110,20 @@ enum Step {
     /// `[start:end:step]`.
     Slice { start: Option<i64>, end: Option<i64>, step: usize },
     /// `[0,2]`, `['a','b']`: the matches of all these steps.
-    Union(Vec<Step>),
+    Union(Vec<JsonPathStep>),
     /// `[?(…)]`.
-    Filter(Box<Filter>),
+    Filter(Box<JsonPathFilter>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
-struct Filter {
-    left: Vec<Step>,
+struct JsonPathFilter {
+    left: Vec<JsonPathStep>,
     /// Operator and right-hand side. Without them, the filter tests that the left side exists.
-    compare: Option<(Comparison, Vec<Step>)>,
+    compare: Option<(ComparisonOperator, Vec<JsonPathStep>)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Comparison {
+enum ComparisonOperator {
     Equal,
     NotEqual,
     Less,

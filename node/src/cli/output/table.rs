@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde_json::{Value, json};
 
-use super::note::steers;
+use super::note::is_terminal_control;
 
 /// Display options for a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -141,7 +141,7 @@ fn cell(value: &Value) -> String {
         Value::String(text) => text.as_str(),
         other => return other.to_string(),
     };
-    first_line(text).chars().map(|c| if steers(c) { '\u{fffd}' } else { c }).collect()
+    first_line(text).chars().map(|c| if is_terminal_control(c) { '\u{fffd}' } else { c }).collect()
 }
 
 fn first_line(text: &str) -> Cow<'_, str> {
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_has_three_spaces_between_columns_and_none_at_the_end() {
+    fn columns_are_separated_by_three_spaces_without_trailing_space() {
         let style = TableStyle::default();
         assert_eq!(
             render_table(&sites(), style).unwrap(),
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_without_its_parts_is_an_error() {
+    fn malformed_table_is_an_error() {
         let render = |table: &Value| render_table(table, TableStyle::default());
         assert_eq!(render(&json!({})), Err(TableError::Malformed { what: "columnDefinitions" }));
         assert_eq!(
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn ages_read_as_in_kubectl() {
+    fn age_format_matches_kubectl() {
         let cases = [
             (-2, "<invalid>"),
             (-1, "0s"),

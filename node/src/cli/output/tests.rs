@@ -7,11 +7,11 @@ fn site(name: &str, tills: Value) -> Value {
 }
 
 fn print(objects: &[Value], output: &str) -> String {
-    render_objects(objects, true, &Output::parse(output).unwrap(), false).unwrap()
+    render_objects(objects, true, &OutputFormat::parse(output).unwrap(), false).unwrap()
 }
 
 #[test]
-fn one_object_stands_alone_and_several_in_a_list() {
+fn single_object_is_printed_bare_and_several_as_a_list() {
     let sites = [site("store-01", json!(3)), site("store-02", json!(null))];
     assert_eq!(
         print(&sites[..1], "json").lines().take(4).collect::<Vec<_>>(),
@@ -23,7 +23,7 @@ fn one_object_stands_alone_and_several_in_a_list() {
         (&json!("List"), &json!("v1"), 2)
     );
     let empty: Value =
-        serde_json::from_str(&render_objects(&[], false, &Output::Json, false).unwrap()).unwrap();
+        serde_json::from_str(&render_objects(&[], false, &OutputFormat::Json, false).unwrap()).unwrap();
     assert_eq!(empty["items"], json!([]));
     assert!(print(&sites[..1], "yaml").starts_with("apiVersion: driftless.dev/v1\nkind: Site\n"));
     assert!(print(&sites, "yaml").starts_with("apiVersion: v1\nkind: List\n"));
@@ -43,12 +43,12 @@ fn custom_columns_align_and_show_what_is_missing() {
 
 #[test]
 fn an_unknown_output_lists_the_known_ones() {
-    let refused = |text: &str| Output::parse(text).unwrap_err().to_string();
+    let refused = |text: &str| OutputFormat::parse(text).unwrap_err().to_string();
     assert!(refused("xml").contains("wide, json, yaml, name, jsonpath=TEMPLATE"));
     assert!(refused("json=x").contains("unknown output"));
     assert!(refused("jsonpath={.a").contains("character 4"));
     assert!(refused("custom-columns=NAME").contains("HEADER:PATH"));
-    let nameless = render_objects(&[json!({"kind": "Site"})], true, &Output::Name, false).unwrap_err();
+    let nameless = render_objects(&[json!({"kind": "Site"})], true, &OutputFormat::Name, false).unwrap_err();
     assert_eq!(nameless.to_string(), "an object of the answer has no name");
 }
 
@@ -65,20 +65,20 @@ fn objects_without_the_field_come_first_and_stay_in_order() {
 }
 
 #[test]
-fn the_servers_answer_is_printed_whatever_its_shape() {
+fn tables_lists_and_objects_are_all_rendered() {
     let style = TableStyle::default();
     let row = |name: &str| json!({"cells": [name], "object": {"metadata": {"name": name}}});
     let table =
         json!({"kind": "Table", "columnDefinitions": [{"name": "Name"}], "rows": [row("b"), row("a")]});
     let by_name = SortBy::parse(".metadata.name").unwrap();
-    assert_eq!(render_answer(table, &Output::Table, Some(&by_name), style).unwrap(), "NAME\na\nb\n");
+    assert_eq!(render_response(table, &OutputFormat::Table, Some(&by_name), style).unwrap(), "NAME\na\nb\n");
     let list = json!({"kind": "SiteList", "apiVersion": "driftless.dev/v1", "items": [{"metadata": {"name": "b"}}, site("a", json!(1))]});
     assert_eq!(
-        render_answer(list, &Output::Name, Some(&by_name), style).unwrap(),
+        render_response(list, &OutputFormat::Name, Some(&by_name), style).unwrap(),
         "site.driftless.dev/a\nsite.driftless.dev/b\n"
     );
     assert_eq!(
-        render_answer(site("a", json!(1)), &Output::Name, None, style).unwrap(),
+        render_response(site("a", json!(1)), &OutputFormat::Name, None, style).unwrap(),
         "site.driftless.dev/a\n"
     );
 }

@@ -6,7 +6,7 @@ use similar::{Algorithm, DiffTag, capture_diff_slices};
 const CONTEXT: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum DiffLine {
     Both(usize, usize),
     Old(usize),
     New(usize),
@@ -20,7 +20,7 @@ pub(in crate::cli) fn unified(old_name: &str, new_name: &str, old: &str, new: &s
     let changed: Vec<usize> = steps
         .iter()
         .enumerate()
-        .filter(|(_, step)| !matches!(step, Step::Both(..)))
+        .filter(|(_, step)| !matches!(step, DiffLine::Both(..)))
         .map(|(at, _)| at)
         .collect();
     let Some((&first, rest)) = changed.split_first() else { return String::new() };
@@ -38,13 +38,13 @@ pub(in crate::cli) fn unified(old_name: &str, new_name: &str, old: &str, new: &s
     out
 }
 
-fn hunk(out: &mut String, steps: &[Step], start: usize, end: usize, old: &[&str], new: &[&str]) {
+fn hunk(out: &mut String, steps: &[DiffLine], start: usize, end: usize, old: &[&str], new: &[&str]) {
     let from = start.saturating_sub(CONTEXT);
     let shown = &steps[from..(end + CONTEXT + 1).min(steps.len())];
-    let count = |is: fn(&Step) -> bool, steps: &[Step]| steps.iter().filter(|step| is(step)).count();
-    let in_old: fn(&Step) -> bool = |step| !matches!(step, Step::New(_));
-    let in_new: fn(&Step) -> bool = |step| !matches!(step, Step::Old(_));
-    let range = |is: fn(&Step) -> bool| {
+    let count = |is: fn(&DiffLine) -> bool, steps: &[DiffLine]| steps.iter().filter(|step| is(step)).count();
+    let in_old: fn(&DiffLine) -> bool = |step| !matches!(step, DiffLine::New(_));
+    let in_new: fn(&DiffLine) -> bool = |step| !matches!(step, DiffLine::Old(_));
+    let range = |is: fn(&DiffLine) -> bool| {
         let before = count(is, &steps[..from]);
         let within = count(is, shown);
         // An empty range names the line before it.
@@ -53,9 +53,9 @@ fn hunk(out: &mut String, steps: &[Step], start: usize, end: usize, old: &[&str]
     out.push_str(&format!("@@ -{} +{} @@\n", range(in_old), range(in_new)));
     for step in shown {
         let (sign, line) = match *step {
-            Step::Both(at, _) => (' ', old[at]),
-            Step::Old(at) => ('-', old[at]),
-            Step::New(at) => ('+', new[at]),
+            DiffLine::Both(at, _) => (' ', old[at]),
+            DiffLine::Old(at) => ('-', old[at]),
+            DiffLine::New(at) => ('+', new[at]),
         };
         out.push(sign);
         out.push_str(line);
@@ -64,14 +64,14 @@ fn hunk(out: &mut String, steps: &[Step], start: usize, end: usize, old: &[&str]
 }
 
 /// Returns the edit script from `old` to `new`, computed with Myers' algorithm.
-fn steps(old: &[&str], new: &[&str]) -> Vec<Step> {
+fn steps(old: &[&str], new: &[&str]) -> Vec<DiffLine> {
     let steps = capture_diff_slices(Algorithm::Myers, old, new).into_iter().flat_map(|part| {
         let old = part.old_range();
         let new = part.new_range();
         match part.tag() {
-            DiffTag::Equal => old.zip(new).map(|(old, new)| Step::Both(old, new)).collect::<Vec<_>>(),
+            DiffTag::Equal => old.zip(new).map(|(old, new)| DiffLine::Both(old, new)).collect::<Vec<_>>(),
             DiffTag::Delete | DiffTag::Insert | DiffTag::Replace => {
-                old.map(Step::Old).chain(new.map(Step::New)).collect()
+                old.map(DiffLine::Old).chain(new.map(DiffLine::New)).collect()
             }
         }
     });
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_changes_in_its_surroundings() {
+    fn changed_line_is_shown_with_context() {
         let old = "a\nb\nc\nd\ne\nf\ng\nh\n";
         let new = old.replace("e\n", "E\n");
         assert_eq!(
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_far_apart_are_hunks_of_their_own() {
+    fn distant_changes_get_separate_hunks() {
         let old: String = (0..30).map(|line| format!("{line}\n")).collect();
         let new = old.replace("\n3\n", "\nthree\n").replace("\n25\n", "\n");
         let diff = unified("x", "y", &old, &new);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn applying_the_steps_gives_the_new_text_with_few_changes() {
+    fn edit_script_is_correct_and_minimal() {
         // The test covers pairs of texts of up to five lines, each line one of three.
         let words = |mut code: usize| {
             let mut lines = Vec::new();
@@ -127,17 +127,17 @@ mod tests {
                 let rebuilt: Vec<&str> = steps
                     .iter()
                     .filter_map(|step| match step {
-                        Step::Both(a, b) => {
+                        DiffLine::Both(a, b) => {
                             assert_eq!(old[*a], new[*b]);
                             Some(new[*b])
                         }
-                        Step::New(b) => Some(new[*b]),
-                        Step::Old(_) => None,
+                        DiffLine::New(b) => Some(new[*b]),
+                        DiffLine::Old(_) => None,
                     })
                     .collect();
-                let taken = steps.iter().filter(|step| !matches!(step, Step::New(_))).count();
+                let taken = steps.iter().filter(|step| !matches!(step, DiffLine::New(_))).count();
                 assert_eq!((rebuilt, taken), (new.clone(), old.len()), "{old:?} {new:?}");
-                let kept = steps.iter().filter(|step| matches!(step, Step::Both(..))).count();
+                let kept = steps.iter().filter(|step| matches!(step, DiffLine::Both(..))).count();
                 assert_eq!(kept, longest_common(&old, &new), "{old:?} {new:?}");
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use driftless_core::document::{DELETED_PATH, DocumentState, Origin as EventOrigin, Stamp};
-use driftless_core::event::{Event, Operation};
+use driftless_core::event::{Event, RegisterOperation};
 use driftless_core::json::pointer;
 use driftless_core::name::Document;
 use driftless_core::replica::{EntryCommit, EntryWrite, HistoryEntry, Replica, state_from};
@@ -14,12 +14,12 @@ use serde_json::Value;
 use super::fields::{counter_key, field_keys, field_name};
 use super::time_at;
 use crate::home::Home;
-use crate::origin::Origin;
-use crate::store::Mode;
-use crate::store::draft::{Draft, Pending, WithoutOrder, write_error};
-use crate::store::entry::{Codec, Entry, sides, state_after};
-use crate::value::read::{Contest, Loser, Shown};
-use crate::value::{Node, ROOT};
+use crate::origin::WriteOrigin;
+use crate::store::CallMode;
+use crate::store::draft::{PendingEntry, TransactionDraft, WithoutOrder, write_error};
+use crate::store::entry::{EntryCodec, EntrySnapshot, sides, state_after};
+use crate::value::read::{Loser, MergedValue, PathConflict};
+use crate::value::{ROOT, ValueNode};
 use crate::{Error, Store};
 
 /// Path prefix of the registers that store an entry's labels.
@@ -55,7 +55,7 @@ pub struct Side {
     /// Whether a trim has dropped the value that this side edited, so that `value` contains at most parts of it.
     pub is_partial: bool,
     stamp: Stamp,
-    stored: Option<Node>,
+    stored: Option<ValueNode>,
 }
 
 impl Store {
@@ -64,7 +64,7 @@ impl Store {
     /// Every store shows the same winner for each. A conflict is resolved by [`Store::settle`] or by a change of its
     /// field.
     pub fn conflicts(&self, prefix: &str) -> Result<Vec<Conflict>, Error> {
-        block_on(self.conflicts_in(Mode::Blocking, prefix))
+        block_on(self.conflicts_in(CallMode::Blocking, prefix))
     }
 
     /// Resolves a conflict by giving its field the value of one side, which may restore a deleted entry.
@@ -72,10 +72,10 @@ impl Store {
     /// Fails with [`Error::StaleConflict`] if the field has been written since the conflict was listed, and with
     /// [`Error::PartialSide`] for a side that [is partial](Side::is_partial).
     pub fn settle(&self, conflict: &Conflict, side: &Side, reason: &str) -> Result<(), Error> {
-        block_on(self.settle_in(Mode::Blocking, conflict, side, reason))
+        block_on(self.resolve_in(CallMode::Blocking, conflict, side, reason))
     }
 
-    pub(crate) async fn conflicts_in(&self, mode: Mode, prefix: &str) -> Result<Vec<Conflict>, Error> {
+    pub(crate) async fn conflicts_in(&self, mode: CallMode, prefix: &str) -> Result<Vec<Conflict>, Error> {
         self.names().check_readable(prefix)?;
         let (codec, prefix) = (self.codec().clone(), format!("{}{prefix}", self.names().prefix));
         let conflicts = self.read_in(mode, move |home| {
@@ -86,16 +86,16 @@ impl Store {
             documents.dedup();
             let mut conflicts = vec![];
             for document in documents {
-                conflicts.extend(Finder::new(home.replica(), &codec, document)?.conflicts()?);
+                conflicts.extend(ConflictFinder::new(home.replica(), &codec, document)?.conflicts()?);
             }
             Ok(conflicts)
         });
         conflicts.await
     }
 
-    pub(crate) async fn settle_in(
+    pub(crate) async fn resolve_in(
         &self,
-        mode: Mode,
+        mode: CallMode,
         conflict: &Conflict,
         side: &Side,
         reason: &str,
@@ -104,7 +104,7 @@ impl Store {
         let (conflict, stamp, origin) = (conflict.clone(), side.stamp, self.origin(reason));
         let settled = self.write_in(mode, move |home| {
             let stale = || Error::StaleConflict(conflict.key.clone());
-            let mut finder = Finder::new(home.replica(), &codec, document)?;
+            let mut finder = ConflictFinder::new(home.replica(), &codec, document)?;
             let is_same = |now: &Conflict| now.path == conflict.path && now.stamps().eq(conflict.stamps());
             let now = finder.conflicts()?.into_iter().find(is_same).ok_or_else(stale)?;
             let side = [&now.shown]
@@ -115,9 +115,9 @@ impl Store {
             if side.is_partial {
                 return Err(Error::PartialSide(conflict.key.clone()));
             }
-            let mut pending = Pending::new(finder.entry);
+            let mut pending = PendingEntry::new(finder.entry);
             if now.path.starts_with(LABELS) {
-                return settle_label(
+                return resolve_label(
                     home,
                     &codec,
                     pending.read.document.clone(),
@@ -126,10 +126,10 @@ impl Store {
                 );
             }
             let keys = field_keys(&now.path).unwrap_or_default();
-            let root = pending.value.take().unwrap_or(Node::NULL);
+            let root = pending.value.take().unwrap_or(ValueNode::NULL);
             pending.value = root.with(&keys, side.stored.clone());
             (pending.is_written, pending.confirmed) = (true, vec![now.path.clone()]);
-            let mut draft = Draft::default();
+            let mut draft = TransactionDraft::default();
             draft.entries.insert(pending.read.document.clone(), pending);
             draft.commit(home, &codec.names, origin, WithoutOrder::Commit).map(drop)
         });
@@ -137,16 +137,16 @@ impl Store {
     }
 }
 
-fn settle_label(
+fn resolve_label(
     home: &mut dyn Home,
-    codec: &Codec,
+    codec: &EntryCodec,
     document: Document,
     (path, side): (String, &Side),
-    Origin { by, reason, time_ms }: Origin,
+    WriteOrigin { by, reason, time_ms }: WriteOrigin,
 ) -> Result<(), Error> {
     let operation = match &side.stored {
-        Some(label) => Operation::Put { path, value: label.to_json().into() },
-        None => Operation::Delete { path },
+        Some(label) => RegisterOperation::Put { path, value: label.to_json().into() },
+        None => RegisterOperation::Delete { path },
     };
     home.prepare()?;
     let writes = vec![EntryWrite { document, operations: vec![operation] }];
@@ -169,10 +169,10 @@ fn unseen_edit(history: &[HistoryEntry], incarnation: u32) -> Option<EventOrigin
 }
 
 /// Finds the conflicts of one entry. It reads the history only for sides whose value is not fully in the registers.
-struct Finder<'a> {
+struct ConflictFinder<'a> {
     replica: &'a Replica,
-    codec: &'a Codec,
-    entry: Entry,
+    codec: &'a EntryCodec,
+    entry: EntrySnapshot,
     history: Option<Vec<HistoryEntry>>,
     /// The edits whose whole value the history no longer has.
     partial: Vec<Stamp>,
@@ -180,9 +180,9 @@ struct Finder<'a> {
     trimmed: Vec<(Stamp, EventOrigin)>,
 }
 
-impl<'a> Finder<'a> {
-    fn new(replica: &'a Replica, codec: &'a Codec, document: Document) -> Result<Self, Error> {
-        let entry = Entry::load(replica, document)?;
+impl<'a> ConflictFinder<'a> {
+    fn new(replica: &'a Replica, codec: &'a EntryCodec, document: Document) -> Result<Self, Error> {
+        let entry = EntrySnapshot::load(replica, document)?;
         Ok(Self { replica, codec, entry, history: None, partial: vec![], trimmed: vec![] })
     }
 
@@ -196,17 +196,18 @@ impl<'a> Finder<'a> {
                 edited.map(|side| self.conflict(ROOT, (deletion.stamp, None), vec![side])),
             ));
         }
-        let shown = Shown::of(&state);
+        let shown = MergedValue::of(&state);
         let mut conflicts = Vec::from_iter(self.invalid_merge(shown.root.as_ref())?);
         if conflicts.is_empty() {
             conflicts.extend(self.edits_of_predecessor(shown.root.as_ref())?);
-            for contest in &shown.contests {
+            for contest in &shown.conflicts {
                 conflicts.push(self.contested(contest, shown.root.as_ref())?);
             }
         }
         for lost in state.conflicts().into_iter().filter(|lost| lost.path.starts_with(LABELS)) {
-            let value =
-                |it: &driftless_core::document::Stamped| (it.stamp, Some(Node::parse(it.value.as_bytes())));
+            let value = |it: &driftless_core::document::Stamped| {
+                (it.stamp, Some(ValueNode::parse(it.value.as_bytes())))
+            };
             let others =
                 lost.losers.iter().map(value).chain(lost.removals.iter().map(|stamp| (*stamp, None)));
             conflicts.push(self.conflict(&lost.path, value(&lost.winner), others.collect()));
@@ -215,7 +216,7 @@ impl<'a> Finder<'a> {
     }
 
     /// Returns the conflict between whole values that a read has recorded: see [`Store::checked_value`].
-    fn invalid_merge(&mut self, merged: Option<&Node>) -> Result<Option<Conflict>, Error> {
+    fn invalid_merge(&mut self, merged: Option<&ValueNode>) -> Result<Option<Conflict>, Error> {
         let (document, state) = (&self.entry.document, self.entry.state.clone());
         let mut invalid = self.codec.invalid_merges();
         if invalid.get(document).is_none_or(|heads| heads != state.heads()) {
@@ -230,7 +231,7 @@ impl<'a> Finder<'a> {
 
     /// Returns the conflict between a recreated entry and edits of its previous incarnation that were concurrent with
     /// the deletion.
-    fn edits_of_predecessor(&mut self, merged: Option<&Node>) -> Result<Option<Conflict>, Error> {
+    fn edits_of_predecessor(&mut self, merged: Option<&ValueNode>) -> Result<Option<Conflict>, Error> {
         let state = self.entry.state.clone();
         if state.incarnation() < 2 || state.heads().len() < 2 {
             return Ok(None);
@@ -261,7 +262,7 @@ impl<'a> Finder<'a> {
         Ok(sides.map(|(shown, edited)| self.conflict(ROOT, (shown, merged.cloned()), vec![edited])))
     }
 
-    fn contested(&mut self, contest: &Contest, root: Option<&Node>) -> Result<Conflict, Error> {
+    fn contested(&mut self, contest: &PathConflict, root: Option<&ValueNode>) -> Result<Conflict, Error> {
         let keys = field_keys(&contest.path).unwrap_or_default();
         let mut others = vec![];
         let mut edits = BTreeSet::new();
@@ -280,7 +281,7 @@ impl<'a> Finder<'a> {
             conflict.field = field;
             for side in conflict.others.iter_mut().chain([&mut conflict.shown]) {
                 let root = root.with(&keys, side.stored.clone());
-                side.value = root.and_then(|root| root.at(&keys[..keys.len() - 1]).map(Node::plain));
+                side.value = root.and_then(|root| root.at(&keys[..keys.len() - 1]).map(ValueNode::plain));
             }
         }
         Ok(conflict)
@@ -293,7 +294,7 @@ impl<'a> Finder<'a> {
         &mut self,
         edits: &BTreeSet<Stamp>,
         keys: &[String],
-    ) -> Result<Option<(Stamp, Option<Node>)>, Error> {
+    ) -> Result<Option<(Stamp, Option<ValueNode>)>, Error> {
         let Some(latest) = edits.last().copied() else { return Ok(None) };
         let state = self.entry.state.clone();
         let history = self.history()?;
@@ -305,7 +306,7 @@ impl<'a> Finder<'a> {
         self.partial.extend(past.is_none().then_some(latest));
         Ok(Some((
             latest,
-            Shown::of(past.as_ref().unwrap_or(&state)).root.and_then(|root| root.at(keys).cloned()),
+            MergedValue::of(past.as_ref().unwrap_or(&state)).root.and_then(|root| root.at(keys).cloned()),
         )))
     }
 
@@ -319,13 +320,13 @@ impl<'a> Finder<'a> {
     fn conflict(
         &self,
         path: &str,
-        shown: (Stamp, Option<Node>),
-        others: Vec<(Stamp, Option<Node>)>,
+        shown: (Stamp, Option<ValueNode>),
+        others: Vec<(Stamp, Option<ValueNode>)>,
     ) -> Conflict {
-        let side = |(stamp, stored): (Stamp, Option<Node>)| {
+        let side = |(stamp, stored): (Stamp, Option<ValueNode>)| {
             let (by, reason, time_ms) = self.origin(stamp).unwrap_or_default();
             Side {
-                value: stored.as_ref().map(Node::plain),
+                value: stored.as_ref().map(ValueNode::plain),
                 by,
                 reason,
                 time: time_at(time_ms),

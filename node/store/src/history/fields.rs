@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use driftless_core::event::Operation;
+use driftless_core::event::RegisterOperation;
 use driftless_core::json::pointer;
 use serde_json::Value;
 
 use crate::value::registers::{MARKER, joined_chunks};
-use crate::value::{Node, ROOT};
+use crate::value::{ROOT, ValueNode};
 use crate::value::{counter, text};
 
 /// What a write did to one field.
@@ -25,13 +25,13 @@ pub enum FieldChange {
 }
 
 /// Lists the changed fields by name, with dots between the names of nested ones.
-pub(crate) fn field_changes(operations: &[&Operation]) -> Vec<(String, FieldChange)> {
+pub(crate) fn field_changes(operations: &[&RegisterOperation]) -> Vec<(String, FieldChange)> {
     let written: BTreeMap<&str, Option<&str>> = operations
         .iter()
         .filter_map(|operation| match operation {
-            Operation::Put { path, value } => Some((path.as_str(), Some(&**value))),
-            Operation::Delete { path } => Some((path.as_str(), None)),
-            Operation::Unknown { .. } => None,
+            RegisterOperation::Put { path, value } => Some((path.as_str(), Some(&**value))),
+            RegisterOperation::Delete { path } => Some((path.as_str(), None)),
+            RegisterOperation::Unknown { .. } => None,
         })
         .collect();
     let parents: BTreeSet<&str> = written.keys().flat_map(|path| ancestors(path)).collect();
@@ -43,7 +43,7 @@ pub(crate) fn field_changes(operations: &[&Operation]) -> Vec<(String, FieldChan
         let parent = ancestors(path).next().unwrap_or_default();
         let parse = |json: &str| {
             let joined = joined_chunks(json, |path| written.get(path).copied().flatten());
-            Node::parse(joined.as_deref().unwrap_or(json).as_bytes()).plain()
+            ValueNode::parse(joined.as_deref().unwrap_or(json).as_bytes()).plain()
         };
         let change = match (value, counter_key(path)) {
             (Some(MARKER), _) if parents.contains(path) => continue,

@@ -11,7 +11,7 @@ use bincode::Options as _;
 use driftless_core::name::Document;
 use driftless_core::replica::Replica;
 
-use crate::value::Node;
+use crate::value::ValueNode;
 
 /// The default limit of the cache's memory.
 const BYTES_MAX: usize = 64 << 20;
@@ -19,14 +19,14 @@ const BYTES_MAX: usize = 64 << 20;
 const OVERHEAD_BYTES: usize = 96;
 
 /// The incarnation of a live entry, and its merged value.
-type Merged = (u32, Option<Node>);
+type CachedValue = (u32, Option<ValueNode>);
 
 /// Recently read values by the name of their entry. The cache is cleared when it reaches its limit.
 #[derive(Debug)]
-pub(crate) struct ValueCache(RwLock<Values>);
+pub(crate) struct ValueCache(RwLock<ValueCacheState>);
 
 #[derive(Debug)]
-struct Values {
+struct ValueCacheState {
     /// Each value is a [`CachedValue`] in bincode, which takes a tenth of the memory.
     by_name: HashMap<Box<str>, Box<[u8]>>,
     bytes: usize,
@@ -37,7 +37,12 @@ struct Values {
 
 impl ValueCache {
     pub(crate) fn new(position: u64) -> Self {
-        Self(RwLock::new(Values { by_name: HashMap::new(), bytes: 0, bytes_max: BYTES_MAX, position }))
+        Self(RwLock::new(ValueCacheState {
+            by_name: HashMap::new(),
+            bytes: 0,
+            bytes_max: BYTES_MAX,
+            position,
+        }))
     }
 
     /// Removes the entries that have changed, all at once, so that no reader sees a part of a transaction.
@@ -60,13 +65,13 @@ impl ValueCache {
         self.lock().clear();
     }
 
-    pub(crate) fn get(&self, document: &Document) -> Option<Merged> {
+    pub(crate) fn get(&self, document: &Document) -> Option<CachedValue> {
         let values = self.0.read().unwrap_or_else(PoisonError::into_inner);
         bincode::options().deserialize(values.by_name.get(document.name())?).ok()
     }
 
     /// Adds a value. The caller holds the replica's lock, so no commit can come between reading and adding it.
-    pub(crate) fn insert(&self, name: &str, merged: &Merged) {
+    pub(crate) fn insert(&self, name: &str, merged: &CachedValue) {
         let Ok(packed) = bincode::options().serialize(merged) else { return };
         let (mut values, bytes) = (self.lock(), size(name, &packed));
         values.remove(name);
@@ -79,12 +84,12 @@ impl ValueCache {
         }
     }
 
-    fn lock(&self) -> RwLockWriteGuard<'_, Values> {
+    fn lock(&self) -> RwLockWriteGuard<'_, ValueCacheState> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Values {
+impl ValueCacheState {
     fn remove(&mut self, name: &str) {
         self.bytes -= self.by_name.remove(name).map_or(0, |packed| size(name, &packed));
     }

@@ -71,7 +71,7 @@ impl Identity {
         let fleet = authority.verifying_key().to_bytes();
         let authority = Some(Hex(authority.to_bytes()));
         Ok(Self {
-            name: clean(name),
+            name: sanitise_name(name),
             fleet: Hex(fleet),
             key: Hex(random()?),
             authority,
@@ -81,10 +81,10 @@ impl Identity {
     }
 
     /// Generates the identity of another store of the same fleet. The caller still has to enrol it.
-    pub(crate) fn further(&self, name: &str, spaces: Option<Spaces>) -> Result<Self, Error> {
+    pub(crate) fn new_member(&self, name: &str, spaces: Option<Spaces>) -> Result<Self, Error> {
         let key = Hex(random()?);
         Ok(Self {
-            name: clean(name),
+            name: sanitise_name(name),
             fleet: self.fleet,
             key,
             authority: None,
@@ -135,7 +135,7 @@ impl Identity {
     }
 
     /// Writes the identity file atomically and durably, readable only by its owner.
-    pub(crate) fn keep(&self, dir: &Path) -> Result<(), Error> {
+    pub(crate) fn save(&self, dir: &Path) -> Result<(), Error> {
         let path = dir.join(FILE);
         let new = dir.join("identity.new");
         let write = || {
@@ -215,7 +215,7 @@ pub(crate) fn random<const N: usize>() -> Result<[u8; N], Error> {
 }
 
 /// Removes control characters from a store's name and limits its length. An empty name becomes `store`.
-fn clean(name: &str) -> String {
+fn sanitise_name(name: &str) -> String {
     let mut name: String = name.chars().filter(|c| !c.is_control()).collect();
     while name.len() > NAME_BYTES_MAX {
         name.pop();

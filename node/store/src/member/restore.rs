@@ -5,13 +5,13 @@
 
 use driftless_core::store::StoreError;
 
-use super::Member;
+use super::StoreMember;
 use crate::Error;
 
 /// The local record with the fingerprint of the directory in which the store last knew itself to be current.
 const RECORD: &str = "directory";
 
-impl Member {
+impl StoreMember {
     /// Compares the fingerprint of the store's directory with the recorded one.
     pub(crate) fn note_directory(&mut self, fingerprint: Vec<u8>) -> Result<(), StoreError> {
         if self.authority().is_ok() && self.replica.local(RECORD)?.as_ref() != Some(&fingerprint) {

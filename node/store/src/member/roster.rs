@@ -26,7 +26,7 @@ const DEVICES: (&str, &str) = ("devices", "all");
 
 /// The `spec` of a document that enrols a store.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Enrolment {
+pub(crate) struct StoreEnrolment {
     pub(crate) key: String,
     #[serde(default)]
     pub(crate) name: String,
@@ -41,7 +41,7 @@ pub(crate) struct Enrolment {
 
 /// The `status` of a member's `HubStatus`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Status {
+pub(crate) struct StoreMemberStatus {
     #[serde(default)]
     pub(crate) capabilities: Vec<String>,
     /// The members that this one has seen run release 0.2.0, which writes no status.
@@ -52,17 +52,17 @@ pub(crate) struct Status {
 /// The stores that are enrolled and not removed.
 #[derive(Debug, Default)]
 pub(crate) struct Roster {
-    members: Vec<(Author, Enrolment)>,
-    statuses: BTreeMap<String, Status>,
+    members: Vec<(Author, StoreEnrolment)>,
+    statuses: BTreeMap<String, StoreMemberStatus>,
 }
 
 impl Roster {
     pub(crate) fn read(replica: &Replica) -> Result<Self, StoreError> {
         let mut members = vec![];
-        let devices = documents::<Enrolment>(replica, Kind::Member, DEVICES.0, "spec")?;
+        let devices = documents::<StoreEnrolment>(replica, Kind::Member, DEVICES.0, "spec")?;
         let devices = devices.into_iter().filter(|(_, device)| device.spaces.is_some());
         for (_, enrolment) in
-            documents::<Enrolment>(replica, Kind::Hub, "", "spec")?.into_iter().chain(devices)
+            documents::<StoreEnrolment>(replica, Kind::Hub, "", "spec")?.into_iter().chain(devices)
         {
             let key = enrolment.key.parse().ok().filter(|key| !replica.authority().is_revoked(key));
             members.extend(key.map(|key| (key, enrolment)));
@@ -86,18 +86,18 @@ impl Roster {
         self.members.iter().filter(|(_, enrolment)| enrolment.name == name).map(|(key, _)| *key).collect()
     }
 
-    pub(crate) fn member(&self, key: &Author) -> Option<&Enrolment> {
+    pub(crate) fn member(&self, key: &Author) -> Option<&StoreEnrolment> {
         self.members.iter().find(|(member, _)| member == key).map(|(_, enrolment)| enrolment)
     }
 
-    pub(crate) fn status(&self, key: &Author) -> Option<&Status> {
+    pub(crate) fn status(&self, key: &Author) -> Option<&StoreMemberStatus> {
         self.statuses.get(&member_name(key))
     }
 
     /// Returns the names of the members that are known to lack a capability.
     pub(crate) fn lacking(&self, capability: Capability) -> Vec<String> {
         let older: BTreeSet<&String> = self.statuses.values().flat_map(|status| &status.older).collect();
-        let lacks = |(key, enrolment): &&(Author, Enrolment)| {
+        let lacks = |(key, enrolment): &&(Author, StoreEnrolment)| {
             let capabilities = match self.status(key) {
                 Some(status) => &status.capabilities,
                 None if older.contains(&member_name(key)) => return true,
@@ -115,15 +115,15 @@ pub(crate) fn capabilities() -> Vec<String> {
 }
 
 /// Returns the documents that enrol a store.
-pub(crate) fn enrolling(identity: &Identity) -> Result<Vec<(Document, Enrolment)>, NameError> {
+pub(crate) fn enrolling(identity: &Identity) -> Result<Vec<(Document, StoreEnrolment)>, NameError> {
     let (member, spaces) = (identity.member(), identity.spaces.clone());
     let (key, name, region) =
         (identity.author().to_string(), identity.name.clone(), Some("store".to_owned()));
-    let whole = Enrolment { key, name, region, spaces, capabilities: capabilities() };
+    let whole = StoreEnrolment { key, name, region, spaces, capabilities: capabilities() };
     let Some(spaces) = &identity.spaces else {
         return Ok(vec![(Document::new(Kind::Hub, "", &member)?, whole)]);
     };
-    let writer = Enrolment { region: None, spaces: None, capabilities: vec![], ..whole.clone() };
+    let writer = StoreEnrolment { region: None, spaces: None, capabilities: vec![], ..whole.clone() };
     let mut documents =
         vec![(Document::new(Kind::Member, DEVICES.0, &format!("{}.{member}", DEVICES.1))?, whole)];
     for (space, _) in spaces.iter().filter(|(_, access)| **access == Access::Write) {

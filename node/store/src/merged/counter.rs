@@ -5,10 +5,10 @@ use std::fmt;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::value::change::{Change, Nesting, Slot};
-use crate::value::context::{self, Merged, Source};
+use crate::value::change::{Nesting, ValueMerge, ValueSlot};
+use crate::value::context::{self, MergedType, ReadOrigin};
 use crate::value::counter::{changed, keys, sum};
-use crate::value::{Kind, Node};
+use crate::value::{ObjectKind, ValueNode};
 
 /// A number to which several stores add concurrently.
 ///
@@ -21,7 +21,7 @@ pub struct Counter {
     base: i64,
     added: i64,
     /// `None` unless `base` was read from a store.
-    source: Option<Source>,
+    source: Option<ReadOrigin>,
 }
 
 impl Counter {
@@ -50,7 +50,7 @@ impl Counter {
     }
 
     /// Stores the pending additions in a slot. A counter that was not read there first sets it.
-    pub(crate) fn apply(&self, change: &mut Change<'_>, slot: Slot<'_>) -> Node {
+    pub(crate) fn apply(&self, change: &mut ValueMerge<'_>, slot: ValueSlot<'_>) -> ValueNode {
         let stored = slot.stored.and_then(keys);
         let baseline = slot.baseline(self.source.as_ref()).filter(|_| stored.is_some());
         let (offset, added) = match &baseline {
@@ -90,7 +90,7 @@ impl fmt::Display for Counter {
 impl Serialize for Counter {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if context::is_active() {
-            context::send(serializer, Merged::Counter(self.clone()), &())
+            context::send(serializer, MergedType::Counter(self.clone()), &())
         } else {
             serializer.serialize_i64(self.value())
         }
@@ -100,17 +100,17 @@ impl Serialize for Counter {
 impl<'de> Deserialize<'de> for Counter {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if !context::is_active() {
-            return deserializer.deserialize_any(Plain);
+            return deserializer.deserialize_any(PlainCounterVisitor);
         }
-        let source = context::receive(deserializer, Kind::Counter)?;
+        let source = context::receive(deserializer, ObjectKind::Counter)?;
         let keys = keys(&source.baseline().node).ok_or_else(|| de::Error::custom("expected a counter"))?;
         Ok(Self { base: sum(&keys), added: 0, source: Some(source) })
     }
 }
 
-struct Plain;
+struct PlainCounterVisitor;
 
-impl<'de> Visitor<'de> for Plain {
+impl<'de> Visitor<'de> for PlainCounterVisitor {
     type Value = Counter;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

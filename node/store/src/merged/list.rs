@@ -7,8 +7,8 @@ use serde::de::{DeserializeOwned, Deserializer, Error as _};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::position;
-use crate::value::context::{self, Merged, Source};
-use crate::value::{Children, Kind, Node, decode};
+use crate::value::context::{self, MergedType, ReadOrigin};
+use crate::value::{Children, ObjectKind, ValueNode, decode};
 
 /// A list that several stores change concurrently.
 ///
@@ -23,7 +23,7 @@ pub struct List<T> {
     elements: BTreeMap<String, T>,
     /// The tag of the positions that this value creates.
     tag: Option<String>,
-    source: Option<Source>,
+    source: Option<ReadOrigin>,
 }
 
 impl<T> Default for List<T> {
@@ -111,10 +111,14 @@ impl<T> FromIterator<T> for List<T> {
 }
 
 /// Returns the elements of a list in any stored form, including a plain one, by position.
-pub(crate) fn elements(node: &Node) -> Option<Children> {
+pub(crate) fn elements(node: &ValueNode) -> Option<Children> {
     match node {
-        Node::Object(Kind::List | Kind::Split | Kind::Whole, elements) => Some(Children::clone(elements)),
-        Node::Sequence(items) => Some((0..).map(position::of_index).zip(items.iter().cloned()).collect()),
+        ValueNode::Object(ObjectKind::List | ObjectKind::Split | ObjectKind::Whole, elements) => {
+            Some(Children::clone(elements))
+        }
+        ValueNode::Sequence(items) => {
+            Some((0..).map(position::of_index).zip(items.iter().cloned()).collect())
+        }
         _ => None,
     }
 }
@@ -122,7 +126,7 @@ pub(crate) fn elements(node: &Node) -> Option<Children> {
 impl<T: Serialize> Serialize for List<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if context::is_active() {
-            context::send(serializer, Merged::List(self.source.clone()), &self.elements)
+            context::send(serializer, MergedType::List(self.source.clone()), &self.elements)
         } else {
             serializer.collect_seq(self.iter())
         }
@@ -134,9 +138,9 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for List<T> {
         if !context::is_active() {
             return Vec::deserialize(deserializer).map(Self::from_iter);
         }
-        let source = context::receive(deserializer, Kind::List)?;
+        let source = context::receive(deserializer, ObjectKind::List)?;
         let stored = elements(&source.baseline().node).ok_or_else(|| D::Error::custom("expected a list"))?;
-        let element = |(position, node): (String, Node)| {
+        let element = |(position, node): (String, ValueNode)| {
             decode::element(&node, source.location.child(&position)).map(|element| (position, element))
         };
         let elements = stored.into_iter().map(element).collect::<Result<_, D::Error>>()?;

@@ -6,8 +6,8 @@ use std::ops::{Deref, DerefMut};
 use serde::de::{DeserializeOwned, Deserializer, Error as _};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::value::context::{self, Merged, Source};
-use crate::value::{Kind, Node, decode};
+use crate::value::context::{self, MergedType, ReadOrigin};
+use crate::value::{ObjectKind, ValueNode, decode};
 
 /// A map in which concurrent changes to different fields of one value both stay.
 ///
@@ -16,7 +16,7 @@ use crate::value::{Kind, Node, decode};
 #[derive(Debug, Clone)]
 pub struct Map<K, V> {
     entries: BTreeMap<K, V>,
-    source: Option<Source>,
+    source: Option<ReadOrigin>,
 }
 
 impl<K, V> Default for Map<K, V> {
@@ -56,7 +56,7 @@ impl<K: Eq, V: Eq> Eq for Map<K, V> {}
 impl<K: Serialize, V: Serialize> Serialize for Map<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if context::is_active() {
-            context::send(serializer, Merged::Map(self.source.clone()), &self.entries)
+            context::send(serializer, MergedType::Map(self.source.clone()), &self.entries)
         } else {
             self.entries.serialize(serializer)
         }
@@ -68,12 +68,12 @@ impl<'de, K: Ord + DeserializeOwned, V: DeserializeOwned> Deserialize<'de> for M
         if !context::is_active() {
             return BTreeMap::deserialize(deserializer).map(|entries| Self { entries, source: None });
         }
-        let source = context::receive(deserializer, Kind::Split)?;
+        let source = context::receive(deserializer, ObjectKind::Split)?;
         let stored = match source.baseline().node {
-            Node::Object(kind, stored) if kind.is_plain() => stored,
+            ValueNode::Object(kind, stored) if kind.is_plain() => stored,
             _ => return Err(D::Error::custom("expected a map")),
         };
-        let entry = |(key, node): (&String, &Node)| {
+        let entry = |(key, node): (&String, &ValueNode)| {
             Ok((
                 decode::key::<_, D::Error>(key)?,
                 decode::element::<_, D::Error>(node, source.location.child(key))?,

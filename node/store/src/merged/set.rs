@@ -8,11 +8,11 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
-use crate::value::context::{self, Merged, Source};
-use crate::value::{Children, Kind, Node};
+use crate::value::context::{self, MergedType, ReadOrigin};
+use crate::value::{Children, ObjectKind, ValueNode};
 
 /// The value of each key.
-pub(crate) const PRESENT: Node = Node::Scalar(Value::Bool(true));
+pub(crate) const PRESENT: ValueNode = ValueNode::Scalar(Value::Bool(true));
 
 /// A set to which several stores add, and from which they remove, concurrently.
 ///
@@ -21,7 +21,7 @@ pub(crate) const PRESENT: Node = Node::Scalar(Value::Bool(true));
 #[derive(Debug, Clone)]
 pub struct Set<T: Ord> {
     elements: BTreeSet<T>,
-    source: Option<Source>,
+    source: Option<ReadOrigin>,
 }
 
 impl<T: Ord> Default for Set<T> {
@@ -71,10 +71,14 @@ impl<T: Ord> Ord for Set<T> {
 }
 
 /// Returns the keys of a set in any stored form, including a plain list.
-pub(crate) fn elements(node: &Node) -> Option<Children> {
+pub(crate) fn elements(node: &ValueNode) -> Option<Children> {
     match node {
-        Node::Object(Kind::Set | Kind::Split | Kind::Whole, keys) => Some(Children::clone(keys)),
-        Node::Sequence(items) => Some(items.iter().map(|item| (item.plain().to_string(), PRESENT)).collect()),
+        ValueNode::Object(ObjectKind::Set | ObjectKind::Split | ObjectKind::Whole, keys) => {
+            Some(Children::clone(keys))
+        }
+        ValueNode::Sequence(items) => {
+            Some(items.iter().map(|item| (item.plain().to_string(), PRESENT)).collect())
+        }
         _ => None,
     }
 }
@@ -86,7 +90,7 @@ impl<T: Ord + Serialize> Serialize for Set<T> {
         }
         let key = |element| serde_json::to_string(element).map(|key| (key, Value::Null));
         let keys: Result<serde_json::Map<_, _>, _> = context::suspended(|| self.iter().map(key).collect());
-        context::send(serializer, Merged::Set(self.source.clone()), &keys.map_err(S::Error::custom)?)
+        context::send(serializer, MergedType::Set(self.source.clone()), &keys.map_err(S::Error::custom)?)
     }
 }
 
@@ -95,7 +99,7 @@ impl<'de, T: Ord + DeserializeOwned> Deserialize<'de> for Set<T> {
         if !context::is_active() {
             return BTreeSet::deserialize(deserializer).map(|elements| Self { elements, source: None });
         }
-        let source = context::receive(deserializer, Kind::Set)?;
+        let source = context::receive(deserializer, ObjectKind::Set)?;
         let keys = elements(&source.baseline().node).ok_or_else(|| D::Error::custom("expected a set"))?;
         let parsed: Result<_, _> =
             context::suspended(|| keys.keys().map(|key| serde_json::from_str(key)).collect());

@@ -7,10 +7,10 @@ use serde::de::{Deserializer, Error as _};
 use serde::{Deserialize, Serialize, Serializer};
 use similar::{Algorithm, DiffTag, capture_diff_slices};
 
-use crate::value::change::{Change, Slot};
-use crate::value::context::{self, Merged, Source};
+use crate::value::change::{ValueMerge, ValueSlot};
+use crate::value::context::{self, MergedType, ReadOrigin};
 use crate::value::text::{Editor, Splice, based_on, deleted_characters, keys, render};
-use crate::value::{Kind, Node};
+use crate::value::{ObjectKind, ValueNode};
 
 /// Number of edits above which a write makes the present string the base of a new generation.
 const EDITS_MAX: usize = 1_000;
@@ -35,7 +35,7 @@ pub struct Text {
     string: String,
     /// The edits since the text was read.
     splices: Vec<Splice>,
-    source: Option<Source>,
+    source: Option<ReadOrigin>,
 }
 
 impl Text {
@@ -81,7 +81,7 @@ impl Text {
     }
 
     /// Stores the pending edits in a slot. A text that was not read there replaces the stored string.
-    pub(crate) fn apply(&self, change: &mut Change<'_>, slot: Slot<'_>) -> Node {
+    pub(crate) fn apply(&self, change: &mut ValueMerge<'_>, slot: ValueSlot<'_>) -> ValueNode {
         let Some((node, mut stored)) = slot.stored.and_then(|node| Some((node, keys(node)?))) else {
             return based_on(&self.string);
         };
@@ -95,7 +95,11 @@ impl Text {
             // Clones of a text share their baseline, and their splices may have diverged.
             let edits = (editor.string() == self.string).then(|| editor.into_edits())?;
             read.extend(edits.clone());
-            change.advance(self.source.as_ref(), Node::object(Kind::Text, read), self.splices.len() as i64);
+            change.advance(
+                self.source.as_ref(),
+                ValueNode::object(ObjectKind::Text, read),
+                self.splices.len() as i64,
+            );
             Some(edits)
         });
         let edits = replayed.or_else(|| {
@@ -108,7 +112,7 @@ impl Text {
         if stored.len() > EDITS_MAX || deleted_characters(&stored) > DELETED_BYTES_MAX {
             return based_on(&render(&stored));
         }
-        Node::object(Kind::Text, stored)
+        ValueNode::object(ObjectKind::Text, stored)
     }
 }
 
@@ -187,7 +191,7 @@ impl fmt::Display for Text {
 impl Serialize for Text {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if context::is_active() {
-            context::send(serializer, Merged::Text(self.clone()), &())
+            context::send(serializer, MergedType::Text(self.clone()), &())
         } else {
             serializer.serialize_str(&self.string)
         }
@@ -199,7 +203,7 @@ impl<'de> Deserialize<'de> for Text {
         if !context::is_active() {
             return String::deserialize(deserializer).map(Self::new);
         }
-        let source = context::receive(deserializer, Kind::Text)?;
+        let source = context::receive(deserializer, ObjectKind::Text)?;
         let keys = keys(&source.baseline().node).ok_or_else(|| D::Error::custom("expected a text"))?;
         Ok(Self { string: render(&keys), splices: vec![], source: Some(source) })
     }

@@ -19,8 +19,8 @@ use pollster::block_on;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::store::Mode;
-use crate::value::Node;
+use crate::store::CallMode;
+use crate::value::ValueNode;
 use crate::value::context::Location;
 use crate::{Cursor, Error, Log, LogEvent, Store};
 
@@ -55,13 +55,13 @@ pub struct Consumer<T, V> {
 
 /// The stored state of a consumer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Progress {
+struct ConsumerProgress {
     cursor: Cursor,
     generation: u64,
 }
 
 /// Changed values as JSON, by key. `None` removes one.
-type Rows = BTreeMap<String, Option<String>>;
+type ProjectionRows = BTreeMap<String, Option<String>>;
 
 /// The projection of a consumer, as the handler of one event reads and changes it.
 pub struct Projection<'a, V> {
@@ -69,8 +69,8 @@ pub struct Projection<'a, V> {
     /// Prefix of the local record names of the projection's rows.
     prefix: &'a str,
     /// The changes of earlier events that are not committed yet.
-    batch: &'a Rows,
-    rows: Rows,
+    batch: &'a ProjectionRows,
+    rows: ProjectionRows,
     of: PhantomData<fn(V) -> V>,
 }
 
@@ -118,14 +118,14 @@ impl<T, V> Consumer<T, V> {
 
     /// Returns the position up to which the projection has the events.
     pub fn cursor(&self) -> Result<Cursor, Error> {
-        Ok(block_on(self.progress(Mode::Blocking))?.cursor)
+        Ok(block_on(self.progress(CallMode::Blocking))?.cursor)
     }
 
     /// Empties the projection, and makes the consumer resume after `cursor`, usually [`Cursor::START`].
     ///
     /// It refuses an expired cursor, because the projection may be all that is left of trimmed events.
     pub fn reset(&self, cursor: Cursor) -> Result<(), Error> {
-        block_on(self.reset_in(Mode::Blocking, Some(cursor)))
+        block_on(self.reset_in(CallMode::Blocking, Some(cursor)))
     }
 
     /// Keeps the projection, and makes the consumer resume after `cursor`.
@@ -136,24 +136,29 @@ impl<T, V> Consumer<T, V> {
         let (id, scope, space) = (self.id()?, self.log.space.scope()?, self.log.space.name.clone());
         self.store().write(move |home| {
             let stored = load(home.replica(), &id)?;
-            let cursor = stored.cursor.sought(cursor);
+            let cursor = stored.cursor.after_seek(cursor);
             cursor.validate(home.replica(), &scope, &space)?;
-            save(home.replica_mut(), &id, Progress { cursor, ..stored }, &Rows::new())
+            save(home.replica_mut(), &id, ConsumerProgress { cursor, ..stored }, &ProjectionRows::new())
         })?
     }
 
     /// Deletes the consumer's cursor and projection.
     pub fn remove(&self) -> Result<(), Error> {
-        block_on(self.reset_in(Mode::Blocking, None))
+        block_on(self.reset_in(CallMode::Blocking, None))
     }
 
-    async fn reset_in(&self, mode: Mode, cursor: Option<Cursor>) -> Result<(), Error> {
+    async fn reset_in(&self, mode: CallMode, cursor: Option<Cursor>) -> Result<(), Error> {
         let (id, scope, space) = (self.id()?, self.log.space.scope()?, self.log.space.name.clone());
         let reset = self.store().write_in(mode, move |home| {
             cursor.map(|cursor| cursor.validate(home.replica(), &scope, &space)).transpose()?;
             let generation = load(home.replica(), &id)?.generation + 1;
             let replica = home.replica_mut();
-            save(replica, &id, Progress { cursor: cursor.unwrap_or_default(), generation }, &Rows::new())?;
+            save(
+                replica,
+                &id,
+                ConsumerProgress { cursor: cursor.unwrap_or_default(), generation },
+                &ProjectionRows::new(),
+            )?;
             let mut stale = replica.local_names(&format!("projection/{id}\n"))?;
             stale.extend(cursor.is_none().then(|| format!("consumer/{id}")));
             for names in stale.chunks(BATCH_KEYS_MAX) {
@@ -164,7 +169,7 @@ impl<T, V> Consumer<T, V> {
         reset.await
     }
 
-    async fn progress(&self, mode: Mode) -> Result<Progress, Error> {
+    async fn progress(&self, mode: CallMode) -> Result<ConsumerProgress, Error> {
         let id = self.id()?;
         self.store().read_in(mode, move |home| load(home.replica(), &id)).await
     }
@@ -190,7 +195,7 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
         &self,
         handler: impl FnMut(&mut Projection<'_, V>, &LogEvent<T>) -> Result<(), Error>,
     ) -> Result<u64, Error> {
-        block_on(self.catch_up_in(Mode::Blocking, handler))
+        block_on(self.catch_up_in(CallMode::Blocking, handler))
     }
 
     /// Does what [`Consumer::catch_up`] does, and blocks only where the handler reads a committed value.
@@ -198,7 +203,7 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
         &self,
         handler: impl FnMut(&mut Projection<'_, V>, &LogEvent<T>) -> Result<(), Error>,
     ) -> Result<u64, Error> {
-        self.catch_up_in(Mode::Async, handler).await
+        self.catch_up_in(CallMode::Async, handler).await
     }
 
     /// Keeps the projection up to date as events arrive, and returns only with an error, such as one of the handler.
@@ -206,7 +211,7 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
         &self,
         handler: impl FnMut(&mut Projection<'_, V>, &LogEvent<T>) -> Result<(), Error>,
     ) -> Error {
-        block_on(self.follow_in(Mode::Blocking, handler))
+        block_on(self.follow_in(CallMode::Blocking, handler))
     }
 
     /// Does what [`Consumer::follow`] does until the future is dropped.
@@ -214,17 +219,17 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
         &self,
         handler: impl FnMut(&mut Projection<'_, V>, &LogEvent<T>) -> Result<(), Error>,
     ) -> Error {
-        self.follow_in(Mode::Async, handler).await
+        self.follow_in(CallMode::Async, handler).await
     }
 
     /// Returns the committed value of a key in the projection.
     pub fn get(&self, key: &str) -> Result<Option<V>, Error> {
-        block_on(self.get_in(Mode::Blocking, key))
+        block_on(self.get_in(CallMode::Blocking, key))
     }
 
     /// Does what [`Consumer::get`] does without blocking.
     pub async fn get_async(&self, key: &str) -> Result<Option<V>, Error> {
-        self.get_in(Mode::Async, key).await
+        self.get_in(CallMode::Async, key).await
     }
 
     /// Returns the committed keys of the projection that begin with a prefix, with their values, by key.
@@ -244,7 +249,7 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
             .collect()
     }
 
-    async fn get_in(&self, mode: Mode, key: &str) -> Result<Option<V>, Error> {
+    async fn get_in(&self, mode: CallMode, key: &str) -> Result<Option<V>, Error> {
         let (id, row) = (self.id()?, key.to_owned());
         let json = self.store().read_in(mode, move |home| {
             Ok(home.replica().local(&(row_prefix(&id, load(home.replica(), &id)?) + &row))?)
@@ -254,7 +259,7 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
 
     async fn follow_in(
         &self,
-        mode: Mode,
+        mode: CallMode,
         mut handler: impl FnMut(&mut Projection<'_, V>, &LogEvent<T>) -> Result<(), Error>,
     ) -> Error {
         let commits = match self.store().write_in(mode, |home| Ok(home.watchers().add())).await {
@@ -273,7 +278,7 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
 
     async fn catch_up_in(
         &self,
-        mode: Mode,
+        mode: CallMode,
         mut handler: impl FnMut(&mut Projection<'_, V>, &LogEvent<T>) -> Result<(), Error>,
     ) -> Result<u64, Error> {
         let mut count = 0;
@@ -293,13 +298,19 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
     /// Handles events from the stored cursor on, and adds those that it commits to `count`.
     async fn run(
         &self,
-        mode: Mode,
+        mode: CallMode,
         handler: &mut impl FnMut(&mut Projection<'_, V>, &LogEvent<T>) -> Result<(), Error>,
         count: &mut u64,
     ) -> Result<(), Error> {
         let stored = self.progress(mode).await?;
         let prefix = row_prefix(&self.id()?, stored);
-        let mut batch = Batch { stored, cursor: stored.cursor, rows: Rows::new(), events: 0, bytes: 0 };
+        let mut batch = ProjectionBatch {
+            stored,
+            cursor: stored.cursor,
+            rows: ProjectionRows::new(),
+            events: 0,
+            bytes: 0,
+        };
         let mut events = self.log.read(stored.cursor);
         let outcome = loop {
             let handled = events.advance(mode).await.map(|event| {
@@ -307,7 +318,7 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
                     store: self.store(),
                     prefix: &prefix,
                     batch: &batch.rows,
-                    rows: Rows::new(),
+                    rows: ProjectionRows::new(),
                     of: PhantomData,
                 };
                 handler(&mut projection, &event?).map(|()| projection.rows)
@@ -320,7 +331,7 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
                     break Ok(());
                 }
             };
-            if !batch.has_room_for(&rows) {
+            if !batch.can_add(&rows) {
                 *count += self.commit(mode, &mut batch).await?;
             }
             batch.bytes += rows.values().flatten().map(String::len).sum::<usize>();
@@ -332,9 +343,9 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
     }
 
     /// Commits a batch unless another run has moved the cursor, and returns the number of its events.
-    async fn commit(&self, mode: Mode, batch: &mut Batch) -> Result<u64, Error> {
+    async fn commit(&self, mode: CallMode, batch: &mut ProjectionBatch) -> Result<u64, Error> {
         let (id, expected, rows) = (self.id()?, batch.stored, std::mem::take(&mut batch.rows));
-        let progress = Progress { cursor: batch.cursor, ..expected };
+        let progress = ConsumerProgress { cursor: batch.cursor, ..expected };
         if progress != expected {
             let commit =
                 self.store().write_in(mode, move |home| match load(home.replica(), &id)? == expected {
@@ -349,16 +360,16 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
 }
 
 /// The changes of a projection since the consumer's last commit.
-struct Batch {
-    stored: Progress,
+struct ProjectionBatch {
+    stored: ConsumerProgress,
     cursor: Cursor,
-    rows: Rows,
+    rows: ProjectionRows,
     events: u64,
     bytes: usize,
 }
 
-impl Batch {
-    fn has_room_for(&self, rows: &Rows) -> bool {
+impl ProjectionBatch {
+    fn can_add(&self, rows: &ProjectionRows) -> bool {
         let new = rows.keys().filter(|key| !self.rows.contains_key(*key)).count();
         self.rows.len() + new <= BATCH_ROWS_MAX
             && self.events < BATCH_EVENTS_MAX
@@ -382,13 +393,18 @@ pub(super) fn slowest(replica: &Replica, prefix: &str) -> Result<Option<(u64, St
     Ok(positions?.into_iter().min())
 }
 
-fn load(replica: &Replica, id: &str) -> Result<Progress, Error> {
+fn load(replica: &Replica, id: &str) -> Result<ConsumerProgress, Error> {
     let name = format!("consumer/{id}");
     let progress = replica.local(&name)?.map(|json| serde_json::from_slice(&json)).transpose();
     Ok(progress.map_err(|source| Error::Decode { key: name, source })?.unwrap_or_default())
 }
 
-fn save(replica: &mut Replica, id: &str, progress: Progress, rows: &Rows) -> Result<(), Error> {
+fn save(
+    replica: &mut Replica,
+    id: &str,
+    progress: ConsumerProgress,
+    rows: &ProjectionRows,
+) -> Result<(), Error> {
     let (name, prefix) = (format!("consumer/{id}"), row_prefix(id, progress));
     let json = serde_json::to_vec(&progress).map_err(|source| Error::Encode { key: name.clone(), source })?;
     let names: Vec<String> = rows.keys().map(|key| format!("{prefix}{key}")).collect();
@@ -399,11 +415,11 @@ fn save(replica: &mut Replica, id: &str, progress: Progress, rows: &Rows) -> Res
     Ok(replica.set_locals(rows.chain([(name.as_str(), Some(json))]).collect())?)
 }
 
-fn row_prefix(id: &str, progress: Progress) -> String {
+fn row_prefix(id: &str, progress: ConsumerProgress) -> String {
     format!("projection/{id}\n{}\n", progress.generation)
 }
 
 fn parse<V: DeserializeOwned>(key: &str, json: &[u8]) -> Result<V, Error> {
-    let decoded = crate::value::decode::decode(Some(&Node::parse(json)), Location::NOWHERE, [b'1'; _]);
+    let decoded = crate::value::decode::decode(Some(&ValueNode::parse(json)), Location::NOWHERE, [b'1'; _]);
     decoded.map(|decoded| decoded.value).map_err(|source| Error::Decode { key: key.to_owned(), source })
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use driftless_core::event::ChainId;
-use driftless_core::event::version_vector::Head;
+use driftless_core::event::version_vector::ChainHead;
 use driftless_core::name::Scope;
 use driftless_core::replica::{HistoryEntry, Replica};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -60,7 +60,7 @@ impl Cursor {
 
     /// Returns the cursor of a reader at `self` after it seeks to `wanted`. Seeking only to accept a trim keeps the
     /// position, so no event repeats.
-    pub(crate) fn sought(self, wanted: Self) -> Self {
+    pub(crate) fn after_seek(self, wanted: Self) -> Self {
         if wanted.position == 0 && wanted.trims != 0 { Self { trims: wanted.trims, ..self } } else { wanted }
     }
 
@@ -96,12 +96,12 @@ impl Cursor {
         self.validate(replica, scope, space)?;
         let revocations = revocations(replica, scope);
         if std::mem::replace(&mut self.revocations, revocations) != revocations && self.position > 0 {
-            let mut void = vec![];
+            let mut invalidated = vec![];
             visit(replica, scope, 0, self.position, |row| {
-                void.extend((!row.effect.is_effective() && !row.event.is_snapshot()).then_some(row))
+                invalidated.extend((!row.effect.is_effective() && !row.event.is_snapshot()).then_some(row))
             })?;
-            if std::mem::replace(&mut self.skipped, void.len() as u64) != void.len() as u64 {
-                let events = void.into_iter().map(|row| (row, self)).collect();
+            if std::mem::replace(&mut self.skipped, invalidated.len() as u64) != invalidated.len() as u64 {
+                let events = invalidated.into_iter().map(|row| (row, self)).collect();
                 return Ok(Page { events, is_withdrawal: true, next: self, is_last: false });
             }
         }
@@ -176,7 +176,7 @@ fn revocations(replica: &Replica, scope: &Scope) -> u64 {
             || authority.is_revoked(&chain.author)
             || authority.is_disowned(&chain.author)
     });
-    let digest = |digest: u64, (chain, head): (ChainId, Head)| {
+    let digest = |digest: u64, (chain, head): (ChainId, ChainHead)| {
         digest.wrapping_add(
             first_bytes(&chain.boot.0) ^ first_bytes(&chain.author.0) ^ head.fork_place().unwrap_or(0),
         )

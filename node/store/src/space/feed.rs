@@ -13,9 +13,9 @@ use serde_json::Value;
 use super::cursor::Page;
 use crate::history::fields::{FieldChange, field_changes};
 use crate::history::time_at;
-use crate::store::Mode;
-use crate::store::items::{ItemStream, Step};
-use crate::value::Node;
+use crate::store::CallMode;
+use crate::store::items::{ItemSource, ItemStream};
+use crate::value::ValueNode;
 use crate::{Cursor, Error, Space};
 
 /// One transaction or single write, of any store.
@@ -51,7 +51,7 @@ pub enum EntryChange {
 }
 
 /// Reads a space's history page by page. In follow mode it waits for new commits at the end.
-pub(super) struct Pages {
+pub(super) struct HistoryPager {
     pub(super) space: Space,
     /// The position after the last page.
     pub(super) cursor: Cursor,
@@ -61,7 +61,7 @@ pub(super) struct Pages {
     pub(super) has_failed: bool,
 }
 
-impl Pages {
+impl HistoryPager {
     pub(super) fn new(space: &Space, cursor: Cursor) -> Self {
         Self {
             space: space.clone(),
@@ -75,7 +75,7 @@ impl Pages {
 
     /// Returns the next page. After `None`, a later call checks for new commits. After an error, it always returns
     /// `None`.
-    pub(super) async fn next(&mut self, mode: Mode) -> Option<Result<Page, Error>> {
+    pub(super) async fn next(&mut self, mode: CallMode) -> Option<Result<Page, Error>> {
         if self.has_failed || (!self.follows && std::mem::take(&mut self.is_at_end)) {
             return None;
         }
@@ -84,7 +84,7 @@ impl Pages {
         Some(page)
     }
 
-    async fn read(&mut self, mode: Mode) -> Result<Page, Error> {
+    async fn read(&mut self, mode: CallMode) -> Result<Page, Error> {
         let (store, scope) = (&self.space.store, self.space.scope()?);
         match &self.commits {
             Some(commits) if self.is_at_end => commits.recv().await.map_err(|_| Error::Closed)?,
@@ -104,7 +104,7 @@ impl Pages {
 ///
 /// The iterator ends at the last commit that the store has, unless it [follows](Changes::follow). An error ends it.
 pub struct Changes {
-    pages: Pages,
+    pages: HistoryPager,
     ready: VecDeque<Commit>,
     /// The position after the last commit that was returned.
     returned: Cursor,
@@ -112,7 +112,7 @@ pub struct Changes {
 
 impl Changes {
     pub(super) fn new(space: &Space, cursor: Cursor) -> Self {
-        Self { pages: Pages::new(space, cursor), ready: VecDeque::new(), returned: cursor }
+        Self { pages: HistoryPager::new(space, cursor), ready: VecDeque::new(), returned: cursor }
     }
 
     /// Makes the feed wait for further commits instead of ending.
@@ -167,7 +167,7 @@ fn changes_of(events: &[&Event]) -> Vec<EntryChange> {
     let operations: Vec<_> = events.iter().flat_map(|event| event.operations()).collect();
     if events[0].is_append() {
         let appended = operations.iter().filter_map(|operation| operation.appended());
-        return appended.map(|json| EntryChange::Appended(Node::parse(json).plain())).collect();
+        return appended.map(|json| EntryChange::Appended(ValueNode::parse(json).plain())).collect();
     }
     if operations.iter().any(|operation| operation.path() == DELETED_PATH) {
         return vec![EntryChange::Deleted];
@@ -175,10 +175,10 @@ fn changes_of(events: &[&Event]) -> Vec<EntryChange> {
     vec![EntryChange::Written(field_changes(&operations))]
 }
 
-impl Step for Changes {
+impl ItemSource for Changes {
     type Item = Commit;
 
-    async fn step(&mut self, mode: Mode) -> Option<Result<Commit, Error>> {
+    async fn step(&mut self, mode: CallMode) -> Option<Result<Commit, Error>> {
         while self.ready.is_empty() {
             match self.pages.next(mode).await? {
                 Ok(page) => self.take(page),
@@ -193,6 +193,6 @@ impl Iterator for Changes {
     type Item = Result<Commit, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        block_on(self.step(Mode::Blocking))
+        block_on(self.step(CallMode::Blocking))
     }
 }

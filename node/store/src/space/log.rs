@@ -16,11 +16,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::cursor::Page;
-use super::feed::Pages;
+use super::feed::HistoryPager;
 use crate::history::time_at;
-use crate::store::Mode;
-use crate::store::items::{ItemStream, Step};
-use crate::value::Node;
+use crate::store::CallMode;
+use crate::store::items::{ItemSource, ItemStream};
+use crate::value::ValueNode;
 use crate::value::context::Location;
 use crate::{Consumer, Cursor, Error, Receipt, Space};
 
@@ -65,7 +65,7 @@ impl<T> Log<T> {
     pub fn read(&self, cursor: Cursor) -> LogEvents<T> {
         LogEvents {
             log: self.clone(),
-            pages: Pages::new(&self.space, cursor),
+            pages: HistoryPager::new(&self.space, cursor),
             ready: VecDeque::new(),
             returned: cursor,
         }
@@ -102,7 +102,7 @@ impl<T> fmt::Debug for Log<T> {
 /// [`Error::Decode`] and [`Error::Withdrawn`], and any other error ends it.
 pub struct LogEvents<T> {
     log: Log<T>,
-    pages: Pages,
+    pages: HistoryPager,
     /// Each append as an event, the index of its operation, and the cursor after it.
     ready: VecDeque<(Arc<Event>, usize, Cursor)>,
     /// The position after the last event that was returned.
@@ -129,7 +129,7 @@ impl<T: DeserializeOwned> LogEvents<T> {
         ItemStream::new(self)
     }
 
-    pub(super) async fn advance(&mut self, mode: Mode) -> Option<Result<LogEvent<T>, Error>> {
+    pub(super) async fn advance(&mut self, mode: CallMode) -> Option<Result<LogEvent<T>, Error>> {
         while self.ready.is_empty() {
             let from = self.pages.cursor;
             if let Err(error) = self.pages.next(mode).await?.and_then(|page| self.take(from, page)) {
@@ -138,7 +138,7 @@ impl<T: DeserializeOwned> LogEvents<T> {
         }
         let (event, index, cursor) = self.ready.pop_front()?;
         self.returned = cursor;
-        let (header, node) = (event.header(), Node::parse(event.operations()[index].appended()?));
+        let (header, node) = (event.header(), ValueNode::parse(event.operations()[index].appended()?));
         let value = self.log.space.store.codec().decode(&header.document, Some(&node), Location::NOWHERE);
         Some(value.map(|value| LogEvent {
             value,
@@ -169,10 +169,10 @@ impl<T: DeserializeOwned> LogEvents<T> {
     }
 }
 
-impl<T: DeserializeOwned + Send + 'static> Step for LogEvents<T> {
+impl<T: DeserializeOwned + Send + 'static> ItemSource for LogEvents<T> {
     type Item = LogEvent<T>;
 
-    async fn step(&mut self, mode: Mode) -> Option<Result<LogEvent<T>, Error>> {
+    async fn step(&mut self, mode: CallMode) -> Option<Result<LogEvent<T>, Error>> {
         self.advance(mode).await
     }
 }
@@ -181,6 +181,6 @@ impl<T: DeserializeOwned> Iterator for LogEvents<T> {
     type Item = Result<LogEvent<T>, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        block_on(self.advance(Mode::Blocking))
+        block_on(self.advance(CallMode::Blocking))
     }
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use driftless_core::capability::Capability;
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
-use driftless_core::store::Rewriting;
+use driftless_core::store::CompactionStatus;
 use pollster::block_on;
 
 use super::consumer;
-use crate::member::Member;
+use crate::member::StoreMember;
 use crate::origin::now_ms;
-use crate::store::Mode;
+use crate::store::CallMode;
 use crate::{Cursor, Error, Space};
 
 /// Bytes of the log that one step of the search for the horizon reads.
@@ -37,12 +37,12 @@ impl Space {
     /// Only the first store can do this, and only while no member runs release 0.2.0. Reads and writes of other threads
     /// continue between its steps.
     pub fn trim(&self, keep: Duration) -> Result<Trimmed, Error> {
-        block_on(self.trim_in(Mode::Blocking, keep))
+        block_on(self.trim_in(CallMode::Blocking, keep))
     }
 
     /// Does what [`Space::trim`] does without blocking. Dropping the future abandons the trim, which is harmless.
     pub async fn trim_async(&self, keep: Duration) -> Result<Trimmed, Error> {
-        self.trim_in(Mode::Async, keep).await
+        self.trim_in(CallMode::Async, keep).await
     }
 
     /// Returns the cursor before the first commit that trimming has left at this store.
@@ -57,11 +57,11 @@ impl Space {
         self.store.read(move |home| cursor.skip_trimmed(home.replica(), &scope))
     }
 
-    async fn trim_in(&self, mode: Mode, keep: Duration) -> Result<Trimmed, Error> {
+    async fn trim_in(&self, mode: CallMode, keep: Duration) -> Result<Trimmed, Error> {
         let (store, scope) = (&self.store, self.scope()?);
         store.member()?.read(|member| member.authority())??;
         store.require(Capability::Retention)?;
-        store.member()?.read(Member::check_trim)??;
+        store.member()?.read(StoreMember::check_trim)??;
         let (now_ms, keep_ms) = (now_ms(), u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
         let prefix = format!("{}/{}/", store.names().namespace, self.name);
         let mut search = store
@@ -108,7 +108,7 @@ impl Space {
     }
 
     /// Returns the number of the last trim that has taken effect. Fails while a restored store is still receiving one.
-    async fn trim_epoch(&self, mode: Mode) -> Result<u64, Error> {
+    async fn trim_epoch(&self, mode: CallMode) -> Result<u64, Error> {
         let scope = self.scope()?;
         let epoch = self.store.read_in(mode, move |home| match home.replica() {
             replica if replica.is_trim_pending(&scope) => Err(Error::Restored),
@@ -118,14 +118,14 @@ impl Space {
     }
 
     /// Copies the live records to new files, which returns the space of the dropped ones to the file system.
-    async fn compact(&self, mode: Mode) -> Result<(), Error> {
+    async fn compact(&self, mode: CallMode) -> Result<(), Error> {
         let step = |is_wanted| {
             self.store.write_in(mode, move |home| Ok(home.replica_mut().rewrite_store(is_wanted)?))
         };
         // A compaction that began during the trim has copied records that are dropped by now.
-        while step(false).await? == Rewriting::UnderWay {}
+        while step(false).await? == CompactionStatus::UnderWay {}
         let mut progress = step(true).await?;
-        while progress == Rewriting::UnderWay {
+        while progress == CompactionStatus::UnderWay {
             progress = step(false).await?;
         }
         Ok(())

@@ -10,8 +10,8 @@ use pollster::block_on;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::store::Mode;
-use crate::store::entry::Entry;
+use crate::store::CallMode;
+use crate::store::entry::EntrySnapshot;
 use crate::{Error, Range, Receipt, Space, Version};
 
 /// The entries of one type in a space, by key.
@@ -47,22 +47,22 @@ impl<T> Table<T> {
 impl<T: DeserializeOwned> Table<T> {
     /// Returns the value of an entry, or `None` if there is none.
     pub fn get(&self, key: &str) -> Result<Option<T>, Error> {
-        block_on(self.space.store.get_in(Mode::Blocking, self.document(key)?))
+        block_on(self.space.store.get_in(CallMode::Blocking, self.document(key)?))
     }
 
     /// Does what [`Table::get`] does without blocking.
     pub async fn get_async(&self, key: &str) -> Result<Option<T>, Error> {
-        self.space.store.get_in(Mode::Async, self.document(key)?).await
+        self.space.store.get_in(CallMode::Async, self.document(key)?).await
     }
 
     /// Returns the value of an entry with its version, which a later transaction can expect.
     pub fn get_versioned(&self, key: &str) -> Result<Option<(T, Version)>, Error> {
-        block_on(self.get_versioned_in(Mode::Blocking, key))
+        block_on(self.get_versioned_in(CallMode::Blocking, key))
     }
 
     /// Does what [`Table::get_versioned`] does without blocking.
     pub async fn get_versioned_async(&self, key: &str) -> Result<Option<(T, Version)>, Error> {
-        self.get_versioned_in(Mode::Async, key).await
+        self.get_versioned_in(CallMode::Async, key).await
     }
 
     /// Iterates lazily over a range of keys, such as `..` or `"a".."c"`.
@@ -76,9 +76,9 @@ impl<T: DeserializeOwned> Table<T> {
         Range::new(&self.space.store, &self.full_key(prefix), &self.full_key(""), ..)
     }
 
-    async fn get_versioned_in(&self, mode: Mode, key: &str) -> Result<Option<(T, Version)>, Error> {
+    async fn get_versioned_in(&self, mode: CallMode, key: &str) -> Result<Option<(T, Version)>, Error> {
         let (store, document) = (&self.space.store, self.document(key)?);
-        let entry = store.read_in(mode, move |home| Entry::load(home.replica(), document)).await?;
+        let entry = store.read_in(mode, move |home| EntrySnapshot::load(home.replica(), document)).await?;
         Ok(store.value(&entry)?.zip(entry.version()))
     }
 }

@@ -11,14 +11,14 @@ use driftless_core::name::Document;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error as _};
 
-use crate::store::Mode;
-use crate::store::draft::{Draft, Pending, WithoutOrder};
-use crate::store::entry::Entry;
+use crate::store::CallMode;
+use crate::store::draft::{PendingEntry, TransactionDraft, WithoutOrder};
+use crate::store::entry::EntrySnapshot;
 use crate::value::change::Nesting;
 use crate::value::context::Location;
 use crate::value::counter;
 use crate::value::encode::Encoded;
-use crate::value::{Children, Kind, Node};
+use crate::value::{Children, ObjectKind, ValueNode};
 use crate::{Error, Log, Receipt, Space, Store, Table, Version};
 
 /// Maximum number of attempts of a transaction. Each failed one has lost to another write, so the store as a whole
@@ -39,10 +39,10 @@ pub struct Committed<R> {
 pub struct Transaction<'a> {
     store: &'a Store,
     space: Option<&'a Space>,
-    mode: Mode,
-    draft: Draft,
+    mode: CallMode,
+    draft: TransactionDraft,
     /// The entries that earlier attempts of an async transaction have waited for.
-    awaited: &'a BTreeMap<Document, Entry>,
+    awaited: &'a BTreeMap<Document, EntrySnapshot>,
     /// The entry that this attempt has to wait for.
     missing: Option<Document>,
 }
@@ -183,33 +183,35 @@ impl Transaction<'_> {
         Err(Error::Aborted(format!("the transaction is not in the space {name} of the store {store}")))
     }
 
-    fn entry<T>(&mut self, table: &Table<T>, key: &str) -> Result<&mut Pending, Error> {
+    fn entry<T>(&mut self, table: &Table<T>, key: &str) -> Result<&mut PendingEntry, Error> {
         self.check_space(&table.space)?;
         self.pending(table.document(key)?)
     }
 
-    fn pending(&mut self, document: Document) -> Result<&mut Pending, Error> {
+    fn pending(&mut self, document: Document) -> Result<&mut PendingEntry, Error> {
         let vacant = match self.draft.entries.entry(document) {
             MapEntry::Occupied(pending) => return Ok(pending.into_mut()),
             MapEntry::Vacant(vacant) => vacant,
         };
         let document = vacant.key().clone();
         let entry = match (self.mode, self.awaited.get(&document)) {
-            (Mode::Blocking, _) => self.store.read(move |home| Entry::load(home.replica(), document))?,
-            (Mode::Async, Some(entry)) => Ok(entry.clone()),
-            (Mode::Async, None) => self
+            (CallMode::Blocking, _) => {
+                self.store.read(move |home| EntrySnapshot::load(home.replica(), document))?
+            }
+            (CallMode::Async, Some(entry)) => Ok(entry.clone()),
+            (CallMode::Async, None) => self
                 .store
-                .try_read(|home| Entry::load(home.replica(), document.clone()))
+                .try_read(|home| EntrySnapshot::load(home.replica(), document.clone()))
                 .unwrap_or_else(|| {
                     self.missing.get_or_insert(document);
                     Err(Error::Pending)
                 }),
         };
-        Ok(vacant.insert(Pending::new(entry?)))
+        Ok(vacant.insert(PendingEntry::new(entry?)))
     }
 }
 
-fn value_of<T: DeserializeOwned>(store: &Store, pending: &mut Pending) -> Result<T, Error> {
+fn value_of<T: DeserializeOwned>(store: &Store, pending: &mut PendingEntry) -> Result<T, Error> {
     if pending.is_written {
         let codec = store.codec();
         return codec.decode(&pending.read.document, pending.value.as_ref(), codec.location(&pending.read));
@@ -221,7 +223,7 @@ fn value_of<T: DeserializeOwned>(store: &Store, pending: &mut Pending) -> Result
 
 fn write<T: Serialize + DeserializeOwned>(
     store: &Store,
-    pending: &mut Pending,
+    pending: &mut PendingEntry,
     before: Option<&Encoded>,
     value: &T,
 ) -> Result<(), Error> {
@@ -239,29 +241,29 @@ fn write<T: Serialize + DeserializeOwned>(
 
 /// Returns a value with a number added to the counter at a path, or `None` if something else is in the way.
 fn added(
-    node: Option<&Node>,
+    node: Option<&ValueNode>,
     keys: &[String],
     (number, writer): (i64, &str),
     nesting: Nesting,
-) -> Option<Node> {
+) -> Option<ValueNode> {
     let Some((key, rest)) = keys.split_first() else {
         return counter::add(node, number, writer, nesting == Nesting::Register);
     };
     let (kind, mut children) = match node {
-        None => (Kind::Split, Children::new()),
-        Some(Node::Object(kind, children)) if kind.is_plain() => (*kind, Children::clone(children)),
+        None => (ObjectKind::Split, Children::new()),
+        Some(ValueNode::Object(kind, children)) if kind.is_plain() => (*kind, Children::clone(children)),
         Some(_) => return None,
     };
     let nesting = if kind.is_one_register() { Nesting::Register } else { nesting };
     children.insert(key.clone(), added(children.get(key), rest, (number, writer), nesting)?);
-    Some(Node::object(kind, children))
+    Some(ValueNode::object(kind, children))
 }
 
 impl Store {
     /// Runs a transaction. Without a space it may only use [`Transaction::update_document`], and has an empty receipt.
     pub(crate) async fn transact_in<R>(
         &self,
-        mode: Mode,
+        mode: CallMode,
         space: Option<&Space>,
         reason: &str,
         mut body: impl FnMut(&mut Transaction<'_>) -> Result<R, Error>,
@@ -273,7 +275,7 @@ impl Store {
                 store: self,
                 space,
                 mode,
-                draft: Draft::default(),
+                draft: TransactionDraft::default(),
                 awaited: &awaited,
                 missing: None,
             };
@@ -281,7 +283,8 @@ impl Store {
             let Transaction { draft, missing, .. } = tx;
             if let Some(document) = missing {
                 drop(draft);
-                let entry = self.read_in(mode, move |home| Entry::load(home.replica(), document)).await?;
+                let entry =
+                    self.read_in(mode, move |home| EntrySnapshot::load(home.replica(), document)).await?;
                 awaited.insert(entry.document.clone(), entry);
                 continue;
             }

@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::capability::Capability;
 use driftless_core::document::view::FlattenError;
-use driftless_core::event::Operation;
+use driftless_core::event::RegisterOperation;
 use driftless_core::event::record::group::GROUP_EVENTS_MAX;
 use driftless_core::name::Document;
 use driftless_core::replica::{CHANGE_BYTES_MAX, CommitId, EntryCommit, EntryWrite, WriteError};
 
-use super::entry::{Codec, Entry};
-use crate::home::{Home, Names};
-use crate::origin::Origin;
-use crate::value::change::{Change, Nesting, Slot};
-use crate::value::context::{Baseline, Source};
+use super::entry::{EntryCodec, EntrySnapshot};
+use crate::home::{Home, KeyMapping};
+use crate::origin::WriteOrigin;
+use crate::value::change::{Nesting, ValueMerge, ValueSlot};
+use crate::value::context::{Baseline, ReadOrigin};
 use crate::value::counter;
 use crate::value::encode::Encoded;
-use crate::value::read::Shown;
+use crate::value::read::MergedValue;
 use crate::value::registers::MARKER;
 use crate::value::write;
-use crate::value::{Node, ROOT};
+use crate::value::{ROOT, ValueNode};
 use crate::{Access, Error};
 
 /// Maximum number of events that one transaction appends to one log.
@@ -27,29 +27,29 @@ const APPENDS_MAX: usize = 16_384;
 
 /// The read set and the buffered writes of a transaction.
 #[derive(Default)]
-pub(crate) struct Draft {
-    pub(crate) entries: BTreeMap<Document, Pending>,
+pub(crate) struct TransactionDraft {
+    pub(crate) entries: BTreeMap<Document, PendingEntry>,
     /// The JSON texts for each log.
     pub(crate) appends: BTreeMap<Document, Vec<String>>,
 }
 
 /// An entry within a transaction: its state as read, and its buffered new value.
-pub(crate) struct Pending {
-    pub(crate) read: Entry,
-    pub(crate) shown: Shown,
+pub(crate) struct PendingEntry {
+    pub(crate) read: EntrySnapshot,
+    pub(crate) shown: MergedValue,
     pub(crate) exists: bool,
-    pub(crate) value: Option<Node>,
+    pub(crate) value: Option<ValueNode>,
     pub(crate) is_written: bool,
     /// Paths whose conflicts the write resolves even if it leaves their values unchanged.
     pub(crate) confirmed: Vec<String>,
     /// Previous baselines of the merged types that were written, which are restored if the transaction does not commit.
-    undo: Vec<(Source, Baseline)>,
+    undo: Vec<(ReadOrigin, Baseline)>,
 }
 
-impl Pending {
-    pub(crate) fn new(read: Entry) -> Self {
+impl PendingEntry {
+    pub(crate) fn new(read: EntrySnapshot) -> Self {
         let exists = read.state.is_live();
-        let shown = if exists { Shown::of(&read.state) } else { Shown::default() };
+        let shown = if exists { MergedValue::of(&read.state) } else { MergedValue::default() };
         Self {
             value: shown.root.clone(),
             read,
@@ -64,18 +64,20 @@ impl Pending {
     /// Returns the value after a change by the program, with the new baselines of its merged types.
     pub(crate) fn changed(
         &self,
-        codec: &Codec,
+        codec: &EntryCodec,
         before: Option<&Encoded>,
         after: &Encoded,
-    ) -> (Node, Vec<(Source, Baseline)>) {
-        let mut change = Change { writer: &codec.writer, ignored: &codec.ignored(), baselines: vec![] };
+    ) -> (ValueNode, Vec<(ReadOrigin, Baseline)>) {
+        let mut change = ValueMerge { writer: &codec.writer, ignored: &codec.ignored(), baselines: vec![] };
         let location = codec.location(&self.read);
-        let node = change
-            .apply(Slot { stored: self.value.as_ref(), before, location, nesting: Nesting::Field }, after);
+        let node = change.apply(
+            ValueSlot { stored: self.value.as_ref(), before, location, nesting: Nesting::Field },
+            after,
+        );
         (node, change.baselines)
     }
 
-    pub(crate) fn set(&mut self, (value, baselines): (Node, Vec<(Source, Baseline)>)) {
+    pub(crate) fn set(&mut self, (value, baselines): (ValueNode, Vec<(ReadOrigin, Baseline)>)) {
         (self.value, self.exists, self.is_written) = (Some(value), true, true);
         for (source, baseline) in baselines {
             self.undo.push((source.clone(), source.baseline()));
@@ -83,7 +85,7 @@ impl Pending {
         }
     }
 
-    pub(crate) fn delete(&mut self, names: &Names) -> Result<(), Error> {
+    pub(crate) fn delete(&mut self, names: &KeyMapping) -> Result<(), Error> {
         if !self.exists {
             return Err(Error::NotFound(names.key_of(&self.read.document)));
         }
@@ -91,7 +93,7 @@ impl Pending {
         Ok(())
     }
 
-    fn operations(&self) -> Result<Vec<Operation>, FlattenError> {
+    fn operations(&self) -> Result<Vec<RegisterOperation>, FlattenError> {
         match &self.value {
             _ if !self.is_written => Ok(vec![]),
             Some(value) => write::operations(&self.read.state, &self.shown, value, &self.confirmed),
@@ -103,7 +105,7 @@ impl Pending {
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingEntry {
     fn drop(&mut self) {
         self.undo.drain(..).rev().for_each(|(source, baseline)| source.advance(baseline));
     }
@@ -118,7 +120,7 @@ pub(crate) enum WithoutOrder {
     Commit,
 }
 
-impl Draft {
+impl TransactionDraft {
     /// Returns whether nothing that the transaction has read has changed since.
     pub(crate) fn is_current(&self, home: &dyn Home) -> Result<bool, Error> {
         for (document, pending) in &self.entries {
@@ -133,8 +135,8 @@ impl Draft {
     pub(crate) fn commit(
         mut self,
         home: &mut dyn Home,
-        names: &Names,
-        origin: Origin,
+        names: &KeyMapping,
+        origin: WriteOrigin,
         without_order: WithoutOrder,
     ) -> Result<Option<CommitId>, Error> {
         let writes = self.writes()?;
@@ -156,7 +158,7 @@ impl Draft {
         {
             return Err(Error::Unsupported { capability: Capability::Transactions.name(), stores });
         }
-        let (Origin { by, reason, time_ms }, is_single) = (origin, writes.len() == 1);
+        let (WriteOrigin { by, reason, time_ms }, is_single) = (origin, writes.len() == 1);
         let staged =
             home.replica_mut().commit_entries(EntryCommit { writes, by, reason, time_ms, is_ordered });
         let commit = staged.map_err(|error| match error {
@@ -187,7 +189,7 @@ impl Draft {
                 )));
             }
             let operations =
-                events.iter().zip(0..).map(|(json, index)| Operation::append(index, json)).collect();
+                events.iter().zip(0..).map(|(json, index)| RegisterOperation::append(index, json)).collect();
             writes.push(EntryWrite { document: document.clone(), operations });
         }
         Ok(writes)
@@ -197,12 +199,12 @@ impl Draft {
 /// Returns whether a write does more than append to a log or add to counters.
 fn may_conflict(write: &EntryWrite) -> bool {
     write.operations.iter().any(|operation| match operation {
-        Operation::Put { path, value } => {
+        RegisterOperation::Put { path, value } => {
             let is_total = path.rsplit('/').next().is_some_and(counter::is_total);
             !(is_total || (**value == *MARKER && path.starts_with(ROOT)))
         }
-        Operation::Delete { .. } => true,
-        Operation::Unknown { .. } => false,
+        RegisterOperation::Delete { .. } => true,
+        RegisterOperation::Unknown { .. } => false,
     })
 }
 
@@ -211,7 +213,7 @@ fn too_large(found: String) -> Error {
 }
 
 /// Converts an error of the replica to the program's terms.
-pub(crate) fn write_error(names: &Names, error: WriteError) -> Error {
+pub(crate) fn write_error(names: &KeyMapping, error: WriteError) -> Error {
     match error {
         WriteError::NotFound(document) => Error::NotFound(names.key_of(&document)),
         WriteError::Forbidden(document) if names.readable.is_some() => {

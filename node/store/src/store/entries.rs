@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
 use driftless_core::name::Document;
-use driftless_core::replica::{ChangeRequest, Write};
-use driftless_core::store::Order;
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
+use driftless_core::store::ScanOrder;
 use pollster::block_on;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::draft::{Draft, Pending, WithoutOrder, write_error};
-use super::entry::Entry;
+use super::draft::{PendingEntry, TransactionDraft, WithoutOrder, write_error};
+use super::entry::EntrySnapshot;
 use super::range::{Range, with_prefix};
-use super::{Mode, Store};
+use super::{CallMode, Store};
 use crate::Error;
 use crate::value::encode::{Encoded, encode};
 
@@ -40,7 +40,9 @@ impl Store {
     ) -> Result<(), Error> {
         let document = self.names().document(key)?;
         block_on(
-            self.transact_in(Mode::Blocking, None, reason, |tx| tx.update_document(&document, &mut change)),
+            self.transact_in(CallMode::Blocking, None, reason, |tx| {
+                tx.update_document(&document, &mut change)
+            }),
         )?;
         Ok(())
     }
@@ -55,8 +57,8 @@ impl Store {
         let labels: BTreeMap<&str, Option<&str>> = labels.iter().copied().collect();
         let patch = ChangeRequest::MergePatch(json!({"metadata": {"labels": labels}}));
         let (origin, codec) = (self.origin(reason), self.codec().clone());
-        let mut write =
-            Write::new(self.names().document(key)?, patch, &origin.by, origin.time_ms).because(reason);
+        let mut write = DocumentWrite::new(self.names().document(key)?, patch, &origin.by, origin.time_ms)
+            .because(reason);
         self.write(move |home| {
             home.prepare()?;
             // Naming the node's key selects the writer epoch that is never fenced: see `Replica::add_author`.
@@ -74,12 +76,12 @@ impl Store {
     ) -> Result<(), Error> {
         let mut group = Group::new(self);
         fill(&mut group)?;
-        block_on(group.commit(Mode::Blocking, reason))
+        block_on(group.commit(CallMode::Blocking, reason))
     }
 
     /// Returns the value of an entry, or `None` if there is none.
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
-        block_on(self.get_in(Mode::Blocking, self.names().document(key)?))
+        block_on(self.get_in(CallMode::Blocking, self.names().document(key)?))
     }
 
     /// Returns the entries whose keys begin with a prefix, by key, as of one moment.
@@ -95,7 +97,7 @@ impl Store {
         prefix: &str,
         labels: &[(&str, &str)],
     ) -> Result<Vec<(String, T)>, Error> {
-        block_on(self.list_in(Mode::Blocking, prefix, labels))
+        block_on(self.list_in(CallMode::Blocking, prefix, labels))
     }
 
     /// Iterates lazily over the entries whose full keys begin with a prefix and lie within bounds.
@@ -105,7 +107,7 @@ impl Store {
 
     pub(crate) async fn list_in<T: DeserializeOwned>(
         &self,
-        mode: Mode,
+        mode: CallMode,
         prefix: &str,
         labels: &[(&str, &str)],
     ) -> Result<Vec<(String, T)>, Error> {
@@ -113,18 +115,18 @@ impl Store {
         let range = with_prefix(self.names(), prefix);
         let labels: BTreeMap<_, _> =
             labels.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect();
-        let entries: Vec<Entry> = self
+        let entries: Vec<EntrySnapshot> = self
             .read_in(mode, move |home| {
                 let replica = home.replica();
                 if labels.is_empty() {
                     return Ok(replica
-                        .entries(&range, Order::Ascending, usize::MAX)?
+                        .entries(&range, ScanOrder::Ascending, usize::MAX)?
                         .into_iter()
-                        .map(Entry::of)
+                        .map(EntrySnapshot::of)
                         .collect());
                 }
                 let labelled = replica.labelled_entries(&range.namespace, &range.prefix, &labels)?;
-                labelled.into_iter().map(|document| Entry::load(replica, document)).collect()
+                labelled.into_iter().map(|document| EntrySnapshot::load(replica, document)).collect()
             })
             .await?;
         let live = entries.into_iter().filter(|entry| entry.state.is_live());
@@ -168,12 +170,12 @@ impl<'a> Group<'a> {
     }
 
     /// Applies the writes to the entries as they are at the commit, so no other write can make them fail.
-    pub(crate) async fn commit(self, mode: Mode, reason: &str) -> Result<(), Error> {
+    pub(crate) async fn commit(self, mode: CallMode, reason: &str) -> Result<(), Error> {
         let (writes, codec, origin) = (self.writes, self.store.codec().clone(), self.store.origin(reason));
         let commit = self.store.write_in(mode, move |home| {
-            let mut draft = Draft::default();
+            let mut draft = TransactionDraft::default();
             for (document, value) in writes {
-                let mut pending = Pending::new(Entry::load(home.replica(), document.clone())?);
+                let mut pending = PendingEntry::new(EntrySnapshot::load(home.replica(), document.clone())?);
                 match value {
                     Some(value) => pending.set(pending.changed(&codec, None, &value)),
                     None => pending.delete(&codec.names)?,

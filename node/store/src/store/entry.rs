@@ -11,14 +11,14 @@ use driftless_core::name::Document;
 use driftless_core::replica::{HistoryEntry, PastError, Replica, StoredEntry, state_from};
 use serde::de::DeserializeOwned;
 
-use super::Mode;
-use crate::home::Names;
+use super::CallMode;
+use crate::home::KeyMapping;
 use crate::merged::position;
-use crate::value::Node;
+use crate::value::ValueNode;
 use crate::value::change::IgnoredFields;
 use crate::value::context::Location;
 use crate::value::decode::decode;
-use crate::value::read::Shown;
+use crate::value::read::MergedValue;
 use crate::{Error, Store};
 
 /// Maximum number of ignored fields, and of invalid merges, that a store tracks. Further ones are not recorded.
@@ -49,14 +49,14 @@ impl FromStr for Version {
 
 /// The registers of an entry at one moment. They are empty if the entry never existed.
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
+pub(crate) struct EntrySnapshot {
     pub(crate) document: Document,
     /// The position in the replica's log at which the entry last changed, or 0.
     pub(crate) position: u64,
     pub(crate) state: Arc<DocumentState>,
 }
 
-impl Entry {
+impl EntrySnapshot {
     pub(crate) fn load(replica: &Replica, document: Document) -> Result<Self, Error> {
         Ok(match replica.entry(&document)? {
             Some(stored) => Self::of((document, stored)),
@@ -78,8 +78,8 @@ impl Entry {
 
 /// Converts between entries and the program's values, for as long as a store is open.
 #[derive(Debug)]
-pub(crate) struct Codec {
-    pub(crate) names: Names,
+pub(crate) struct EntryCodec {
+    pub(crate) names: KeyMapping,
     /// Unique name under which this store adds to counters and edits texts until it is closed.
     pub(crate) writer: String,
     tag: [u8; position::TAG],
@@ -89,15 +89,15 @@ pub(crate) struct Codec {
     invalid_merges: Mutex<BTreeMap<Document, Vec<EventId>>>,
 }
 
-impl Codec {
-    pub(crate) fn new(names: Names, writer: String, fleet: &[u8]) -> Self {
+impl EntryCodec {
+    pub(crate) fn new(names: KeyMapping, writer: String, fleet: &[u8]) -> Self {
         let tag = position::tag();
         let tag = std::array::from_fn(|at| tag.as_bytes()[at]);
         let fleet = Location::root(fleet).child(&names.namespace);
         Self { names, writer, tag, fleet, ignored: RwLock::default(), invalid_merges: Mutex::default() }
     }
 
-    pub(crate) fn location(&self, entry: &Entry) -> Location {
+    pub(crate) fn location(&self, entry: &EntrySnapshot) -> Location {
         self.location_of(&entry.document, entry.state.incarnation())
     }
 
@@ -117,15 +117,15 @@ impl Codec {
     pub(crate) fn decode<T: DeserializeOwned>(
         &self,
         document: &Document,
-        node: Option<&Node>,
+        node: Option<&ValueNode>,
         location: Location,
     ) -> Result<T, Error> {
         let decoded = decode(node, location, self.tag);
         let decoded = decoded.map_err(|source| Error::Decode { key: self.names.key_of(document), source })?;
         if !decoded.ignored.iter().all(|field| self.ignored().contains(field)) {
             let mut ignored = self.ignored.write().unwrap_or_else(PoisonError::into_inner);
-            let room = REMEMBERED_MAX.saturating_sub(ignored.len());
-            ignored.extend(decoded.ignored.into_iter().take(room));
+            let capacity = REMEMBERED_MAX.saturating_sub(ignored.len());
+            ignored.extend(decoded.ignored.into_iter().take(capacity));
         }
         Ok(decoded.value)
     }
@@ -136,7 +136,7 @@ impl Store {
     ///
     /// An entry takes about the size of its key and its JSON, plus 100 bytes. The store of a site has no such cache.
     pub fn set_cache_limit(&self, bytes: usize) {
-        if let Some(own) = &self.shared.own {
+        if let Some(own) = &self.shared.standalone {
             own.cache.set_limit(bytes);
         }
     }
@@ -144,10 +144,10 @@ impl Store {
     /// Returns the value of an entry, from the cache if it is there.
     pub(crate) async fn get_in<T: DeserializeOwned>(
         &self,
-        mode: Mode,
+        mode: CallMode,
         document: Document,
     ) -> Result<Option<T>, Error> {
-        let (codec, cache) = (self.codec(), self.shared.own.as_ref().map(|own| &own.cache));
+        let (codec, cache) = (self.codec(), self.shared.standalone.as_ref().map(|own| &own.cache));
         if let Some((incarnation, node)) = cache.and_then(|cache| cache.get(&document)) {
             // A value of another type, or an invalid merge, needs the entry's registers.
             if let Ok(value) =
@@ -158,9 +158,9 @@ impl Store {
         }
         let cache = cache.cloned();
         let live = self.read_in(mode, move |home| {
-            let entry = Entry::load(home.replica(), document)?;
+            let entry = EntrySnapshot::load(home.replica(), document)?;
             Ok(entry.state.is_live().then(|| {
-                let merged = (entry.state.incarnation(), Shown::of(&entry.state).root);
+                let merged = (entry.state.incarnation(), MergedValue::of(&entry.state).root);
                 cache.inspect(|cache| cache.insert(entry.document.name(), &merged));
                 (entry, merged.1)
             }))
@@ -169,12 +169,12 @@ impl Store {
     }
 
     /// Returns the value of an entry, or `None` if it does not exist.
-    pub(crate) fn value<T: DeserializeOwned>(&self, entry: &Entry) -> Result<Option<T>, Error> {
+    pub(crate) fn value<T: DeserializeOwned>(&self, entry: &EntrySnapshot) -> Result<Option<T>, Error> {
         entry.state.is_live().then(|| self.live_value(entry)).transpose()
     }
 
-    pub(crate) fn live_value<T: DeserializeOwned>(&self, entry: &Entry) -> Result<T, Error> {
-        Ok(self.checked_value(entry, Shown::of(&entry.state).root.as_ref())?.0)
+    pub(crate) fn live_value<T: DeserializeOwned>(&self, entry: &EntrySnapshot) -> Result<T, Error> {
+        Ok(self.checked_value(entry, MergedValue::of(&entry.state).root.as_ref())?.0)
     }
 
     /// Deserializes the merged value of an entry.
@@ -183,11 +183,11 @@ impl Store {
     /// their merge does not, this returns the latest side instead, with its node, and records a conflict.
     pub(crate) fn checked_value<T: DeserializeOwned>(
         &self,
-        entry: &Entry,
-        merged: Option<&Node>,
-    ) -> Result<(T, Option<Node>), Error> {
+        entry: &EntrySnapshot,
+        merged: Option<&ValueNode>,
+    ) -> Result<(T, Option<ValueNode>), Error> {
         let (codec, document) = (self.codec(), &entry.document);
-        let decode = |node: Option<&Node>| codec.decode::<T>(document, node, codec.location(entry));
+        let decode = |node: Option<&ValueNode>| codec.decode::<T>(document, node, codec.location(entry));
         let error = match decode(merged) {
             Ok(value) => return Ok((value, None)),
             Err(error) if entry.state.heads().len() < 2 => return Err(error),
@@ -212,14 +212,15 @@ impl Store {
 pub(crate) fn sides(
     history: &[HistoryEntry],
     state: &DocumentState,
-    merged: Option<&Node>,
-) -> Vec<(Stamp, Node)> {
+    merged: Option<&ValueNode>,
+) -> Vec<(Stamp, ValueNode)> {
     let heads =
         history.iter().filter(|row| state.heads().contains(&row.event.id()) && row.effect.is_effective());
     let side = |row: &HistoryEntry| {
         let past = state_after(history, &[row.event.id()]).ok()?;
-        let node =
-            Shown::of(&past).root.filter(|_| past.is_live() && past.incarnation() == state.incarnation())?;
+        let node = MergedValue::of(&past)
+            .root
+            .filter(|_| past.is_live() && past.incarnation() == state.incarnation())?;
         Some((Stamp::of(&row.event), with_merged_types(node, merged)))
     };
     let mut sides: Vec<_> = heads.filter_map(side).collect();
@@ -241,18 +242,18 @@ pub(crate) fn state_after(history: &[HistoryEntry], events: &[EventId]) -> Resul
         .unwrap_or_default())
 }
 
-fn with_merged_types(side: Node, merged: Option<&Node>) -> Node {
+fn with_merged_types(side: ValueNode, merged: Option<&ValueNode>) -> ValueNode {
     match (&side, merged) {
-        (Node::Object(kind, _), Some(merged @ Node::Object(other, _)))
+        (ValueNode::Object(kind, _), Some(merged @ ValueNode::Object(other, _)))
             if !kind.is_plain() && kind == other =>
         {
             merged.clone()
         }
-        (Node::Object(kind, children), Some(Node::Object(_, merged))) if kind.is_plain() => {
-            let child = |(key, child): (&String, &Node)| {
+        (ValueNode::Object(kind, children), Some(ValueNode::Object(_, merged))) if kind.is_plain() => {
+            let child = |(key, child): (&String, &ValueNode)| {
                 (key.clone(), with_merged_types(child.clone(), merged.get(key)))
             };
-            Node::object(*kind, children.iter().map(child).collect())
+            ValueNode::object(*kind, children.iter().map(child).collect())
         }
         _ => side,
     }

@@ -15,7 +15,7 @@ impl Store {
     /// Both are writable, also while they are partitioned. Only the first store of a fleet can do this.
     pub fn replica(&self, dir: impl AsRef<Path>) -> Result<Self, Error> {
         let invitation = self.invite(name_of(dir.as_ref()))?;
-        let copy = self.shared.own.as_ref().ok_or(Error::OfNode)?.options.join(dir, &invitation)?;
+        let copy = self.shared.standalone.as_ref().ok_or(Error::OfNode)?.options.join(dir, &invitation)?;
         self.sync(&copy)?;
         Ok(copy)
     }
@@ -43,7 +43,7 @@ impl Store {
     }
 
     fn enrol(&self, name: &str, spaces: Option<BTreeMap<String, Access>>) -> Result<Invitation, Error> {
-        let mut identity = self.identity()?.further(name, spaces)?;
+        let mut identity = self.identity()?.new_member(name, spaces)?;
         let (newcomer, time_ms) = (identity.clone(), now_ms());
         identity.enrolment = self.member()?.write(move |member| member.enrol(&newcomer, time_ms))??;
         Ok(Invitation(identity))

@@ -5,24 +5,24 @@ use std::task::{Context, Poll};
 
 use futures_core::Stream;
 
-use super::Mode;
+use super::CallMode;
 use crate::Error;
 
 /// An iterator whose `next` can block or yield.
-pub(crate) trait Step: Send + 'static {
+pub(crate) trait ItemSource: Send + 'static {
     type Item: Send + 'static;
 
-    fn step(&mut self, mode: Mode) -> impl Future<Output = Option<Result<Self::Item, Error>>> + Send;
+    fn step(&mut self, mode: CallMode) -> impl Future<Output = Option<Result<Self::Item, Error>>> + Send;
 }
 
-type Next<T> = Pin<Box<dyn Future<Output = Option<(Result<T, Error>, ItemStream<T>)>> + Send>>;
+type NextItemFuture<T> = Pin<Box<dyn Future<Output = Option<(Result<T, Error>, ItemStream<T>)>> + Send>>;
 
 /// A range, a change feed or a log as a [`Stream`], for any runtime.
-pub struct ItemStream<T>(Option<Next<T>>);
+pub struct ItemStream<T>(Option<NextItemFuture<T>>);
 
 impl<T> ItemStream<T> {
-    pub(crate) fn new(mut source: impl Step<Item = T>) -> Self {
-        Self(Some(Box::pin(async move { Some((source.step(Mode::Async).await?, Self::new(source))) })))
+    pub(crate) fn new(mut source: impl ItemSource<Item = T>) -> Self {
+        Self(Some(Box::pin(async move { Some((source.step(CallMode::Async).await?, Self::new(source))) })))
     }
 
     /// Returns the next item. Dropping the future loses none.

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use driftless_core::store::{DiskOptions, DiskStore, Order, Store as _, StoreEngine};
+use driftless_core::store::{DiskOptions, DiskStore, ScanOrder, Store as _, StoreEngine};
 
 use super::{Store, name_of};
 use crate::member::identity::Identity;
@@ -34,7 +34,7 @@ impl OpenOptions {
             Some(identity) => identity,
             None if is_empty(&disk)? => {
                 let identity = Identity::first(name_of(dir))?;
-                identity.keep(dir)?;
+                identity.save(dir)?;
                 identity
             }
             None => {
@@ -53,7 +53,7 @@ impl OpenOptions {
         if !is_empty(&disk)? || Identity::read(dir)?.is_some() {
             return Err(Error::Occupied(dir.to_owned()));
         }
-        invitation.0.keep(dir)?;
+        invitation.0.save(dir)?;
         start(dir, disk, invitation.0.clone())
     }
 
@@ -83,7 +83,7 @@ fn start(dir: &Path, disk: DiskStore, identity: Identity) -> Result<Store, Error
 
 fn is_empty(disk: &DiskStore) -> Result<bool, Error> {
     let mut is_empty = true;
-    disk.scan(&[], &[u8::MAX], Order::Ascending, &mut |_, _| {
+    disk.scan(&[], &[u8::MAX], ScanOrder::Ascending, &mut |_, _| {
         is_empty = false;
         ControlFlow::Break(())
     })?;

@@ -5,15 +5,15 @@ use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds};
 
 use driftless_core::replica::EntryRange;
-use driftless_core::store::Order;
+use driftless_core::store::ScanOrder;
 use pollster::block_on;
 use serde::de::DeserializeOwned;
 
-use super::entry::Entry;
-use super::items::{ItemStream, Step};
-use super::{Mode, Store};
+use super::entry::EntrySnapshot;
+use super::items::{ItemSource, ItemStream};
+use super::{CallMode, Store};
 use crate::Error;
-use crate::home::Names;
+use crate::home::KeyMapping;
 
 /// Entries of the first page. Each further page has twice as many, so a short scan reads little.
 const PAGE_ENTRIES_MIN: usize = 8;
@@ -30,13 +30,13 @@ pub struct Range<T> {
     /// Bytes at the start of a document's name that are not part of the key.
     hidden: usize,
     /// Entries that were read from the lower and from the upper end, both ascending.
-    low: VecDeque<Entry>,
-    high: VecDeque<Entry>,
+    low: VecDeque<EntrySnapshot>,
+    high: VecDeque<EntrySnapshot>,
     page_entries: usize,
     of: PhantomData<fn() -> T>,
 }
 
-pub(super) fn with_prefix(names: &Names, prefix: &str) -> EntryRange {
+pub(super) fn with_prefix(names: &KeyMapping, prefix: &str) -> EntryRange {
     let (namespace, prefix) = (names.namespace.clone(), format!("{}{prefix}", names.prefix));
     EntryRange { namespace, prefix, start: Bound::Unbounded, end: Bound::Unbounded }
 }
@@ -58,14 +58,15 @@ impl<T: DeserializeOwned> Range<T> {
         }
     }
 
-    async fn advance(&mut self, mode: Mode, order: Order) -> Option<Result<(String, T), Error>> {
-        let is_drained = if order == Order::Ascending { self.low.is_empty() } else { self.high.is_empty() };
+    async fn advance(&mut self, mode: CallMode, order: ScanOrder) -> Option<Result<(String, T), Error>> {
+        let is_drained =
+            if order == ScanOrder::Ascending { self.low.is_empty() } else { self.high.is_empty() };
         if is_drained && let Err(error) = self.read_page(mode, order).await {
             return Some(Err(error));
         }
         let entry = match order {
-            Order::Ascending => self.low.pop_front().or_else(|| self.high.pop_front()),
-            Order::Descending => self.high.pop_back().or_else(|| self.low.pop_back()),
+            ScanOrder::Ascending => self.low.pop_front().or_else(|| self.high.pop_front()),
+            ScanOrder::Descending => self.high.pop_back().or_else(|| self.low.pop_back()),
         }?;
         Some(
             self.store
@@ -74,20 +75,20 @@ impl<T: DeserializeOwned> Range<T> {
         )
     }
 
-    async fn read_page(&mut self, mode: Mode, order: Order) -> Result<(), Error> {
+    async fn read_page(&mut self, mode: CallMode, order: ScanOrder) -> Result<(), Error> {
         let Some(mut rest) = self.rest.take() else { return Ok(()) };
         self.store.names().check_readable(&rest.prefix)?;
         let (range, limit) = (rest.clone(), self.page_entries);
         let page =
             self.store.read_in(mode, move |home| Ok(home.replica().entries(&range, order, limit)?)).await?;
         if let Some((last, _)) = page.get(limit - 1) {
-            let bound = if order == Order::Ascending { &mut rest.start } else { &mut rest.end };
+            let bound = if order == ScanOrder::Ascending { &mut rest.start } else { &mut rest.end };
             *bound = Bound::Excluded(last.name().to_owned());
             (self.rest, self.page_entries) = (Some(rest), PAGE_ENTRIES_MAX.min(limit * 2));
         }
         match order {
-            Order::Ascending => self.low.extend(page.into_iter().map(Entry::of)),
-            Order::Descending => self.high.extend(page.into_iter().rev().map(Entry::of)),
+            ScanOrder::Ascending => self.low.extend(page.into_iter().map(EntrySnapshot::of)),
+            ScanOrder::Descending => self.high.extend(page.into_iter().rev().map(EntrySnapshot::of)),
         }
         Ok(())
     }
@@ -96,19 +97,19 @@ impl<T: DeserializeOwned> Range<T> {
 impl<T: DeserializeOwned + Send + 'static> Range<T> {
     /// Returns the scan as a stream, by ascending key.
     pub fn stream(self) -> ItemStream<(String, T)> {
-        ItemStream::new((self, Order::Ascending))
+        ItemStream::new((self, ScanOrder::Ascending))
     }
 
     /// Returns the scan as a stream, by descending key.
     pub fn stream_rev(self) -> ItemStream<(String, T)> {
-        ItemStream::new((self, Order::Descending))
+        ItemStream::new((self, ScanOrder::Descending))
     }
 }
 
-impl<T: DeserializeOwned + Send + 'static> Step for (Range<T>, Order) {
+impl<T: DeserializeOwned + Send + 'static> ItemSource for (Range<T>, ScanOrder) {
     type Item = (String, T);
 
-    async fn step(&mut self, mode: Mode) -> Option<Result<Self::Item, Error>> {
+    async fn step(&mut self, mode: CallMode) -> Option<Result<Self::Item, Error>> {
         self.0.advance(mode, self.1).await
     }
 }
@@ -117,12 +118,12 @@ impl<T: DeserializeOwned> Iterator for Range<T> {
     type Item = Result<(String, T), Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        block_on(self.advance(Mode::Blocking, Order::Ascending))
+        block_on(self.advance(CallMode::Blocking, ScanOrder::Ascending))
     }
 }
 
 impl<T: DeserializeOwned> DoubleEndedIterator for Range<T> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        block_on(self.advance(Mode::Blocking, Order::Descending))
+        block_on(self.advance(CallMode::Blocking, ScanOrder::Descending))
     }
 }

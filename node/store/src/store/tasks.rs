@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Mode;
+use super::CallMode;
 use crate::{Conflict, Error, Group, Revision, Side, Store};
 
 /// The calls of a [`Store`] as futures, which run on any runtime and block no thread.
@@ -34,7 +34,7 @@ impl Tasks {
     ) -> Result<(), Error> {
         let document = self.0.names().document(key)?;
         self.0
-            .transact_in(Mode::Async, None, reason, move |tx| tx.update_document(&document, &mut change))
+            .transact_in(CallMode::Async, None, reason, move |tx| tx.update_document(&document, &mut change))
             .await?;
         Ok(())
     }
@@ -52,31 +52,31 @@ impl Tasks {
     ) -> Result<(), Error> {
         let mut group = Group::new(&self.0);
         fill(&mut group)?;
-        group.commit(Mode::Async, reason).await
+        group.commit(CallMode::Async, reason).await
     }
 
     /// See [`Store::get`].
     pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
-        self.0.get_in(Mode::Async, self.0.names().document(key)?).await
+        self.0.get_in(CallMode::Async, self.0.names().document(key)?).await
     }
 
     /// See [`Store::list`].
     pub async fn list<T: DeserializeOwned>(&self, prefix: &str) -> Result<Vec<(String, T)>, Error> {
-        self.0.list_in(Mode::Async, prefix, &[]).await
+        self.0.list_in(CallMode::Async, prefix, &[]).await
     }
 
     /// See [`Store::history`].
     pub async fn history(&self, key: &str) -> Result<Vec<Revision>, Error> {
-        Ok(Revision::all(self.0.events_of(Mode::Async, key).await?))
+        Ok(Revision::all(self.0.events_of(CallMode::Async, key).await?))
     }
 
     /// See [`Store::conflicts`].
     pub async fn conflicts(&self, prefix: &str) -> Result<Vec<Conflict>, Error> {
-        self.0.conflicts_in(Mode::Async, prefix).await
+        self.0.conflicts_in(CallMode::Async, prefix).await
     }
 
     /// See [`Store::settle`].
     pub async fn settle(&self, conflict: &Conflict, side: &Side, reason: &str) -> Result<(), Error> {
-        self.0.settle_in(Mode::Async, conflict, side, reason).await
+        self.0.resolve_in(CallMode::Async, conflict, side, reason).await
     }
 }

@@ -8,14 +8,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use async_channel::Receiver;
-use driftless_core::store::Order;
+use driftless_core::store::ScanOrder;
 use futures_core::Stream;
 use serde::de::DeserializeOwned;
 
-use super::Mode;
-use super::entry::Entry;
+use super::CallMode;
+use super::entry::EntrySnapshot;
 use super::range::with_prefix;
-use crate::home::{Home, Names};
+use crate::home::{Home, KeyMapping};
 use crate::{Error, Store};
 
 /// Maximum number of changes or entries per read of the replica.
@@ -32,7 +32,7 @@ pub struct Change<T> {
 }
 
 /// A poll of the replica for changes that is in progress.
-type Looking = Pin<Box<dyn Future<Output = Result<News, Error>> + Send>>;
+type WatchPollFuture = Pin<Box<dyn Future<Output = Result<WatchDelta, Error>> + Send>>;
 
 /// The changes of the entries whose names begin with a prefix: see [`Store::watch`].
 ///
@@ -42,13 +42,13 @@ type Looking = Pin<Box<dyn Future<Output = Result<News, Error>> + Send>>;
 pub struct Watch<T> {
     store: Store,
     signal: Pin<Box<Receiver<()>>>,
-    wanted: Wanted,
+    filter: WatchFilter,
     /// Log position up to which all changes have been read.
     position: u64,
     /// The existing entries as last reported to the program, each with a digest of its registers.
     known: BTreeMap<String, u64>,
-    ready: VecDeque<(String, Option<Entry>)>,
-    pending: Option<Looking>,
+    ready: VecDeque<(String, Option<EntrySnapshot>)>,
+    pending: Option<WatchPollFuture>,
     is_over: bool,
     of: PhantomData<fn() -> T>,
 }
@@ -64,9 +64,9 @@ impl Store {
 }
 
 /// The changes that one poll of the replica found.
-struct News {
+struct WatchDelta {
     position: u64,
-    changes: BTreeMap<String, Option<Entry>>,
+    changes: BTreeMap<String, Option<EntrySnapshot>>,
     /// Keys of all existing entries. Set after a full scan, which cannot see deletions directly.
     existing: Option<BTreeSet<String>>,
 }
@@ -76,10 +76,10 @@ impl<T: DeserializeOwned> Watch<T> {
         // Subscribe before listing, so that no change is lost between the list and the watch.
         store.names().check_readable(prefix)?;
         let signal = store.write(|home| home.watchers().add())?;
-        let wanted = Wanted { names: store.names().clone(), prefix: prefix.to_owned() };
-        let of = wanted.clone();
-        let news = store.read(move |home| of.changed_after(home, 0))??;
-        let found = Vec::from_iter(news.changes.into_iter().filter_map(|(key, entry)| Some((key, entry?))));
+        let filter = WatchFilter { names: store.names().clone(), prefix: prefix.to_owned() };
+        let of = filter.clone();
+        let delta = store.read(move |home| of.changed_after(home, 0))??;
+        let found = Vec::from_iter(delta.changes.into_iter().filter_map(|(key, entry)| Some((key, entry?))));
         let known = found.iter().map(|(key, entry)| (key.clone(), digest(entry))).collect();
         let entries: Vec<(String, T)> = found
             .into_iter()
@@ -88,8 +88,8 @@ impl<T: DeserializeOwned> Watch<T> {
         let watch = Self {
             store: store.clone(),
             signal: Box::pin(signal),
-            wanted,
-            position: news.position,
+            filter,
+            position: delta.position,
             known,
             ready: VecDeque::new(),
             pending: None,
@@ -104,18 +104,18 @@ impl<T: DeserializeOwned> Watch<T> {
         WatchStream(self)
     }
 
-    fn take(&mut self, mut news: News) {
-        self.position = news.position;
-        if let Some(existing) = &news.existing {
-            news.changes.extend(
+    fn take(&mut self, mut delta: WatchDelta) {
+        self.position = delta.position;
+        if let Some(existing) = &delta.existing {
+            delta.changes.extend(
                 self.known.keys().filter(|key| !existing.contains(*key)).map(|key| (key.clone(), None)),
             );
         }
-        news.changes.retain(|key, entry| match entry {
+        delta.changes.retain(|key, entry| match entry {
             Some(entry) => self.known.insert(key.clone(), digest(entry)) != Some(digest(entry)),
             None => self.known.remove(key).is_some(),
         });
-        self.ready.extend(news.changes);
+        self.ready.extend(delta.changes);
     }
 
     fn next_ready(&mut self) -> Option<Result<Change<T>, Error>> {
@@ -124,10 +124,10 @@ impl<T: DeserializeOwned> Watch<T> {
     }
 
     /// Returns a closure that reads the next changes from the replica.
-    fn look(&self) -> impl FnOnce(&dyn Home) -> Result<News, Error> + Send + 'static {
-        let wanted = self.wanted.clone();
+    fn poll_fn(&self) -> impl FnOnce(&dyn Home) -> Result<WatchDelta, Error> + Send + 'static {
+        let filter = self.filter.clone();
         let position = self.position;
-        move |home| wanted.news(home, position)
+        move |home| filter.delta_since(home, position)
     }
 }
 
@@ -139,10 +139,10 @@ impl<T: DeserializeOwned> Iterator for Watch<T> {
             if let Some(change) = self.next_ready() {
                 return Some(change);
             }
-            match self.store.read(self.look()).flatten() {
-                Ok(news) => {
-                    let is_quiet = news.position == self.position;
-                    self.take(news);
+            match self.store.read(self.poll_fn()).flatten() {
+                Ok(delta) => {
+                    let is_quiet = delta.position == self.position;
+                    self.take(delta);
                     self.is_over = is_quiet && self.signal.recv_blocking().is_err();
                 }
                 Err(error) => {
@@ -173,7 +173,7 @@ impl<T: DeserializeOwned> Stream for WatchStream<T> {
                     let next = next(
                         watch.store.clone(),
                         (*watch.signal).clone(),
-                        watch.wanted.clone(),
+                        watch.filter.clone(),
                         watch.position,
                     );
                     watch.pending.insert(Box::pin(next))
@@ -182,7 +182,7 @@ impl<T: DeserializeOwned> Stream for WatchStream<T> {
             let Poll::Ready(outcome) = pending.as_mut().poll(context) else { return Poll::Pending };
             watch.pending = None;
             match outcome {
-                Ok(news) => watch.take(news),
+                Ok(delta) => watch.take(delta),
                 Err(error) => {
                     watch.is_over = true;
                     return Poll::Ready(Some(Err(error)));
@@ -194,10 +194,15 @@ impl<T: DeserializeOwned> Stream for WatchStream<T> {
 }
 
 /// Waits until there are changes after `position`, and returns them.
-async fn next(store: Store, signal: Receiver<()>, wanted: Wanted, mut position: u64) -> Result<News, Error> {
+async fn next(
+    store: Store,
+    signal: Receiver<()>,
+    filter: WatchFilter,
+    mut position: u64,
+) -> Result<WatchDelta, Error> {
     loop {
-        let wanted = wanted.clone();
-        let found = store.read_in(Mode::Async, move |home| wanted.news(home, position)).await?;
+        let filter = filter.clone();
+        let found = store.read_in(CallMode::Async, move |home| filter.delta_since(home, position)).await?;
         if !found.changes.is_empty() || found.existing.is_some() {
             return Ok(found);
         }
@@ -209,15 +214,15 @@ async fn next(store: Store, signal: Receiver<()>, wanted: Wanted, mut position: 
 
 /// Selects the entries that a watch follows.
 #[derive(Clone)]
-struct Wanted {
-    names: Names,
+struct WatchFilter {
+    names: KeyMapping,
     prefix: String,
 }
 
-impl Wanted {
+impl WatchFilter {
     /// Returns the changes after a log position, falling back to a scan if the replica's change list no longer reaches
     /// back that far.
-    fn news(&self, home: &dyn Home, position: u64) -> Result<News, Error> {
+    fn delta_since(&self, home: &dyn Home, position: u64) -> Result<WatchDelta, Error> {
         let replica = home.replica();
         let Ok(changed) = replica.changes(position, CHANGES_MAX) else {
             return self.changed_after(home, position);
@@ -229,21 +234,21 @@ impl Wanted {
         for document in changed.into_iter().map(|change| change.document) {
             let key = self.names.key(&document).filter(|key| key.starts_with(&self.prefix));
             if let Some(key) = key.filter(|key| !changes.contains_key(*key)) {
-                let entry = Entry::load(replica, document.clone())?;
+                let entry = EntrySnapshot::load(replica, document.clone())?;
                 changes.insert(key.to_owned(), entry.state.is_live().then_some(entry));
             }
         }
-        Ok(News { position, changes, existing: None })
+        Ok(WatchDelta { position, changes, existing: None })
     }
 
     /// Finds the changes after a log position by scanning all matching entries.
-    fn changed_after(&self, home: &dyn Home, position: u64) -> Result<News, Error> {
+    fn changed_after(&self, home: &dyn Home, position: u64) -> Result<WatchDelta, Error> {
         let (mut range, mut changes, mut existing) =
             (with_prefix(&self.names, &self.prefix), BTreeMap::new(), BTreeSet::new());
         loop {
-            let page = home.replica().entries(&range, Order::Ascending, CHANGES_MAX)?;
+            let page = home.replica().entries(&range, ScanOrder::Ascending, CHANGES_MAX)?;
             let next = page.get(CHANGES_MAX - 1).map(|(last, _)| last.name().to_owned());
-            for entry in page.into_iter().map(Entry::of) {
+            for entry in page.into_iter().map(EntrySnapshot::of) {
                 let key = self.names.key_of(&entry.document);
                 changes.extend((entry.position > position).then(|| (key.clone(), Some(entry))));
                 existing.insert(key);
@@ -251,7 +256,7 @@ impl Wanted {
             match next {
                 Some(last) => range.start = Bound::Excluded(last),
                 None => {
-                    return Ok(News {
+                    return Ok(WatchDelta {
                         position: home.replica().position(),
                         changes,
                         existing: Some(existing),
@@ -263,7 +268,7 @@ impl Wanted {
 }
 
 /// Returns a digest of an entry's registers, which a snapshot or a write of equal values leaves as it is.
-fn digest(entry: &Entry) -> u64 {
+fn digest(entry: &EntrySnapshot) -> u64 {
     let mut hasher = DefaultHasher::new();
     for (path, values) in entry.state.registers() {
         (path, entry.state.removals(path).len()).hash(&mut hasher);

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{BufWriter, Read, Write};
 use std::path::Path;
 
-use driftless_core::event::version_vector::Vector;
-use driftless_sync::bundle::{Exporter, Head, Importer, Outline, Parts, Purpose};
+use driftless_core::event::version_vector::VersionVector;
+use driftless_sync::bundle::{BundleHeader, BundleReader, Exporter, Importer, Purpose, ScopeOutline};
 
 use super::exchange::kind_of;
 use crate::member::roster;
@@ -20,9 +20,11 @@ impl Store {
         let path = path.as_ref();
         let mut exporter = self.member()?.read(move |member| {
             let replica = &member.replica;
-            let outlines: Vec<Outline> =
-                replica.scopes().map(|scope| Outline::of(replica, scope, &Vector::default())).collect();
-            let head = Head {
+            let outlines: Vec<ScopeOutline> = replica
+                .scopes()
+                .map(|scope| ScopeOutline::of(replica, scope, &VersionVector::default()))
+                .collect();
+            let head = BundleHeader {
                 fleet: replica.fleet(),
                 purpose: Purpose::Hubs,
                 key: replica.author(),
@@ -54,7 +56,7 @@ impl Store {
     pub fn import(&self, path: impl AsRef<Path>) -> Result<u64, Error> {
         let path = path.as_ref();
         let mut file = File::open(path).map_err(Error::file(path))?;
-        let mut parts = Parts::default();
+        let mut parts = BundleReader::default();
         let mut importer = Importer::new(roster::interest([self.identity()?.spaces.as_ref()]));
         let mut buffer = vec![0; READ_BYTES];
         loop {

@@ -8,7 +8,7 @@ use driftless_core::name::Scope;
 use driftless_core::replica::{CommitId, Replica};
 use driftless_core::store::StoreError;
 use driftless_sync::proto::{
-    Engine, EngineConfig, Input, Interest, Limits, Output, PeerInfo, PeerKind, SessionId,
+    EngineConfig, EngineInput, EngineLimits, Interest, Output, PeerInfo, PeerKind, SessionId, SyncEngine,
 };
 
 use crate::Receipt;
@@ -21,7 +21,7 @@ const WINDOW_BYTES: usize = 1 << 20;
 
 /// The other store of a sync session.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Peer {
+pub(crate) struct PeerStore {
     pub(crate) key: Author,
     /// Whether this store acts as the dialler, which sends its handshake first.
     pub(crate) is_dialled: bool,
@@ -33,8 +33,8 @@ pub(crate) fn kind_of(key: &Author) -> PeerKind {
     PeerKind::Hub { name: member_name(key), region: "store".to_owned() }
 }
 
-pub(crate) struct Exchange {
-    engine: Engine,
+pub(crate) struct StoreSyncSession {
+    engine: SyncEngine,
     pub(crate) peer: Author,
     outputs: Vec<Output>,
     now_ms: u64,
@@ -48,21 +48,21 @@ pub(crate) struct Exchange {
 
 /// Input of one round of a sync session: what has arrived since the last round.
 #[derive(Debug, Default)]
-pub(crate) struct Arrived {
+pub(crate) struct SyncRoundInput {
     pub(crate) frames: Vec<Vec<u8>>,
     /// Whether the peer has reported, now or earlier, that all of its initial events are acknowledged.
-    pub(crate) is_peer_settled: bool,
+    pub(crate) is_peer_synced: bool,
     /// Current time on the session's clock.
     pub(crate) now_ms: u64,
 }
 
 /// Output of one round of a sync session.
 #[derive(Debug, Default)]
-pub(crate) struct Turn {
+pub(crate) struct SyncRoundOutput {
     /// Frames to send, in order.
     pub(crate) frames: Vec<Vec<u8>>,
     /// Whether the peer has acknowledged every event that this store had when the session began.
-    pub(crate) is_settled: bool,
+    pub(crate) is_synced: bool,
     /// Whether this store has refused events of the peer as invalid.
     pub(crate) has_refused: bool,
     /// Time on the session's clock at which to run the next round even if nothing arrives.
@@ -71,15 +71,19 @@ pub(crate) struct Turn {
     pub(crate) ended: Option<String>,
 }
 
-impl Exchange {
+impl StoreSyncSession {
     /// Starts a session for the scopes in `interest`. The peer gets no others, whatever it requests.
-    pub(crate) fn begin(peer: Peer, interest: Interest, replica: &mut Replica) -> Result<Self, StoreError> {
+    pub(crate) fn begin(
+        peer: PeerStore,
+        interest: Interest,
+        replica: &mut Replica,
+    ) -> Result<Self, StoreError> {
         let initial =
             Receipt::of_scopes(replica, replica.scopes().filter(|scope| interest.contains(scope))).0;
         let own = PeerInfo { key: replica.author(), kind: kind_of(&replica.author()), dialled: false };
         let mut config = EngineConfig::new(own, interest);
         // With only two stores there is no other path for events, so disable the gossip delays.
-        config.limits = Limits {
+        config.limits = EngineLimits {
             announce_ms: 0,
             fetch_ms: 0,
             presence_ms: 0,
@@ -89,9 +93,9 @@ impl Exchange {
         if peer.is_local {
             config.limits.window_bytes_first = WINDOW_BYTES;
         }
-        let (mut engine, mut outputs) = (Engine::new(config), vec![]);
+        let (mut engine, mut outputs) = (SyncEngine::new(config), vec![]);
         let info = PeerInfo { key: peer.key, kind: kind_of(&peer.key), dialled: peer.is_dialled };
-        engine.handle(0, Input::Connected { session: SESSION, peer: info }, replica, &mut outputs)?;
+        engine.handle(0, EngineInput::Connected { session: SESSION, peer: info }, replica, &mut outputs)?;
         Ok(Self {
             engine,
             peer: peer.key,
@@ -104,24 +108,28 @@ impl Exchange {
     }
 
     /// Feeds the received frames to the engine. Returns whether the replica has to commit.
-    pub(crate) fn take(&mut self, arrived: Arrived, replica: &mut Replica) -> Result<bool, StoreError> {
+    pub(crate) fn receive(
+        &mut self,
+        arrived: SyncRoundInput,
+        replica: &mut Replica,
+    ) -> Result<bool, StoreError> {
         self.now_ms = self.now_ms.max(arrived.now_ms);
-        let inputs = arrived.frames.into_iter().map(|bytes| Input::Frame { session: SESSION, bytes });
-        for input in inputs.chain([Input::Tick]) {
+        let inputs = arrived.frames.into_iter().map(|bytes| EngineInput::Frame { session: SESSION, bytes });
+        for input in inputs.chain([EngineInput::Tick]) {
             self.engine.handle(self.now_ms, input, replica, &mut self.outputs)?;
         }
-        self.has_peer_compared |= arrived.is_peer_settled;
+        self.has_peer_compared |= arrived.is_peer_synced;
         Ok(self.engine.wants_commit())
     }
 
     /// Notifies the engine of a commit of the replica.
     pub(crate) fn committed(&mut self, changed: Vec<Scope>, replica: &mut Replica) -> Result<(), StoreError> {
-        self.engine.handle(self.now_ms, Input::Committed { changed }, replica, &mut self.outputs)
+        self.engine.handle(self.now_ms, EngineInput::Committed { changed }, replica, &mut self.outputs)
     }
 
     /// Takes the frames to send, with the session's progress and next timeout.
-    pub(crate) fn turn(&mut self) -> Turn {
-        let mut turn = Turn { next_ms: self.engine.next_timeout(), ..Turn::default() };
+    pub(crate) fn take_output(&mut self) -> SyncRoundOutput {
+        let mut turn = SyncRoundOutput { next_ms: self.engine.next_timeout(), ..SyncRoundOutput::default() };
         for output in self.outputs.drain(..) {
             match output {
                 Output::Send { bytes, .. } => turn.frames.push(bytes),
@@ -131,7 +139,7 @@ impl Exchange {
         }
         self.acknowledged +=
             self.initial[self.acknowledged..].iter().take_while(|it| self.is_acknowledged(it)).count();
-        turn.is_settled = self.acknowledged == self.initial.len();
+        turn.is_synced = self.acknowledged == self.initial.len();
         turn.has_refused = self.engine.counters().events_refused > 0;
         turn
     }

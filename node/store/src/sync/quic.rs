@@ -16,7 +16,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use driftless_core::ids::Author;
-use driftless_sync::quic::{PING_EVERY, Side, client_config, endpoint_config, server_config, transport};
+use driftless_sync::quic::{
+    ConnectionSide, PING_EVERY, client_config, endpoint_config, server_config, transport,
+};
 use quinn::{
     Connection, ConnectionError, Endpoint, EndpointConfig, Incoming, RecvStream, SendStream, TokioRuntime,
     VarInt,
@@ -31,7 +33,7 @@ use tokio::time::{sleep, timeout};
 
 pub use self::link::{Link, LinkState};
 use self::pending::{Eviction, PendingConnections};
-use super::stream::Until;
+use super::stream::SyncUntil;
 use crate::member::identity::random;
 use crate::{Error, Store};
 
@@ -55,13 +57,13 @@ impl Store {
     pub fn serve(&self, address: impl ToSocketAddrs) -> Result<Server, Error> {
         // With keys that outlive the process, a restarted server resets its old connections, and links reconnect at once.
         let config = endpoint_config(&self.identity()?.key.0, random()?);
-        let network = Arc::new(Network::start(address, config, Some(accepting_config()?))?);
+        let network = Arc::new(QuicRuntime::start(address, config, Some(accepting_config()?))?);
         let address = network.endpoint.local_addr().map_err(failed)?;
-        let conversations = Conversations { store: self.clone(), threads: vec![] };
-        let serving = Arc::new(Serving {
+        let conversations = ConnectionThreads { store: self.clone(), threads: vec![] };
+        let serving = Arc::new(StoreServerState {
             network: network.clone(),
             slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            conversations: Mutex::new(Some(conversations)),
+            connections: Mutex::new(Some(conversations)),
         });
         network.handle().spawn(accept(
             network.endpoint.clone(),
@@ -73,7 +75,7 @@ impl Store {
 }
 
 /// Accepts connections until the endpoint closes.
-async fn accept(endpoint: Endpoint, slots: Arc<Semaphore>, serving: Weak<Serving>) {
+async fn accept(endpoint: Endpoint, slots: Arc<Semaphore>, serving: Weak<StoreServerState>) {
     let mut pending = PendingConnections::default();
     while let Some(incoming) = endpoint.accept().await {
         if slots.available_permits() == 0 {
@@ -89,7 +91,7 @@ async fn accept(endpoint: Endpoint, slots: Arc<Semaphore>, serving: Weak<Serving
 }
 
 /// Supervises a connection until its client has authenticated, and closes it on eviction or after [`HANDSHAKE_TIMEOUT`].
-async fn admit(incoming: Incoming, mut eviction: Eviction, serving: Weak<Serving>) {
+async fn admit(incoming: Incoming, mut eviction: Eviction, serving: Weak<StoreServerState>) {
     let connection = tokio::select! {
         connected = timeout(HANDSHAKE_TIMEOUT, incoming) => match connected {
             Ok(Ok(connection)) => connection,
@@ -100,7 +102,7 @@ async fn admit(incoming: Incoming, mut eviction: Eviction, serving: Weak<Serving
     let authenticated = async {
         let (writer, reader) = connection.accept_bi().await.ok()?;
         let (on_authenticated, authenticated) = oneshot::channel();
-        serving.upgrade()?.converse(connection.clone(), (reader, writer), on_authenticated);
+        serving.upgrade()?.spawn_sync(connection.clone(), (reader, writer), on_authenticated);
         authenticated.await.ok()
     };
     let reason: &[u8] = tokio::select! {
@@ -116,7 +118,7 @@ async fn admit(incoming: Incoming, mut eviction: Eviction, serving: Weak<Serving
 /// A store that serves others: see [`Store::serve`]. Dropping it ends all its connections, and waits for that.
 pub struct Server {
     address: SocketAddr,
-    serving: Arc<Serving>,
+    serving: Arc<StoreServerState>,
 }
 
 impl Server {
@@ -129,7 +131,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.serving.network.close();
-        let conversations = self.serving.conversations().take();
+        let conversations = self.serving.connections().take();
         for thread in conversations.into_iter().flat_map(|conversations| conversations.threads) {
             // A panic on that thread has been printed, and its connection ends in any case.
             let _ = thread.join();
@@ -138,34 +140,34 @@ impl Drop for Server {
 }
 
 /// State shared by a server and its connections.
-struct Serving {
-    network: Arc<Network>,
+struct StoreServerState {
+    network: Arc<QuicRuntime>,
     /// One permit for each authenticated connection.
     slots: Arc<Semaphore>,
     /// `None` once the server ends, so that nothing of it keeps the store open.
-    conversations: Mutex<Option<Conversations>>,
+    connections: Mutex<Option<ConnectionThreads>>,
 }
 
 /// The store that a server offers, and a thread for each connection.
-struct Conversations {
+struct ConnectionThreads {
     store: Store,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Serving {
-    fn conversations(&self) -> MutexGuard<'_, Option<Conversations>> {
-        self.conversations.lock().unwrap_or_else(PoisonError::into_inner)
+impl StoreServerState {
+    fn connections(&self) -> MutexGuard<'_, Option<ConnectionThreads>> {
+        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Syncs with a client on a new thread, which takes a connection slot once the client has authenticated.
-    fn converse(
+    fn spawn_sync(
         &self,
         connection: Connection,
         streams: (RecvStream, SendStream),
         on_authenticated: oneshot::Sender<()>,
     ) {
-        let mut conversations = self.conversations();
-        let Some(Conversations { store, threads }) = &mut *conversations else { return };
+        let mut conversations = self.connections();
+        let Some(ConnectionThreads { store, threads }) = &mut *conversations else { return };
         threads.retain(|thread| !thread.is_finished());
         let store = store.clone();
         let network = self.network.clone();
@@ -178,7 +180,7 @@ impl Serving {
                     connection.close(VarInt::from_u32(0), b"the store has too many connections");
                 }
             };
-            if let Err(error) = converse(&store, &connection, &network, streams, take_slot) {
+            if let Err(error) = sync_connection(&store, &connection, &network, streams, take_slot) {
                 tracing::info!(%error, peer = %connection.remote_address(), "an exchange ended");
             }
             drop(slot);
@@ -188,14 +190,14 @@ impl Serving {
 
 /// A QUIC endpoint with the runtime thread that drives it. Each connection keeps it alive, so that all of them can shut
 /// down in order.
-struct Network {
+struct QuicRuntime {
     endpoint: Endpoint,
     /// `None` only while the network is being dropped.
     runtime: Option<Runtime>,
     handle: Handle,
 }
 
-impl Network {
+impl QuicRuntime {
     fn start(
         address: impl ToSocketAddrs,
         config: EndpointConfig,
@@ -222,7 +224,7 @@ impl Network {
     }
 }
 
-impl Drop for Network {
+impl Drop for QuicRuntime {
     fn drop(&mut self) {
         // The address is free only once the runtime has ended. Tokio panics if async code waits for that directly.
         let Some(runtime) = self.runtime.take() else { return };
@@ -241,28 +243,28 @@ async fn dial(
 }
 
 /// Authenticates the other store and keeps both in sync over a QUIC stream, until either side ends the session.
-fn converse(
+fn sync_connection(
     store: &Store,
     connection: &Connection,
-    network: &Network,
+    network: &QuicRuntime,
     (reader, writer): (RecvStream, SendStream),
-    greeted: impl FnOnce(Author),
+    on_authenticated: impl FnOnce(Author),
 ) -> Result<(), Error> {
     let mut binding = [0; 32];
     connection
         .export_keying_material(&mut binding, PROTOCOL, &[])
         .map_err(|_| Error::Exchange("the connection has no secret to bind to".to_owned()))?;
     let runtime = network.handle();
-    let reader = Blocking { stream: reader, runtime: runtime.clone() };
-    let writer = Blocking { stream: writer, runtime: runtime.clone() };
+    let reader = BlockingStream { stream: reader, runtime: runtime.clone() };
+    let writer = BlockingStream { stream: writer, runtime: runtime.clone() };
     let silent = connection.clone();
     let waiting = runtime.spawn(async move {
         sleep(HANDSHAKE_TIMEOUT).await;
         silent.close(VarInt::from_u32(0), b"no greeting in time");
     });
-    let outcome = store.exchange_over(reader, writer, Until::Ended, &binding, |peer| {
+    let outcome = store.exchange_over(reader, writer, SyncUntil::Ended, &binding, |peer| {
         waiting.abort();
-        greeted(peer);
+        on_authenticated(peer);
     });
     waiting.abort();
     let is_refused = matches!(
@@ -280,19 +282,19 @@ fn converse(
 }
 
 /// Adapts a QUIC stream to blocking `Read` or `Write`.
-struct Blocking<S> {
+struct BlockingStream<S> {
     stream: S,
     runtime: Handle,
 }
 
-impl Read for Blocking<RecvStream> {
+impl Read for BlockingStream<RecvStream> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let read = self.runtime.block_on(self.stream.read(buffer));
         Ok(read.map_err(std::io::Error::other)?.unwrap_or(0))
     }
 }
 
-impl Write for Blocking<SendStream> {
+impl Write for BlockingStream<SendStream> {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.runtime.block_on(self.stream.write(bytes)).map_err(std::io::Error::other)
     }
@@ -323,7 +325,7 @@ fn dialling_config() -> Result<quinn::ClientConfig, Error> {
         .with_custom_certificate_verifier(Arc::new(AnyCertificate))
         .with_no_client_auth();
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
-    let mut transport = transport(Side::Dialled, PING_EVERY);
+    let mut transport = transport(ConnectionSide::Dialled, PING_EVERY);
     transport.max_idle_timeout(Some(VarInt::from_u32(IDLE_TIMEOUT_MS).into()));
     let mut config = client_config(tls).map_err(failed)?;
     config.transport_config(Arc::new(transport));

@@ -24,8 +24,8 @@ use driftless_sync::proto::frame::FRAME_BYTES_MAX;
 use pollster::block_on;
 use serde::{Deserialize, Serialize};
 
-use super::exchange::{Arrived, Peer, Turn};
-use super::{Session, UNSETTLED};
+use super::exchange::{PeerStore, SyncRoundInput, SyncRoundOutput};
+use super::{NOT_CONVERGED, SyncSessionGuard};
 use crate::home::Home;
 use crate::member::identity::{Hex, random};
 use crate::member::roster;
@@ -34,9 +34,9 @@ use crate::{Error, Store};
 const MAGIC: &[u8; 18] = b"driftless store 1\n";
 /// Maximum size of a handshake, in bytes. It contains an enrolment, which takes about 1 KB for each space of a limited
 /// store.
-const GREETING_BYTES_MAX: usize = 1 << 20;
+const HANDSHAKE_BYTES_MAX: usize = 1 << 20;
 /// Length value which signals that the receiver has acknowledged all of the sender's initial events.
-const SETTLED: u32 = 0;
+const SYNCED: u32 = 0;
 /// Length value that ends a stream.
 const ENDED: u32 = u32::MAX;
 /// Maximum number of frames queued between the reader thread and the sync session.
@@ -44,11 +44,11 @@ const ENDED: u32 = u32::MAX;
 /// That is more than a full window of events and of acknowledgements, so two sides that both write never deadlock.
 const FRAMES_MAX: usize = 512;
 /// Time without any message after which an unfinished sync fails.
-const SILENCE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Condition that ends a sync session over a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Until {
+pub(crate) enum SyncUntil {
     /// Both stores have acknowledged all events that the other had at the start.
     Equal,
     /// The stream ends.
@@ -65,14 +65,14 @@ impl Store {
     /// Nothing can interrupt a blocking read of a borrowed stream. So that the call returns when a link goes silent,
     /// give the stream a read and a write timeout, or use [`Store::sync_over_with_timeout`].
     pub fn sync_over(&self, reader: impl Read + Send, writer: impl Write) -> Result<(), Error> {
-        self.exchange_over(reader, writer, Until::Equal, &[], |_| ())
+        self.exchange_over(reader, writer, SyncUntil::Equal, &[], |_| ())
     }
 
     /// Keeps two stores equal over any pair of byte streams. Both sides send each write at once.
     ///
     /// The call returns when the other side ends the exchange, and fails when the stream does.
     pub fn follow(&self, reader: impl Read + Send, writer: impl Write) -> Result<(), Error> {
-        self.exchange_over(reader, writer, Until::Ended, &[], |_| ())
+        self.exchange_over(reader, writer, SyncUntil::Ended, &[], |_| ())
     }
 
     /// Performs the handshake, calls `on_authenticated` with the peer's key, and syncs until the condition `until` is
@@ -81,25 +81,25 @@ impl Store {
         &self,
         reader: impl Read + Send,
         writer: impl Write,
-        until: Until,
+        until: SyncUntil,
         binding: &[u8],
-        greeted: impl FnOnce(Author),
+        on_authenticated: impl FnOnce(Author),
     ) -> Result<(), Error> {
         let mut reader = BufReader::new(reader);
         let mut writer = BufWriter::new(writer);
-        let peer = self.greet(&mut reader, &mut writer, binding)?;
-        greeted(peer.key);
+        let peer = self.handshake(&mut reader, &mut writer, binding)?;
+        on_authenticated(peer.key);
         let (sender, arrived) = sync_channel(FRAMES_MAX);
         let commits = self.member()?.write(|member| member.watchers().add())?;
-        let (session, turn) = Session::begin(self, peer)?;
+        let (session, turn) = SyncSessionGuard::begin(self, peer)?;
         std::thread::scope(|scope| {
             let waking = sender.clone();
             let wakes = commits.clone();
-            scope.spawn(
-                move || while wakes.recv_blocking().is_ok() && waking.send(Message::Committed).is_ok() {},
-            );
+            scope.spawn(move || {
+                while wakes.recv_blocking().is_ok() && waking.send(StreamInput::Committed).is_ok() {}
+            });
             scope.spawn(move || read_messages(&mut reader, &sender));
-            let outcome = session.converse(turn, &arrived, &mut writer, until);
+            let outcome = session.run(turn, &arrived, &mut writer, until);
             commits.close();
             // The peer responds with its own end marker, which stops the reader thread. Errors are ignored, because it
             // may be gone.
@@ -110,13 +110,18 @@ impl Store {
     }
 
     /// Performs the mutually authenticating handshake, and returns the peer.
-    fn greet(&self, reader: &mut impl Read, writer: &mut impl Write, binding: &[u8]) -> Result<Peer, Error> {
+    fn handshake(
+        &self,
+        reader: &mut impl Read,
+        writer: &mut impl Write,
+        binding: &[u8],
+    ) -> Result<PeerStore, Error> {
         let identity = self.identity()?;
         // The side with the greater nonce dials. Release 0.2.0 reports being in sync too early unless it dials, so keep
         // this nonce small.
         let mut nonce = random::<32>()?;
         nonce[..8].fill(0);
-        let own = Greeting {
+        let own = StoreHandshake {
             fleet: identity.fleet,
             key: Hex(identity.author().0),
             nonce: Hex(nonce),
@@ -135,12 +140,12 @@ impl Store {
             return Err(Error::Exchange("the other side is no store of this version".to_owned()));
         }
         let found = read_length(reader)? as usize;
-        if found > GREETING_BYTES_MAX {
+        if found > HANDSHAKE_BYTES_MAX {
             return Err(Error::Exchange(format!("a greeting of {found} bytes")));
         }
         let mut peer_bytes = vec![0; found];
         reader.read_exact(&mut peer_bytes).map_err(broken)?;
-        let peer: Greeting = serde_json::from_slice(&peer_bytes)
+        let peer: StoreHandshake = serde_json::from_slice(&peer_bytes)
             .map_err(|error| Error::Exchange(format!("the greeting: {error}")))?;
         if peer.fleet != own.fleet {
             return Err(Error::Stranger("the other store belongs to another fleet".to_owned()));
@@ -159,46 +164,46 @@ impl Store {
         self.member()?.write(move |member| {
             member.admit("the other store", &key, &peer.enrolment)?;
             member.publish_status(peer.capabilities.is_empty().then_some(&key))?;
-            Ok(Peer { key, is_dialled: own.nonce.0 > peer.nonce.0, is_local: false })
+            Ok(PeerStore { key, is_dialled: own.nonce.0 > peer.nonce.0, is_local: false })
         })?
     }
 }
 
-impl Session<'_> {
+impl SyncSessionGuard<'_> {
     /// Runs sync rounds until the condition `until` is met or the session fails.
-    fn converse(
+    fn run(
         &self,
-        mut turn: Turn,
-        arrived: &Receiver<Message>,
+        mut turn: SyncRoundOutput,
+        arrived: &Receiver<StreamInput>,
         writer: &mut impl Write,
-        until: Until,
+        until: SyncUntil,
     ) -> Result<(), Error> {
-        let clock = Clock::start();
+        let clock = SyncClock::start();
         // Start of the current wait for the peer.
         let mut waits_since_ms = 0;
         let mut was_equal = false;
         // Whether the `SYNCED` marker has been sent, and whether it has been received.
-        let mut told = false;
-        let mut heard = false;
+        let mut sent_synced = false;
+        let mut received_synced = false;
         loop {
-            write_turn(writer, &turn, &mut told).map_err(broken)?;
+            write_round(writer, &turn, &mut sent_synced).map_err(broken)?;
             if let Some(reason) = turn.ended {
                 return Err(Error::Exchange(reason));
             }
-            if turn.has_refused && until == Until::Equal {
-                return Err(Error::Exchange(UNSETTLED.to_owned()));
+            if turn.has_refused && until == SyncUntil::Equal {
+                return Err(Error::Exchange(NOT_CONVERGED.to_owned()));
             }
-            let is_equal = told && heard;
-            if is_equal && until == Until::Equal {
+            let is_equal = sent_synced && received_synced;
+            if is_equal && until == SyncUntil::Equal {
                 return Ok(());
             }
             if is_equal || was_equal {
                 waits_since_ms = clock.now_ms();
-            } else if clock.now_ms() > waits_since_ms + SILENCE.as_millis() as u64 {
-                return Err(Error::Exchange(UNSETTLED.to_owned()));
+            } else if clock.now_ms() > waits_since_ms + IDLE_TIMEOUT.as_millis() as u64 {
+                return Err(Error::Exchange(NOT_CONVERGED.to_owned()));
             }
             was_equal = is_equal;
-            let wait = turn.next_ms.map_or(SILENCE, |at_ms| clock.until(at_ms).min(SILENCE));
+            let wait = turn.next_ms.map_or(IDLE_TIMEOUT, |at_ms| clock.until(at_ms).min(IDLE_TIMEOUT));
             let first = match arrived.recv_timeout(wait) {
                 Ok(message) => Some(message),
                 Err(RecvTimeoutError::Timeout) => None,
@@ -209,39 +214,50 @@ impl Session<'_> {
             let mut frames = vec![];
             for message in first.into_iter().chain(arrived.try_iter().take(FRAMES_MAX)) {
                 match message {
-                    Message::Committed => continue,
-                    Message::Frame(frame) => frames.push(frame),
-                    Message::Settled => {
-                        heard = true;
+                    StreamInput::Committed => continue,
+                    StreamInput::Frame(frame) => frames.push(frame),
+                    StreamInput::Synced => {
+                        received_synced = true;
                         self.confirm_directory()?;
                     }
-                    Message::Ended if until == Until::Ended || (told && heard) => return Ok(()),
-                    Message::Ended => return Err(Error::Exchange("the other side has ended it".to_owned())),
-                    Message::Broken(error) => return Err(broken(error)),
+                    StreamInput::Ended if until == SyncUntil::Ended || (sent_synced && received_synced) => {
+                        return Ok(());
+                    }
+                    StreamInput::Ended => {
+                        return Err(Error::Exchange("the other side has ended it".to_owned()));
+                    }
+                    StreamInput::Broken(error) => return Err(broken(error)),
                 }
                 waits_since_ms = clock.now_ms();
             }
-            turn =
-                block_on(self.turn(Arrived { frames, is_peer_settled: heard, now_ms: clock.now_ms() })?)?;
+            turn = block_on(self.turn(SyncRoundInput {
+                frames,
+                is_peer_synced: received_synced,
+                now_ms: clock.now_ms(),
+            })?)?;
         }
     }
 }
 
 /// Writes a round's frames, and the `SYNCED` marker the first time that the peer has acknowledged everything.
-fn write_turn(writer: &mut impl Write, turn: &Turn, told: &mut bool) -> std::io::Result<()> {
+fn write_round(
+    writer: &mut impl Write,
+    turn: &SyncRoundOutput,
+    sent_synced: &mut bool,
+) -> std::io::Result<()> {
     for frame in &turn.frames {
         writer.write_all(&length(frame.len()))?;
         writer.write_all(frame)?;
     }
-    if turn.is_settled && !*told {
-        *told = true;
-        writer.write_all(&SETTLED.to_be_bytes())?;
+    if turn.is_synced && !*sent_synced {
+        *sent_synced = true;
+        writer.write_all(&SYNCED.to_be_bytes())?;
     }
     writer.flush()
 }
 
 #[derive(Serialize, Deserialize)]
-struct Greeting {
+struct StoreHandshake {
     fleet: Hex<32>,
     key: Hex<32>,
     nonce: Hex<32>,
@@ -253,32 +269,32 @@ struct Greeting {
 }
 
 /// Input to the sync loop: a message from the stream, or a notice of a local commit.
-enum Message {
+enum StreamInput {
     /// This store has committed something that the other side may lack.
     Committed,
     Frame(Vec<u8>),
-    Settled,
+    Synced,
     Ended,
     Broken(std::io::Error),
 }
 
 /// Reads messages until the stream or the sync session ends.
-fn read_messages(reader: &mut impl Read, arrived: &SyncSender<Message>) {
+fn read_messages(reader: &mut impl Read, arrived: &SyncSender<StreamInput>) {
     loop {
-        let message = read_message(reader).unwrap_or_else(Message::Broken);
-        let is_last = matches!(message, Message::Ended | Message::Broken(_));
+        let message = read_message(reader).unwrap_or_else(StreamInput::Broken);
+        let is_last = matches!(message, StreamInput::Ended | StreamInput::Broken(_));
         if arrived.send(message).is_err() || is_last {
             return;
         }
     }
 }
 
-fn read_message(reader: &mut impl Read) -> std::io::Result<Message> {
+fn read_message(reader: &mut impl Read) -> std::io::Result<StreamInput> {
     let mut length = [0; 4];
     reader.read_exact(&mut length)?;
     match u32::from_be_bytes(length) {
-        SETTLED => Ok(Message::Settled),
-        ENDED => Ok(Message::Ended),
+        SYNCED => Ok(StreamInput::Synced),
+        ENDED => Ok(StreamInput::Ended),
         // Allow for the frame's own length prefix.
         length if length as usize > FRAME_BYTES_MAX + 8 => {
             Err(std::io::Error::other(format!("a frame of {length} bytes")))
@@ -286,7 +302,7 @@ fn read_message(reader: &mut impl Read) -> std::io::Result<Message> {
         length => {
             let mut frame = vec![0; length as usize];
             reader.read_exact(&mut frame)?;
-            Ok(Message::Frame(frame))
+            Ok(StreamInput::Frame(frame))
         }
     }
 }
@@ -306,9 +322,9 @@ fn broken(error: std::io::Error) -> Error {
 }
 
 /// Monotonic clock that starts with a sync session.
-struct Clock(Instant);
+struct SyncClock(Instant);
 
-impl Clock {
+impl SyncClock {
     #[expect(clippy::disallowed_methods, reason = "shell: the time of an exchange begins with it")]
     fn start() -> Self {
         Self(Instant::now())

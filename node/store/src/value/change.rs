@@ -9,28 +9,28 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::context::{Baseline, Location, Merged, Source};
+use super::context::{Baseline, Location, MergedType, ReadOrigin};
 use super::encode::{Encoded, Fields, Shape};
-use super::{Children, Kind, Node};
+use super::{Children, ObjectKind, ValueNode};
 use crate::merged::{Counter, Text};
 
 /// Stored fields that the program's structs were seen to ignore, each with the struct's name.
 pub(crate) type IgnoredFields = BTreeSet<(&'static str, String)>;
 
 /// State of the three-way merge of one value into its stored form.
-pub(crate) struct Change<'a> {
+pub(crate) struct ValueMerge<'a> {
     /// Unique name under which this store adds to counters and edits texts until it is closed.
     pub(crate) writer: &'a str,
     /// Stored fields that the program's types do not declare, which a write without a previous read must keep.
     pub(crate) ignored: &'a IgnoredFields,
     /// The new baselines of the merged types in the value, which take effect once the write is committed.
-    pub(crate) baselines: Vec<(Source, Baseline)>,
+    pub(crate) baselines: Vec<(ReadOrigin, Baseline)>,
 }
 
 /// A position in the value, with what is stored there and what the program read there.
 #[derive(Clone, Copy)]
-pub(crate) struct Slot<'a> {
-    pub(crate) stored: Option<&'a Node>,
+pub(crate) struct ValueSlot<'a> {
+    pub(crate) stored: Option<&'a ValueNode>,
     pub(crate) before: Option<&'a Encoded>,
     pub(crate) location: Location,
     pub(crate) nesting: Nesting,
@@ -47,68 +47,73 @@ pub(crate) enum Nesting {
     Register,
 }
 
-impl<'a> Slot<'a> {
+impl<'a> ValueSlot<'a> {
     /// A new position within a register.
     pub(super) const NEW: Self =
         Self { stored: None, before: None, location: Location::NOWHERE, nesting: Nesting::Register };
 
-    pub(super) fn child(self, key: &str, stored: Option<&'a Node>, nesting: Nesting) -> Self {
+    pub(super) fn child(self, key: &str, stored: Option<&'a ValueNode>, nesting: Nesting) -> Self {
         let before = self.before.and_then(Encoded::fields).and_then(|fields| fields.get(key));
         let nesting = if self.nesting == Nesting::Register { self.nesting } else { nesting };
         Self { stored, before, location: self.location.child(key), nesting }
     }
 
     /// Returns the baseline of a merged type if it was read at this very position.
-    pub(crate) fn baseline(self, source: Option<&Source>) -> Option<Baseline> {
-        source.filter(|source| source.is_at(self.location) && self.stored.is_some()).map(Source::baseline)
+    pub(crate) fn baseline(self, source: Option<&ReadOrigin>) -> Option<Baseline> {
+        source.filter(|source| source.is_at(self.location) && self.stored.is_some()).map(ReadOrigin::baseline)
     }
 }
 
 impl Encoded {
     /// Returns the value as it would be stored where there was none.
-    pub(crate) fn to_node(&self) -> Node {
-        Change { writer: "0000000000000000", ignored: &IgnoredFields::new(), baselines: vec![] }
-            .apply(Slot::NEW, self)
+    pub(crate) fn to_node(&self) -> ValueNode {
+        ValueMerge { writer: "0000000000000000", ignored: &IgnoredFields::new(), baselines: vec![] }
+            .apply(ValueSlot::NEW, self)
     }
 }
 
-impl Change<'_> {
+impl ValueMerge<'_> {
     /// Returns what a slot holds after the program has set it to `after`.
-    pub(crate) fn apply(&mut self, slot: Slot<'_>, after: &Encoded) -> Node {
+    pub(crate) fn apply(&mut self, slot: ValueSlot<'_>, after: &Encoded) -> ValueNode {
         if let Some(stored) = slot.stored.filter(|_| slot.before == Some(after)) {
             return stored.clone();
         }
         match (after, slot.stored) {
-            (Encoded::Scalar(Value::Number(number)), Some(Node::Object(Kind::Counter, _)))
+            (Encoded::Scalar(Value::Number(number)), Some(ValueNode::Object(ObjectKind::Counter, _)))
                 if number.is_i64() =>
             {
                 Counter::new(number.as_i64().unwrap_or(0)).apply(self, slot)
             }
-            (Encoded::Scalar(Value::String(new)), Some(Node::Object(Kind::Text, _))) => {
+            (Encoded::Scalar(Value::String(new)), Some(ValueNode::Object(ObjectKind::Text, _))) => {
                 Text::new(new).apply(self, slot)
             }
-            (Encoded::Scalar(scalar), _) => Node::Scalar(scalar.clone()),
-            (Encoded::Skipped, _) => Node::NULL,
+            (Encoded::Scalar(scalar), _) => ValueNode::Scalar(scalar.clone()),
+            (Encoded::Skipped, _) => ValueNode::NULL,
             (Encoded::Some(inner), _) => self.some(slot, inner),
-            (Encoded::Sequence(items), Some(Node::Object(Kind::Set, _))) => self.set_of_items(slot, items),
-            (Encoded::Sequence(items), Some(Node::Object(Kind::List, stored))) => {
+            (Encoded::Sequence(items), Some(ValueNode::Object(ObjectKind::Set, _))) => {
+                self.set_of_items(slot, items)
+            }
+            (Encoded::Sequence(items), Some(ValueNode::Object(ObjectKind::List, stored))) => {
                 self.list_of_items(slot, stored, &Vec::from_iter(items))
             }
             (Encoded::Sequence(items), _) => self.sequence(slot, items),
             (Encoded::Object(shape, fields), _) => self.object(slot, *shape, fields, after.has_merged()),
-            (Encoded::Merged(Merged::Counter(counter), _), _) => counter.apply(self, slot),
-            (Encoded::Merged(Merged::Text(text), _), _) => text.apply(self, slot),
-            (Encoded::Merged(Merged::Set(source), keys), _) => self.set(slot, source.as_ref(), keys.keys()),
-            (Encoded::Merged(Merged::List(source), elements), _) => {
+            (Encoded::Merged(MergedType::Counter(counter), _), _) => counter.apply(self, slot),
+            (Encoded::Merged(MergedType::Text(text), _), _) => text.apply(self, slot),
+            (Encoded::Merged(MergedType::Set(source), keys), _) => {
+                self.set(slot, source.as_ref(), keys.keys())
+            }
+            (Encoded::Merged(MergedType::List(source), elements), _) => {
                 self.list(slot, source.as_ref(), elements)
             }
-            (Encoded::Merged(Merged::Map(source), elements), _) => {
+            (Encoded::Merged(MergedType::Map(source), elements), _) => {
                 let stored =
-                    slot.stored.filter(|node| matches!(node, Node::Object(kind, _) if kind.is_plain()));
-                let stored = stored.and_then(Node::children).cloned().unwrap_or_default();
+                    slot.stored.filter(|node| matches!(node, ValueNode::Object(kind, _) if kind.is_plain()));
+                let stored = stored.and_then(ValueNode::children).cloned().unwrap_or_default();
                 let read =
                     slot.baseline(source.as_ref()).and_then(|baseline| baseline.node.children().cloned());
-                let kind = if slot.nesting == Nesting::Register { Kind::Whole } else { Kind::Split };
+                let kind =
+                    if slot.nesting == Nesting::Register { ObjectKind::Whole } else { ObjectKind::Split };
                 let source = source.as_ref().filter(|_| read.is_some());
                 self.keyed(slot, kind, (source, read.as_ref().unwrap_or(&stored)), &stored, elements)
             }
@@ -116,16 +121,16 @@ impl Change<'_> {
     }
 
     /// Returns whether setting a slot to `after` would change nothing.
-    pub(super) fn is_unchanged(&self, slot: Slot<'_>, after: &Encoded) -> bool {
+    pub(super) fn is_unchanged(&self, slot: ValueSlot<'_>, after: &Encoded) -> bool {
         match slot.before {
             Some(before) => before == after,
-            None => slot.stored == Some(&Change { baselines: vec![], ..*self }.apply(slot, after)),
+            None => slot.stored == Some(&ValueMerge { baselines: vec![], ..*self }.apply(slot, after)),
         }
     }
 
-    fn some(&mut self, slot: Slot<'_>, inner: &Encoded) -> Node {
+    fn some(&mut self, slot: ValueSlot<'_>, inner: &Encoded) -> ValueNode {
         let stored = match slot.stored {
-            Some(Node::Some(inner)) => Some(&**inner),
+            Some(ValueNode::Some(inner)) => Some(&**inner),
             stored => stored,
         };
         let before = match slot.before {
@@ -133,20 +138,20 @@ impl Change<'_> {
             _ => None,
         };
         let nesting = if slot.nesting == Nesting::Field { Nesting::Element } else { slot.nesting };
-        match self.apply(Slot { stored, before, nesting, ..slot }, inner) {
-            node @ (Node::Scalar(Value::Null) | Node::Some(_)) => Node::Some(Arc::new(node)),
+        match self.apply(ValueSlot { stored, before, nesting, ..slot }, inner) {
+            node @ (ValueNode::Scalar(Value::Null) | ValueNode::Some(_)) => ValueNode::Some(Arc::new(node)),
             node => node,
         }
     }
 
-    fn object(&mut self, slot: Slot<'_>, shape: Shape, fields: &Fields, has_merged: bool) -> Node {
+    fn object(&mut self, slot: ValueSlot<'_>, shape: Shape, fields: &Fields, has_merged: bool) -> ValueNode {
         let none = Children::new();
         let (stored_kind, stored) = match slot.stored {
-            Some(Node::Object(kind, children)) if kind.is_plain() => (Some(*kind), &**children),
+            Some(ValueNode::Object(kind, children)) if kind.is_plain() => (Some(*kind), &**children),
             _ => (None, &none),
         };
         let before = slot.before.and_then(Encoded::fields).filter(|_| stored_kind.is_some());
-        let slot = Slot { before: slot.before.filter(|_| before.is_some()), ..slot };
+        let slot = ValueSlot { before: slot.before.filter(|_| before.is_some()), ..slot };
         let is_unknown = |key: &String| match (before, shape) {
             (Some(before), _) => !before.contains_key(key),
             (None, Shape::Struct(name)) => self.ignored.contains(&(name, key.clone())),
@@ -157,7 +162,7 @@ impl Change<'_> {
         let is_replaced = shape != Shape::Map && !lost.is_empty();
         let kind = layout(slot, shape, is_replaced, has_merged);
         let nesting = match shape {
-            _ if kind != Kind::Split => Nesting::Register,
+            _ if kind != ObjectKind::Split => Nesting::Register,
             Shape::Map => Nesting::Element,
             Shape::Struct(_) | Shape::Atomic => Nesting::Field,
         };
@@ -177,20 +182,20 @@ impl Change<'_> {
         }
         match slot.stored {
             Some(node) if stored_kind.is_some() && children == *stored => node.clone(),
-            _ => Node::object(kind, children),
+            _ => ValueNode::object(kind, children),
         }
     }
 
     /// Applies the changes of a list or map since it was `read` to its `stored` elements.
     pub(super) fn keyed(
         &mut self,
-        slot: Slot<'_>,
-        kind: Kind,
-        (source, read): (Option<&Source>, &Children),
+        slot: ValueSlot<'_>,
+        kind: ObjectKind,
+        (source, read): (Option<&ReadOrigin>, &Children),
         stored: &Children,
         elements: &Fields,
-    ) -> Node {
-        let nesting = if kind == Kind::List { Nesting::Element } else { Nesting::Field };
+    ) -> ValueNode {
+        let nesting = if kind == ObjectKind::List { Nesting::Element } else { Nesting::Field };
         let (mut children, mut baseline) = (stored.clone(), read.clone());
         children.retain(|key, _| elements.contains_key(key) || !read.contains_key(key));
         baseline.retain(|key, _| elements.contains_key(key));
@@ -199,32 +204,36 @@ impl Change<'_> {
             if as_read.stored.is_some() && self.is_unchanged(as_read, element) {
                 continue;
             }
-            baseline.insert(key.clone(), Change { baselines: vec![], ..*self }.apply(as_read, element));
+            baseline.insert(key.clone(), ValueMerge { baselines: vec![], ..*self }.apply(as_read, element));
             let as_stored = slot.child(key, stored.get(key).or(as_read.stored), nesting);
             children.insert(key.clone(), self.apply(as_stored, element));
         }
-        self.advance(source, Node::object(kind, baseline), 0);
-        Node::object(kind, children)
+        self.advance(source, ValueNode::object(kind, baseline), 0);
+        ValueNode::object(kind, children)
     }
 
-    pub(crate) fn advance(&mut self, source: Option<&Source>, node: Node, written: i64) {
+    pub(crate) fn advance(&mut self, source: Option<&ReadOrigin>, node: ValueNode, written: i64) {
         self.baselines.extend(source.map(|source| (source.clone(), Baseline { node, written })));
     }
 }
 
 /// Chooses the layout of an object. `is_replaced` says that it lacks fields that the stored one has.
-fn layout(slot: Slot<'_>, shape: Shape, is_replaced: bool, has_merged: bool) -> Kind {
+fn layout(slot: ValueSlot<'_>, shape: Shape, is_replaced: bool, has_merged: bool) -> ObjectKind {
     let may_split = slot.nesting == Nesting::Field || has_merged;
     let is_split = match slot.stored {
         _ if shape == Shape::Atomic || slot.nesting == Nesting::Register => false,
         // An untagged enum serializes like a struct, and shows itself only when its variant changes. A plain `put` of
         // a struct with merged types is more likely that of a version without some field.
-        _ if is_replaced && (slot.before.is_some() || !has_merged) => return Kind::Variant,
-        Some(Node::Object(Kind::Variant, _) | Node::Sequence(_)) => return Kind::Variant,
-        Some(Node::Scalar(scalar)) if !scalar.is_null() && shape != Shape::Map => return Kind::Variant,
-        Some(Node::Object(Kind::Whole, _)) => has_merged || (may_split && shape != Shape::Map),
-        Some(Node::Object(Kind::Split, _)) => true,
+        _ if is_replaced && (slot.before.is_some() || !has_merged) => return ObjectKind::Variant,
+        Some(ValueNode::Object(ObjectKind::Variant, _) | ValueNode::Sequence(_)) => {
+            return ObjectKind::Variant;
+        }
+        Some(ValueNode::Scalar(scalar)) if !scalar.is_null() && shape != Shape::Map => {
+            return ObjectKind::Variant;
+        }
+        Some(ValueNode::Object(ObjectKind::Whole, _)) => has_merged || (may_split && shape != Shape::Map),
+        Some(ValueNode::Object(ObjectKind::Split, _)) => true,
         _ => may_split,
     };
-    if is_split { Kind::Split } else { Kind::Whole }
+    if is_split { ObjectKind::Split } else { ObjectKind::Whole }
 }

@@ -12,7 +12,7 @@ use serde::de::{Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
-use super::{Kind, Node};
+use super::{ObjectKind, ValueNode};
 use crate::merged::{Counter, Text, position};
 
 /// The name of the newtype struct by which a merged type identifies itself to the encoder and the decoder.
@@ -24,25 +24,25 @@ thread_local! {
 
 /// What a merged type hands to the encoder.
 #[derive(Debug, Clone)]
-pub(crate) enum Merged {
+pub(crate) enum MergedType {
     Counter(Counter),
     Text(Text),
-    Set(Option<Source>),
-    List(Option<Source>),
-    Map(Option<Source>),
+    Set(Option<ReadOrigin>),
+    List(Option<ReadOrigin>),
+    Map(Option<ReadOrigin>),
 }
 
 /// The state of one encoding or decoding.
 #[derive(Default)]
 pub(super) struct Context {
     /// The merged types that were serialized, by the index that they passed to the encoder.
-    pub(super) serialized: Vec<Option<Merged>>,
+    pub(super) serialized: Vec<Option<MergedType>>,
     /// The tag with which the reading store marks its insertions into lists.
     pub(super) tag: [u8; position::TAG],
     /// The value that the decoder is handing to a merged type.
-    pub(super) offered: Option<Source>,
+    pub(super) offered: Option<ReadOrigin>,
     /// Merged values that serde may have buffered in their plain form, as it does for `flatten` and tagged enums.
-    pub(super) buffered: Vec<(Value, Source)>,
+    pub(super) buffered: Vec<(Value, ReadOrigin)>,
     /// Required fields that are missing from an object, and that the next attempt reads as empty containers.
     pub(super) absent: Vec<(Location, &'static str)>,
     /// Stored fields that a struct does not declare, each with the struct's name.
@@ -86,7 +86,7 @@ pub(crate) fn writer_tag() -> Option<String> {
 /// Passes a merged type to the store's encoder, with its elements if it has any.
 pub(crate) fn send<S: Serializer>(
     serializer: S,
-    merged: Merged,
+    merged: MergedType,
     elements: &impl Serialize,
 ) -> Result<S::Ok, S::Error> {
     let index = with(|context| {
@@ -97,31 +97,33 @@ pub(crate) fn send<S: Serializer>(
 }
 
 /// Takes the stored form of a merged type from the store's decoder.
-pub(crate) fn receive<'de, D: Deserializer<'de>>(deserializer: D, kind: Kind) -> Result<Source, D::Error> {
+pub(crate) fn receive<'de, D: Deserializer<'de>>(
+    deserializer: D,
+    kind: ObjectKind,
+) -> Result<ReadOrigin, D::Error> {
     deserializer.deserialize_newtype_struct(MERGED, Receiver(kind))
 }
 
-struct Receiver(Kind);
+struct Receiver(ObjectKind);
 
 impl<'de> Visitor<'de> for Receiver {
-    type Value = Source;
+    type Value = ReadOrigin;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a stored value")
     }
 
-    fn visit_unit<E: serde::de::Error>(self) -> Result<Source, E> {
+    fn visit_unit<E: serde::de::Error>(self) -> Result<ReadOrigin, E> {
         with(|context| context.offered.take())
             .flatten()
             .ok_or_else(|| E::custom("no stored value was offered"))
     }
 
     /// Called by another deserializer, to which serde has copied the value.
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<Source, D::Error> {
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<ReadOrigin, D::Error> {
         let plain = Value::deserialize(deserializer)?;
         let original = with(|context| {
-            let is_kind =
-                |source: &Source| matches!(source.baseline().node, Node::Object(kind, _) if kind == self.0);
+            let is_kind = |source: &ReadOrigin| matches!(source.baseline().node, ValueNode::Object(kind, _) if kind == self.0);
             let index = context
                 .buffered
                 .iter()
@@ -131,7 +133,7 @@ impl<'de> Visitor<'de> for Receiver {
             context.buffered.push(found.clone());
             Some(found.1)
         });
-        Ok(original.flatten().unwrap_or_else(|| Source::new(Location::NOWHERE, plain.into())))
+        Ok(original.flatten().unwrap_or_else(|| ReadOrigin::new(Location::NOWHERE, plain.into())))
     }
 }
 
@@ -157,7 +159,7 @@ impl Location {
 
 /// The location and stored form from which a merged type was read. Clones of the value share it.
 #[derive(Debug, Clone)]
-pub(crate) struct Source {
+pub(crate) struct ReadOrigin {
     pub(crate) location: Location,
     baseline: Arc<Mutex<Baseline>>,
 }
@@ -165,13 +167,13 @@ pub(crate) struct Source {
 /// The stored form that a value's pending changes are relative to.
 #[derive(Debug, Clone)]
 pub(crate) struct Baseline {
-    pub(crate) node: Node,
+    pub(crate) node: ValueNode,
     /// The part of the value's changes that earlier writes have stored: a counter's additions or a text's splices.
     pub(crate) written: i64,
 }
 
-impl Source {
-    pub(crate) fn new(location: Location, node: Node) -> Self {
+impl ReadOrigin {
+    pub(crate) fn new(location: Location, node: ValueNode) -> Self {
         Self { location, baseline: Arc::new(Mutex::new(Baseline { node, written: 0 })) }
     }
 

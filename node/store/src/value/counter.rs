@@ -8,7 +8,7 @@
 //! | `$*STORE` | the folded totals of a store's earliest writers | that store only |
 //! | 16 hex digits | the total of a writer of release 0.2.0 | that writer only |
 
-use super::{Children, Kind, Node};
+use super::{Children, ObjectKind, ValueNode};
 
 const OFFSET: &str = "$=";
 const FOLDED: &str = "$*";
@@ -20,7 +20,12 @@ pub(crate) const STORE_CHARS: usize = 8;
 const TOTALS_MAX: usize = 64;
 
 /// Adds a number to a stored counter or integer. Returns `None` if the node is neither.
-pub(crate) fn add(node: Option<&Node>, number: i64, writer: &str, is_in_register: bool) -> Option<Node> {
+pub(crate) fn add(
+    node: Option<&ValueNode>,
+    number: i64,
+    writer: &str,
+    is_in_register: bool,
+) -> Option<ValueNode> {
     Some(changed(node.map_or(Some(Children::new()), keys)?, 0, number, writer, is_in_register))
 }
 
@@ -31,7 +36,7 @@ pub(crate) fn changed(
     added: i64,
     writer: &str,
     is_in_register: bool,
-) -> Node {
+) -> ValueNode {
     let total = format!("${}{writer}", if added < 0 { '-' } else { '+' });
     // Totals within a register are joined by key, which would bring folded ones back.
     if added != 0 && !keys.contains_key(&total) && !is_in_register {
@@ -41,9 +46,9 @@ pub(crate) fn changed(
     raise(&mut keys, &total, added);
     if !is_counter(&keys) {
         // This key makes the object recognisable as a counter.
-        keys.insert("$+".to_owned(), Node::Scalar(0.into()));
+        keys.insert("$+".to_owned(), ValueNode::Scalar(0.into()));
     }
-    Node::object(Kind::Counter, keys)
+    ValueNode::object(ObjectKind::Counter, keys)
 }
 
 fn fold(keys: &mut Children, store: &str) {
@@ -60,15 +65,15 @@ fn fold(keys: &mut Children, store: &str) {
 fn raise(keys: &mut Children, key: &str, by: i64) {
     if by != 0 {
         let number = keys.get(key).and_then(number).unwrap_or(0).saturating_add(by);
-        keys.insert(key.to_owned(), Node::Scalar(number.into()));
+        keys.insert(key.to_owned(), ValueNode::Scalar(number.into()));
     }
 }
 
 /// Returns the keys of a counter in any stored form, including a plain integer.
-pub(crate) fn keys(node: &Node) -> Option<Children> {
+pub(crate) fn keys(node: &ValueNode) -> Option<Children> {
     match node {
-        Node::Object(Kind::Counter, keys) => Some(Children::clone(keys)),
-        Node::Object(Kind::Whole | Kind::Split, keys) => {
+        ValueNode::Object(ObjectKind::Counter, keys) => Some(Children::clone(keys)),
+        ValueNode::Object(ObjectKind::Whole | ObjectKind::Split, keys) => {
             let is_run = |key: &str| key.len() == 16 && key.bytes().all(|byte| byte.is_ascii_hexdigit());
             keys.iter()
                 .all(|(key, node)| is_run(key) && number(node).is_some())
@@ -78,7 +83,7 @@ pub(crate) fn keys(node: &Node) -> Option<Children> {
     }
 }
 
-fn number(node: &Node) -> Option<i64> {
+fn number(node: &ValueNode) -> Option<i64> {
     node.scalar()?.as_i64()
 }
 
@@ -104,18 +109,18 @@ pub(crate) fn is_counter(keys: &Children) -> bool {
 }
 
 /// Returns the later of two values of one total.
-pub(crate) fn join_totals(a: &Node, b: &Node) -> Option<Node> {
+pub(crate) fn join_totals(a: &ValueNode, b: &ValueNode) -> Option<ValueNode> {
     Some(if number(a)?.unsigned_abs() >= number(b)?.unsigned_abs() { a } else { b }.clone())
 }
 
 /// Joins two concurrent values of a register, or returns `None` if they differ in more than their counters' totals.
-pub(crate) fn join(a: &Node, b: &Node) -> Option<Node> {
+pub(crate) fn join(a: &ValueNode, b: &ValueNode) -> Option<ValueNode> {
     match (a, b) {
         _ if a == b => Some(a.clone()),
-        (Node::Sequence(a), Node::Sequence(b)) if a.len() == b.len() => {
-            a.iter().zip(b.iter()).map(|(a, b)| join(a, b)).collect::<Option<_>>().map(Node::Sequence)
+        (ValueNode::Sequence(a), ValueNode::Sequence(b)) if a.len() == b.len() => {
+            a.iter().zip(b.iter()).map(|(a, b)| join(a, b)).collect::<Option<_>>().map(ValueNode::Sequence)
         }
-        (Node::Object(Kind::Counter, _), _) | (_, Node::Object(Kind::Counter, _)) => {
+        (ValueNode::Object(ObjectKind::Counter, _), _) | (_, ValueNode::Object(ObjectKind::Counter, _)) => {
             let (mut a, b) = (keys(a)?, keys(b)?);
             let shared = |keys: &Children| keys.clone().into_iter().filter(|(key, _)| !is_total(key));
             if !shared(&a).eq(shared(&b)) {
@@ -125,11 +130,13 @@ pub(crate) fn join(a: &Node, b: &Node) -> Option<Node> {
                 let total = a.get(&key).and_then(|own| join_totals(own, &total)).unwrap_or(total);
                 a.insert(key, total);
             }
-            Some(Node::object(Kind::Counter, a))
+            Some(ValueNode::object(ObjectKind::Counter, a))
         }
-        (Node::Object(kind, a), Node::Object(other, b)) if kind == other && a.keys().eq(b.keys()) => {
+        (ValueNode::Object(kind, a), ValueNode::Object(other, b))
+            if kind == other && a.keys().eq(b.keys()) =>
+        {
             let joined = a.iter().zip(b.values()).map(|((key, a), b)| Some((key.clone(), join(a, b)?)));
-            Some(Node::object(*kind, joined.collect::<Option<_>>()?))
+            Some(ValueNode::object(*kind, joined.collect::<Option<_>>()?))
         }
         _ => None,
     }

@@ -6,8 +6,8 @@ use serde::de::value::StrDeserializer;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Error as _, Visitor};
 use serde_json::Value;
 
-use super::context::{self, Context, Location, MERGED, Source};
-use super::{Children, Kind, Node};
+use super::context::{self, Context, Location, MERGED, ReadOrigin};
+use super::{Children, ObjectKind, ValueNode};
 use crate::merged::position;
 
 /// Maximum number of missing required containers in one value that are read as empty.
@@ -24,7 +24,7 @@ pub(crate) struct Decoded<T> {
 /// Release 0.2.0 gave a container no register of its own, so concurrent removals could leave no trace of it. A
 /// missing set, list, map or counter therefore reads as empty.
 pub(crate) fn decode<T: DeserializeOwned>(
-    node: Option<&Node>,
+    node: Option<&ValueNode>,
     location: Location,
     tag: [u8; position::TAG],
 ) -> Result<Decoded<T>, serde_json::Error> {
@@ -48,7 +48,10 @@ pub(crate) fn decode<T: DeserializeOwned>(
 }
 
 /// Deserializes an element of a merged type, within a running [`decode`].
-pub(crate) fn element<T: DeserializeOwned, E: de::Error>(node: &Node, location: Location) -> Result<T, E> {
+pub(crate) fn element<T: DeserializeOwned, E: de::Error>(
+    node: &ValueNode,
+    location: Location,
+) -> Result<T, E> {
     T::deserialize(Decoder { node: Some(node), location }).map_err(E::custom)
 }
 
@@ -98,7 +101,7 @@ impl std::error::Error for DecodeError {}
 
 #[derive(Clone, Copy)]
 struct Decoder<'a> {
-    node: Option<&'a Node>,
+    node: Option<&'a ValueNode>,
     location: Location,
 }
 
@@ -127,7 +130,7 @@ impl Decoder<'_> {
 
     fn visit_items<'n, 'de, V: Visitor<'de>>(
         self,
-        items: impl ExactSizeIterator<Item = (Location, &'n Node)>,
+        items: impl ExactSizeIterator<Item = (Location, &'n ValueNode)>,
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
         let (length, mut items) = (items.len(), SeqDecoder(items.enumerate()));
@@ -156,25 +159,25 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let Some(node) = self.node else { return self.visit_object(&Children::new(), visitor) };
-        if matches!(node, Node::Object(kind, _) if !kind.is_plain()) {
-            let buffered = (node.plain(), Source::new(self.location, node.clone()));
+        if matches!(node, ValueNode::Object(kind, _) if !kind.is_plain()) {
+            let buffered = (node.plain(), ReadOrigin::new(self.location, node.clone()));
             context::with(|context| context.buffered.push(buffered));
         }
         match node {
-            Node::Scalar(Value::String(text)) => visitor.visit_str(text),
-            Node::Scalar(scalar) => scalar.clone().deserialize_any(visitor).map_err(DecodeError::custom),
-            Node::Some(inner) => Self { node: Some(inner), ..self }.deserialize_any(visitor),
-            Node::Sequence(items) => {
+            ValueNode::Scalar(Value::String(text)) => visitor.visit_str(text),
+            ValueNode::Scalar(scalar) => scalar.clone().deserialize_any(visitor).map_err(DecodeError::custom),
+            ValueNode::Some(inner) => Self { node: Some(inner), ..self }.deserialize_any(visitor),
+            ValueNode::Sequence(items) => {
                 let at = |(index, item)| (self.location.child(usize::to_le_bytes(index)), item);
                 self.visit_items(items.iter().enumerate().map(at), visitor)
             }
-            Node::Object(Kind::Whole | Kind::Variant | Kind::Split, children) => {
+            ValueNode::Object(ObjectKind::Whole | ObjectKind::Variant | ObjectKind::Split, children) => {
                 self.visit_object(children, visitor)
             }
-            Node::Object(Kind::List, children) => {
+            ValueNode::Object(ObjectKind::List, children) => {
                 self.visit_items(children.iter().map(|(key, item)| (self.location.child(key), item)), visitor)
             }
-            Node::Object(Kind::Counter | Kind::Set | Kind::Text, _) => {
+            ValueNode::Object(ObjectKind::Counter | ObjectKind::Set | ObjectKind::Text, _) => {
                 Decoder { node: Some(&node.plain().into()), location: Location::NOWHERE }
                     .deserialize_any(visitor)
             }
@@ -190,8 +193,8 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match self.node {
-            None | Some(Node::Scalar(Value::Null)) => visitor.visit_none(),
-            Some(Node::Some(inner)) => visitor.visit_some(Self { node: Some(inner), ..self }),
+            None | Some(ValueNode::Scalar(Value::Null)) => visitor.visit_none(),
+            Some(ValueNode::Some(inner)) => visitor.visit_some(Self { node: Some(inner), ..self }),
             Some(_) => visitor.visit_some(self),
         }
     }
@@ -204,8 +207,9 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         if name != MERGED {
             return visitor.visit_newtype_struct(self);
         }
-        let node = self.node.cloned().unwrap_or_else(|| Node::object(Kind::Split, Children::new()));
-        context::with(|context| context.offered = Some(Source::new(self.location, node)));
+        let node =
+            self.node.cloned().unwrap_or_else(|| ValueNode::object(ObjectKind::Split, Children::new()));
+        context::with(|context| context.offered = Some(ReadOrigin::new(self.location, node)));
         visitor.visit_unit()
     }
 
@@ -215,7 +219,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        let stored = self.node.and_then(Node::children).into_iter().flat_map(Children::keys);
+        let stored = self.node.and_then(ValueNode::children).into_iter().flat_map(Children::keys);
         for field in stored.filter(|field| !fields.contains(&field.as_str())) {
             context::with(|context| context.ignored.push((name, field.clone())));
         }
@@ -228,9 +232,9 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        let variants = self.node.and_then(Node::children).filter(|children| children.len() == 1);
+        let variants = self.node.and_then(ValueNode::children).filter(|children| children.len() == 1);
         match (self.node, variants.and_then(Children::first_key_value)) {
-            (Some(Node::Scalar(Value::String(variant))), _) => {
+            (Some(ValueNode::Scalar(Value::String(variant))), _) => {
                 visitor.visit_enum(StrDeserializer::new(variant))
             }
             (_, Some((variant, content))) => {
@@ -251,11 +255,11 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
 
 struct MapDecoder<'a, I> {
     entries: I,
-    next: Option<(&'a str, Option<&'a Node>)>,
+    next: Option<(&'a str, Option<&'a ValueNode>)>,
     location: Location,
 }
 
-impl<'a, 'de, I: Iterator<Item = (&'a str, Option<&'a Node>)>> de::MapAccess<'de> for MapDecoder<'a, I> {
+impl<'a, 'de, I: Iterator<Item = (&'a str, Option<&'a ValueNode>)>> de::MapAccess<'de> for MapDecoder<'a, I> {
     type Error = DecodeError;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, DecodeError> {
@@ -275,7 +279,7 @@ struct SeqDecoder<I>(I);
 
 impl<'a, 'de, I> de::SeqAccess<'de> for SeqDecoder<I>
 where
-    I: ExactSizeIterator<Item = (usize, (Location, &'a Node))>,
+    I: ExactSizeIterator<Item = (usize, (Location, &'a ValueNode))>,
 {
     type Error = DecodeError;
 

@@ -8,7 +8,7 @@ use serde::ser::{self, Error as _};
 use serde_json::value::Serializer as Plain;
 use serde_json::{Error, Value};
 
-use super::context::{self, Context, MERGED, Merged};
+use super::context::{self, Context, MERGED, MergedType};
 
 /// The name of the newtype struct by which a value asks to be one register.
 pub(crate) const WHOLE: &str = "$whole";
@@ -25,7 +25,7 @@ pub(crate) enum Encoded {
     Sequence(Vec<Encoded>),
     Object(Shape, Fields),
     /// A merged type, with its elements.
-    Merged(Merged, Fields),
+    Merged(MergedType, Fields),
 }
 
 pub(crate) type Fields = BTreeMap<String, Encoded>;
@@ -70,8 +70,10 @@ impl PartialEq for Encoded {
             (Self::Skipped, Self::Skipped) => true,
             (Self::Some(a), Self::Some(b)) => a == b,
             (Self::Sequence(a), Self::Sequence(b)) => a == b,
-            (Self::Merged(Merged::Counter(a), _), Self::Merged(Merged::Counter(b), _)) => a.is_identical(b),
-            (Self::Merged(Merged::Text(a), _), Self::Merged(Merged::Text(b), _)) => a == b,
+            (Self::Merged(MergedType::Counter(a), _), Self::Merged(MergedType::Counter(b), _)) => {
+                a.is_identical(b)
+            }
+            (Self::Merged(MergedType::Text(a), _), Self::Merged(MergedType::Text(b), _)) => a == b,
             (Self::Merged(kind, a), Self::Merged(other, b)) => {
                 std::mem::discriminant(kind) == std::mem::discriminant(other) && a == b
             }

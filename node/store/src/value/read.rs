@@ -14,20 +14,20 @@ use driftless_core::document::{DocumentState, Stamp, Stamped};
 use driftless_core::json::pointer::{below, unescape};
 
 use super::registers::{MARKER, joined_chunks, kind_path};
-use super::{Children, Kind, Node, ROOT, counter, text};
+use super::{Children, ObjectKind, ROOT, ValueNode, counter, text};
 
 /// The merged value of an entry, with its conflicts.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Shown {
+pub(crate) struct MergedValue {
     /// `None` if the entry has no value, or concurrent removals have left no register of it.
-    pub(crate) root: Option<Node>,
+    pub(crate) root: Option<ValueNode>,
     /// Conflicts, in which concurrent writes lost, by ascending path.
-    pub(crate) contests: Vec<Contest>,
+    pub(crate) conflicts: Vec<PathConflict>,
 }
 
 /// A conflict: a path at which concurrent writes differ.
 #[derive(Debug, Clone)]
-pub(crate) struct Contest {
+pub(crate) struct PathConflict {
     pub(crate) path: String,
     pub(crate) winner: Stamp,
     /// The writes that lost, each with what it did at the path.
@@ -38,7 +38,7 @@ pub(crate) struct Contest {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Loser {
-    Value(Node),
+    Value(ValueNode),
     Removal,
     /// An edit within an object, whose other parts are gone. Only the history has the whole value.
     Edit,
@@ -46,15 +46,15 @@ pub(crate) enum Loser {
 
 /// The registers at and below one path.
 #[derive(Default)]
-struct Branch<'a> {
+struct RegisterTree<'a> {
     path: &'a str,
     values: &'a [Stamped],
-    children: BTreeMap<&'a str, Branch<'a>>,
+    children: BTreeMap<&'a str, RegisterTree<'a>>,
 }
 
-impl Shown {
+impl MergedValue {
     pub(crate) fn of(state: &DocumentState) -> Self {
-        let mut root = Branch { path: ROOT, ..Branch::default() };
+        let mut root = RegisterTree { path: ROOT, ..RegisterTree::default() };
         let mut has_kinds = false;
         for (path, values) in state.registers() {
             let Some(rest) = path.strip_prefix(ROOT).filter(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -68,53 +68,53 @@ impl Shown {
                 branch = branch
                     .children
                     .entry(key)
-                    .or_insert_with(|| Branch { path: &path[..end], ..Branch::default() });
+                    .or_insert_with(|| RegisterTree { path: &path[..end], ..RegisterTree::default() });
             }
             branch.values = values;
         }
-        let mut reader = Reader { state, has_kinds, contests: vec![] };
+        let mut reader = RegisterReader { entry_state: state, has_kinds, conflicts: vec![] };
         let root = reader.node(&root);
-        reader.contests.sort_by(|a, b| a.path.cmp(&b.path));
-        Self { root, contests: reader.contests }
+        reader.conflicts.sort_by(|a, b| a.path.cmp(&b.path));
+        Self { root, conflicts: reader.conflicts }
     }
 }
 
-struct Reader<'a> {
-    state: &'a DocumentState,
+struct RegisterReader<'a> {
+    entry_state: &'a DocumentState,
     has_kinds: bool,
-    contests: Vec<Contest>,
+    conflicts: Vec<PathConflict>,
 }
 
-impl Reader<'_> {
-    fn node(&mut self, branch: &Branch<'_>) -> Option<Node> {
+impl RegisterReader<'_> {
+    fn node(&mut self, branch: &RegisterTree<'_>) -> Option<ValueNode> {
         if branch.values.iter().any(|stamped| *stamped.value != *MARKER) {
             return self.register(branch);
         }
         if branch.values.is_empty() && branch.children.is_empty() {
             return None;
         }
-        let tag = self.has_kinds.then(|| self.state.values(&kind_path(branch.path)).first()).flatten();
+        let tag = self.has_kinds.then(|| self.entry_state.values(&kind_path(branch.path)).first()).flatten();
         let tag = tag.map(|stamped| stamped.value.trim_matches('"'));
         // Any subset of a set or list is a valid one, so its new elements survive its removal.
-        if let Some(removal) = self.state.removals(branch.path).first().filter(|_| tag.is_none()) {
+        if let Some(removal) = self.entry_state.removals(branch.path).first().filter(|_| tag.is_none()) {
             let losers = branch.values.iter().map(|stamped| (stamped.stamp, Loser::Edit)).collect();
-            self.contest(branch.path, *removal, losers, branch.registers());
+            self.record_conflict(branch.path, *removal, losers, branch.registers());
             return None;
         }
         let mut children = Children::new();
         for (key, child) in branch.children.iter().filter(|(key, _)| **key != text::EDITED) {
             children.extend(self.node(child).map(|node| (unescape(key).into_owned(), node)));
         }
-        let kind = Kind::of(tag, &children, Kind::Split);
-        if kind == Kind::Text {
+        let kind = ObjectKind::of(tag, &children, ObjectKind::Split);
+        if kind == ObjectKind::Text {
             self.drop_stale_edits(branch, &mut children);
         }
-        Some(Node::object(kind, children))
+        Some(ValueNode::object(kind, children))
     }
 
     /// Reads a register that holds a value, and hides what is below it.
-    fn register(&mut self, branch: &Branch<'_>) -> Option<Node> {
-        let removals = self.state.removals(branch.path);
+    fn register(&mut self, branch: &RegisterTree<'_>) -> Option<ValueNode> {
+        let removals = self.entry_state.removals(branch.path);
         if let ([only], [], true) = (branch.values, removals, branch.children.is_empty()) {
             return Some(self.parse(&only.value));
         }
@@ -125,7 +125,7 @@ impl Reader<'_> {
         if let Some(removal) = removals.first().filter(|_| is_total) {
             // The total includes what was removed with the counter, and must not count towards its successor.
             let parent = branch.path.rsplit_once('/').map_or(ROOT, |(parent, _)| parent);
-            self.contest(parent, *removal, vec![(winner, Loser::Edit)], branch.registers());
+            self.record_conflict(parent, *removal, vec![(winner, Loser::Edit)], branch.registers());
             return None;
         }
         let mut losers = vec![];
@@ -140,47 +140,55 @@ impl Reader<'_> {
         hidden.retain(|path| path != branch.path);
         let edits =
             branch.values.iter().filter(|stamped| *stamped.value == *MARKER).map(|stamped| stamped.stamp);
-        let below = hidden.iter().flat_map(|path| self.state.values(path)).map(|stamped| stamped.stamp);
+        let below = hidden.iter().flat_map(|path| self.entry_state.values(path)).map(|stamped| stamped.stamp);
         losers.extend(edits.chain(below).max().map(|stamp| (stamp, Loser::Edit)));
         if !losers.is_empty() {
-            self.contest(branch.path, winner, losers, hidden);
+            self.record_conflict(branch.path, winner, losers, hidden);
         }
         Some(node)
     }
 
     /// Hides the edits of a text that a concurrent write has replaced.
-    fn drop_stale_edits(&mut self, branch: &Branch<'_>, children: &mut Children) {
+    fn drop_stale_edits(&mut self, branch: &RegisterTree<'_>, children: &mut Children) {
         let stale = text::stale_edits(children);
         stale.iter().for_each(|key| drop(children.remove(key)));
         let hidden: Vec<String> = stale.iter().map(|key| below(branch.path, key)).collect();
         let base = below(branch.path, text::BASE);
         let mut losers: Vec<Stamp> =
-            hidden.iter().flat_map(|path| self.state.values(path)).map(|it| it.stamp).collect();
-        for contest in self.contests.extract_if(.., |contest| contest.path == base) {
+            hidden.iter().flat_map(|path| self.entry_state.values(path)).map(|it| it.stamp).collect();
+        for contest in self.conflicts.extract_if(.., |contest| contest.path == base) {
             losers.extend(contest.losers.iter().map(|(stamp, _)| *stamp));
         }
-        if let (Some(winner), Some(loser)) = (self.state.values(&base).first(), losers.into_iter().max()) {
-            self.contest(branch.path, winner.stamp, vec![(loser, Loser::Edit)], hidden);
+        if let (Some(winner), Some(loser)) =
+            (self.entry_state.values(&base).first(), losers.into_iter().max())
+        {
+            self.record_conflict(branch.path, winner.stamp, vec![(loser, Loser::Edit)], hidden);
         }
     }
 
-    fn contest(&mut self, path: &str, winner: Stamp, losers: Vec<(Stamp, Loser)>, hidden: Vec<String>) {
-        match self.contests.iter_mut().rev().take(64).find(|contest| contest.path == path) {
+    fn record_conflict(
+        &mut self,
+        path: &str,
+        winner: Stamp,
+        losers: Vec<(Stamp, Loser)>,
+        hidden: Vec<String>,
+    ) {
+        match self.conflicts.iter_mut().rev().take(64).find(|contest| contest.path == path) {
             Some(contest) => {
                 contest.losers.extend(losers);
                 contest.hidden.extend(hidden);
             }
-            None => self.contests.push(Contest { path: path.to_owned(), winner, losers, hidden }),
+            None => self.conflicts.push(PathConflict { path: path.to_owned(), winner, losers, hidden }),
         }
     }
 
-    fn parse(&self, json: &str) -> Node {
-        let joined = joined_chunks(json, |path| Some(&*self.state.values(path).first()?.value));
-        Node::parse(joined.as_deref().unwrap_or(json).as_bytes())
+    fn parse(&self, json: &str) -> ValueNode {
+        let joined = joined_chunks(json, |path| Some(&*self.entry_state.values(path).first()?.value));
+        ValueNode::parse(joined.as_deref().unwrap_or(json).as_bytes())
     }
 }
 
-impl Branch<'_> {
+impl RegisterTree<'_> {
     /// Lists the paths of the registers at and below this one.
     fn registers(&self) -> Vec<String> {
         let own = (!self.values.is_empty()).then(|| self.path.to_owned());

@@ -4,46 +4,60 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::change::{Change, Nesting, Slot};
-use super::context::Source;
+use super::change::{Nesting, ValueMerge, ValueSlot};
+use super::context::ReadOrigin;
 use super::encode::{Encoded, Fields};
-use super::{Children, Kind, Node};
+use super::{Children, ObjectKind, ValueNode};
 use crate::merged::{list, position, set};
 
 /// Maximum number of comparisons in the search for moved elements. Elements still unmatched are written as new ones.
 const COMPARISONS_MAX: usize = 250_000;
 
-impl Change<'_> {
+impl ValueMerge<'_> {
     /// Applies a `Vec` or tuple, which is one register. Its elements keep their unknown fields and counters.
-    pub(super) fn sequence(&mut self, slot: Slot<'_>, items: &[Encoded]) -> Node {
+    pub(super) fn sequence(&mut self, slot: ValueSlot<'_>, items: &[Encoded]) -> ValueNode {
         let stored = match slot.stored {
-            Some(Node::Sequence(stored)) if items.iter().any(|item| !matches!(item, Encoded::Scalar(_))) => {
+            Some(ValueNode::Sequence(stored))
+                if items.iter().any(|item| !matches!(item, Encoded::Scalar(_))) =>
+            {
                 &**stored
             }
             _ => &[],
         };
         let slots = item_slots(slot, stored.iter().enumerate().map(|(at, node)| (at.to_le_bytes(), node)));
-        let slots: Vec<Slot<'_>> =
-            slots.into_iter().map(|slot| Slot { nesting: Nesting::Register, ..slot }).collect();
+        let slots: Vec<ValueSlot<'_>> =
+            slots.into_iter().map(|slot| ValueSlot { nesting: Nesting::Register, ..slot }).collect();
         let origins =
             align(slots.len(), items.len(), true, |old, new| self.is_unchanged(slots[old], &items[new]));
         let apply = |(item, origin): (&Encoded, Option<usize>)| {
-            self.apply(origin.map_or(Slot::NEW, |at| slots[at]), item)
+            self.apply(origin.map_or(ValueSlot::NEW, |at| slots[at]), item)
         };
-        Node::Sequence(items.iter().zip(origins).map(apply).collect())
+        ValueNode::Sequence(items.iter().zip(origins).map(apply).collect())
     }
 
-    pub(super) fn list(&mut self, slot: Slot<'_>, source: Option<&Source>, elements: &Fields) -> Node {
+    pub(super) fn list(
+        &mut self,
+        slot: ValueSlot<'_>,
+        source: Option<&ReadOrigin>,
+        elements: &Fields,
+    ) -> ValueNode {
         let stored = slot.stored.and_then(list::elements).unwrap_or_default();
         match slot.baseline(source).and_then(|baseline| list::elements(&baseline.node)) {
-            Some(read) => self.keyed(slot, Kind::List, (source, &read), &stored, elements),
-            None if stored.is_empty() => self.keyed(slot, Kind::List, (None, &stored), &stored, elements),
+            Some(read) => self.keyed(slot, ObjectKind::List, (source, &read), &stored, elements),
+            None if stored.is_empty() => {
+                self.keyed(slot, ObjectKind::List, (None, &stored), &stored, elements)
+            }
             None => self.list_of_items(slot, &stored, &Vec::from_iter(elements.values())),
         }
     }
 
     /// Makes a stored list equal to plain items, which carry no list positions, by aligning them with its elements.
-    pub(super) fn list_of_items(&mut self, slot: Slot<'_>, stored: &Children, items: &[&Encoded]) -> Node {
+    pub(super) fn list_of_items(
+        &mut self,
+        slot: ValueSlot<'_>,
+        stored: &Children,
+        items: &[&Encoded],
+    ) -> ValueNode {
         let (slots, positions) = (item_slots(slot, stored.iter()), Vec::from_iter(stored.keys()));
         let origins =
             align(slots.len(), items.len(), false, |old, new| self.is_unchanged(slots[old], items[new]));
@@ -59,10 +73,10 @@ impl Change<'_> {
             );
             children.insert(position, self.apply(origins[index].map_or(fresh, |old| slots[old]), item));
         }
-        Node::object(Kind::List, children)
+        ValueNode::object(ObjectKind::List, children)
     }
 
-    pub(super) fn set_of_items(&mut self, slot: Slot<'_>, items: &[Encoded]) -> Node {
+    pub(super) fn set_of_items(&mut self, slot: ValueSlot<'_>, items: &[Encoded]) -> ValueNode {
         let keys: Vec<String> = items.iter().map(|item| item.to_node().plain().to_string()).collect();
         self.set(slot, None, keys.iter())
     }
@@ -70,10 +84,10 @@ impl Change<'_> {
     /// Applies a set whose elements have these JSON texts.
     pub(super) fn set<'k>(
         &mut self,
-        slot: Slot<'_>,
-        source: Option<&Source>,
+        slot: ValueSlot<'_>,
+        source: Option<&ReadOrigin>,
         keys: impl Iterator<Item = &'k String>,
-    ) -> Node {
+    ) -> ValueNode {
         let mut children = slot.stored.and_then(set::elements).unwrap_or_default();
         let baseline = slot.baseline(source).and_then(|baseline| set::elements(&baseline.node));
         let source = source.filter(|_| baseline.is_some());
@@ -97,16 +111,16 @@ impl Change<'_> {
         }
         children.retain(|key, _| !removed.contains_key(key));
         read.retain(|key, _| !removed.contains_key(key));
-        self.advance(source, Node::object(Kind::Set, read), 0);
-        Node::object(Kind::Set, children)
+        self.advance(source, ValueNode::object(ObjectKind::Set, read), 0);
+        ValueNode::object(ObjectKind::Set, children)
     }
 }
 
 /// Returns the slots of stored elements, each with the element that the program read at its index.
 fn item_slots<'a>(
-    slot: Slot<'a>,
-    stored: impl ExactSizeIterator<Item = (impl AsRef<[u8]>, &'a Node)>,
-) -> Vec<Slot<'a>> {
+    slot: ValueSlot<'a>,
+    stored: impl ExactSizeIterator<Item = (impl AsRef<[u8]>, &'a ValueNode)>,
+) -> Vec<ValueSlot<'a>> {
     let before: Vec<&Encoded> = match slot.before {
         Some(Encoded::Sequence(items)) => items.iter().collect(),
         Some(Encoded::Merged(_, elements)) => elements.values().collect(),
@@ -114,7 +128,7 @@ fn item_slots<'a>(
     };
     let before = if before.len() == stored.len() { before } else { vec![] };
     let nesting = if slot.nesting == Nesting::Register { slot.nesting } else { Nesting::Element };
-    let item = |(index, (key, node)): (usize, (_, &'a Node))| Slot {
+    let item = |(index, (key, node)): (usize, (_, &'a ValueNode))| ValueSlot {
         stored: Some(node),
         before: before.get(index).copied(),
         location: slot.location.child(key),

@@ -13,7 +13,7 @@ use super::encode::encode;
 use super::*;
 use crate::{Counter, List, Map, Set, Text};
 
-fn read<T: serde::de::DeserializeOwned>(node: &Node) -> Result<T, serde_json::Error> {
+fn read<T: serde::de::DeserializeOwned>(node: &ValueNode) -> Result<T, serde_json::Error> {
     decode(Some(node), Location::NOWHERE, [b'1'; _]).map(|decoded| decoded.value)
 }
 
@@ -30,7 +30,7 @@ fn a_register_has_the_form_that_release_0_2_reads() {
         register,
         json!(["$one", {"Split": {"card": 3, "notes": ["$$one", "x"], "tip": ["$one", null]}}])
     );
-    assert_eq!(read::<Payment>(&Node::from_register(register)).unwrap(), payment);
+    assert_eq!(read::<Payment>(&ValueNode::from_register(register)).unwrap(), payment);
 }
 
 #[test]
@@ -64,14 +64,14 @@ fn any_edits() -> impl Strategy<Value = Vec<(u64, String, Value)>> {
 
 proptest! {
     #[test]
-    fn any_json_comes_back(json in any_json("[a-z$]{0,3}|\\${1,2}one")) {
+    fn any_json_round_trips(json in any_json("[a-z$]{0,3}|\\${1,2}one")) {
         let register = encode(&json).unwrap().to_node().to_register();
-        prop_assert_eq!(read::<Value>(&Node::from_register(register)).unwrap(), json);
+        prop_assert_eq!(read::<Value>(&ValueNode::from_register(register)).unwrap(), json);
     }
 
     #[test]
     fn no_register_of_a_faulty_peer_causes_a_panic(json in any_json("\\$(one|text|=|\\+a|\\*)|set|list|[a.1]{0,5}")) {
-        let node = Node::from_register(json);
+        let node = ValueNode::from_register(json);
         prop_assert!(read::<Value>(&node).is_ok());
         drop((read::<Counter>(&node), read::<Text>(&node), read::<Set<u8>>(&node), read::<Map<u8, Value>>(&node)));
         if let Ok(mut list) = read::<List<Value>>(&node) {
@@ -81,7 +81,7 @@ proptest! {
 
     #[test]
     fn faulty_edits_of_a_text_never_reorder_its_base(edits in any_edits()) {
-        let mut keys = Children::from([(text::BASE.to_owned(), Node::Scalar("abcdef".into()))]);
+        let mut keys = Children::from([(text::BASE.to_owned(), ValueNode::Scalar("abcdef".into()))]);
         let generation = text::generation(&keys);
         keys.extend(edits.into_iter().map(|(at, writer, edit)| (format!("{generation}.{at}.{writer}"), edit.into())));
         let rendered = text::render(&keys);

@@ -11,22 +11,24 @@ mod merge;
 use self::edit::Character;
 pub(crate) use self::edit::deleted_characters;
 pub(crate) use self::editor::{Editor, Splice};
-use super::{Children, Kind, Node};
+use super::{Children, ObjectKind, ValueNode};
 
 /// The key of the base string.
 pub(crate) const BASE: &str = "$text";
 /// A register that every write of the text rewrites, so that the replica notices concurrent ones.
 pub(crate) const EDITED: &str = "$edited";
 
-pub(crate) fn based_on(string: &str) -> Node {
-    Node::object(Kind::Text, Children::from([(BASE.to_owned(), Node::Scalar(string.into()))]))
+pub(crate) fn based_on(string: &str) -> ValueNode {
+    ValueNode::object(ObjectKind::Text, Children::from([(BASE.to_owned(), ValueNode::Scalar(string.into()))]))
 }
 
 /// Returns the keys of a text in any stored form, including a plain string.
-pub(crate) fn keys(node: &Node) -> Option<Children> {
+pub(crate) fn keys(node: &ValueNode) -> Option<Children> {
     match node {
-        Node::Object(Kind::Text, keys) => Some(Children::clone(keys)),
-        Node::Scalar(string) if string.is_string() => Some(Children::from([(BASE.to_owned(), node.clone())])),
+        ValueNode::Object(ObjectKind::Text, keys) => Some(Children::clone(keys)),
+        ValueNode::Scalar(string) if string.is_string() => {
+            Some(Children::from([(BASE.to_owned(), node.clone())]))
+        }
         _ => None,
     }
 }
@@ -36,7 +38,8 @@ fn base(keys: &Children) -> Option<&str> {
 }
 
 pub(crate) fn is_text(keys: &Children) -> bool {
-    base(keys).is_some() && keys.iter().all(|(key, node)| key == BASE || matches!(node, Node::Sequence(_)))
+    base(keys).is_some()
+        && keys.iter().all(|(key, node)| key == BASE || matches!(node, ValueNode::Sequence(_)))
 }
 
 pub(crate) fn generation(keys: &Children) -> String {

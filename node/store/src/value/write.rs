@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use driftless_core::document::view::FlattenError;
 use driftless_core::document::{DELETED_PATH, DOCUMENT_BYTES_MAX, DOCUMENT_VALUES_MAX, DocumentState};
-use driftless_core::event::{Operation, VALUE_BYTES_MAX};
+use driftless_core::event::{RegisterOperation, VALUE_BYTES_MAX};
 use driftless_core::json::pointer::below;
 use serde_json::json;
 
-use super::read::Shown;
+use super::read::MergedValue;
 use super::registers::{MARKER, chunk_path, chunks_of, kind_path};
-use super::{Children, Kind, Node, ONE, ROOT, text};
+use super::{Children, ONE, ObjectKind, ROOT, ValueNode, text};
 
 /// Bytes of JSON text in one chunk. Escaping it as a string at most doubles them.
 const CHUNK_BYTES: usize = 15 << 10;
@@ -21,36 +21,37 @@ const CHUNK_BYTES: usize = 15 << 10;
 /// exceed the size limits after a merge, and may then still shrink.
 pub(crate) fn operations(
     state: &DocumentState,
-    shown: &Shown,
-    wanted: &Node,
+    shown: &MergedValue,
+    wanted: &ValueNode,
     confirmed: &[String],
-) -> Result<Vec<Operation>, FlattenError> {
+) -> Result<Vec<RegisterOperation>, FlattenError> {
     let empty = DocumentState::new();
     let state = if state.is_live() { state } else { &empty };
-    let mut writer = Writer { state, confirmed, changes: BTreeMap::new() };
+    let mut writer = RegisterDiffer { state, confirmed, changes: BTreeMap::new() };
     writer.diff(ROOT, shown.root.as_ref().filter(|_| state.is_live()), Some(wanted));
-    for contest in &shown.contests {
+    for contest in &shown.conflicts {
         if confirmed.contains(&contest.path) || writer.is_touched(&contest.path) {
             contest.hidden.iter().for_each(|path| writer.delete(path));
         }
     }
     writer.check_size()?;
     let operation = |(path, value): (String, Option<String>)| match value {
-        Some(value) => Operation::Put { path, value: value.into() },
-        None => Operation::Delete { path },
+        Some(value) => RegisterOperation::Put { path, value: value.into() },
+        None => RegisterOperation::Delete { path },
     };
     Ok(writer.changes.into_iter().map(operation).collect())
 }
 
 /// Returns the operations that delete an entry, or that confirm its deletion against concurrent writes.
-pub(crate) fn deletion(state: &DocumentState) -> Vec<Operation> {
-    let mark =
-        state.is_live().then(|| Operation::Put { path: DELETED_PATH.to_owned(), value: "true".into() });
+pub(crate) fn deletion(state: &DocumentState) -> Vec<RegisterOperation> {
+    let mark = state
+        .is_live()
+        .then(|| RegisterOperation::Put { path: DELETED_PATH.to_owned(), value: "true".into() });
     let paths = state.registers().map(|(path, _)| path).filter(|path| *path != DELETED_PATH);
-    mark.into_iter().chain(paths.map(|path| Operation::Delete { path: path.to_owned() })).collect()
+    mark.into_iter().chain(paths.map(|path| RegisterOperation::Delete { path: path.to_owned() })).collect()
 }
 
-struct Writer<'a> {
+struct RegisterDiffer<'a> {
     state: &'a DocumentState,
     confirmed: &'a [String],
     /// New values by path. `None` deletes a register.
@@ -58,16 +59,16 @@ struct Writer<'a> {
 }
 
 /// Returns the children of a node if they have registers of their own.
-fn split(node: Option<&Node>) -> Option<(Kind, &Children)> {
+fn split(node: Option<&ValueNode>) -> Option<(ObjectKind, &Children)> {
     match node {
-        Some(Node::Object(kind, children)) if !kind.is_one_register() => Some((*kind, children)),
+        Some(ValueNode::Object(kind, children)) if !kind.is_one_register() => Some((*kind, children)),
         _ => None,
     }
 }
 
-impl Writer<'_> {
+impl RegisterDiffer<'_> {
     /// Writes what differs at and below a path. Returns whether anything does.
-    fn diff(&mut self, path: &str, old: Option<&Node>, new: Option<&Node>) -> bool {
+    fn diff(&mut self, path: &str, old: Option<&ValueNode>, new: Option<&ValueNode>) -> bool {
         let is_confirmed = self.confirmed.iter().any(|confirmed| confirmed == path);
         let has_confirmed = is_confirmed || self.confirmed.iter().any(|confirmed| is_below(confirmed, path));
         if old == new && !has_confirmed {
@@ -116,25 +117,31 @@ impl Writer<'_> {
     }
 
     /// Writes the registers that say what kind an object is.
-    fn write_kind(&mut self, path: &str, old: Option<Kind>, new: Option<Kind>, children: &Children) {
-        let (old_tag, new_tag) = (old.and_then(Kind::tag), new.and_then(Kind::tag));
+    fn write_kind(
+        &mut self,
+        path: &str,
+        old: Option<ObjectKind>,
+        new: Option<ObjectKind>,
+        children: &Children,
+    ) {
+        let (old_tag, new_tag) = (old.and_then(ObjectKind::tag), new.and_then(ObjectKind::tag));
         match new_tag {
             Some(tag) if old_tag != new_tag => self.put(&kind_path(path), format!("\"{tag}\"")),
             None if old_tag.is_some() => self.delete(&kind_path(path)),
             _ => {}
         }
-        if new == Some(Kind::Text) {
+        if new == Some(ObjectKind::Text) {
             let base = below(path, text::BASE);
             if let Some(node) = children.get(text::BASE).filter(|_| self.state.values(&base).len() > 1) {
                 self.put_value(&base, node);
             }
             self.put(&below(path, text::EDITED), json!(text::generation(children)).to_string());
-        } else if old == Some(Kind::Text) {
+        } else if old == Some(ObjectKind::Text) {
             self.delete(&below(path, text::EDITED));
         }
     }
 
-    fn put_value(&mut self, path: &str, node: &Node) {
+    fn put_value(&mut self, path: &str, node: &ValueNode) {
         let json = node.to_register().to_string();
         if json.len() <= VALUE_BYTES_MAX {
             return self.put(path, json);

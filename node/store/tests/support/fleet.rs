@@ -11,7 +11,7 @@ use std::time::Duration;
 use driftless_store::Store;
 use tempfile::TempDir;
 
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns an office and a till.
 pub fn pair() -> (TempDir, Store, Store) {
@@ -35,9 +35,9 @@ pub fn copy(from: &Path, to: &Path) {
 }
 
 /// A slow link that transfers 128 bytes per millisecond.
-pub struct Thin<'a>(pub &'a UnixStream);
+pub struct ThrottledStream<'a>(pub &'a UnixStream);
 
-impl Read for Thin<'_> {
+impl Read for ThrottledStream<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         thread::park_timeout(Duration::from_millis(1));
         let room = buffer.len().min(128);
@@ -48,8 +48,8 @@ impl Read for Thin<'_> {
 pub fn sync_over_thin_link(a: &Store, b: &Store) {
     let (one, other) = UnixStream::pair().unwrap();
     thread::scope(|scope| {
-        let far = scope.spawn(|| b.sync_over(Thin(&other), &other));
-        a.sync_over(Thin(&one), &one).unwrap();
+        let far = scope.spawn(|| b.sync_over(ThrottledStream(&other), &other));
+        a.sync_over(ThrottledStream(&one), &one).unwrap();
         far.join().unwrap().unwrap();
     });
 }
@@ -66,7 +66,7 @@ pub fn sync_by_files(a: &Store, b: &Store) {
 pub fn sync_over_quic(a: &Store, b: &Store) {
     let servers = [a, b].map(|store| store.serve("127.0.0.1:0").unwrap());
     for (store, server) in [(a, &servers[1]), (b, &servers[0])] {
-        store.connect(server.address()).unwrap().wait_for(&store.receipt().unwrap(), PATIENCE).unwrap();
+        store.connect(server.address()).unwrap().wait_for(&store.receipt().unwrap(), TIMEOUT).unwrap();
     }
 }
 

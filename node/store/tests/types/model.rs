@@ -14,7 +14,7 @@ const OTHERS: [Kind; 7] =
     [Kind::Counter, Kind::Set, Kind::Text, Kind::Whole, Kind::PlainMap, Kind::Map, Kind::List];
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Rule {
+pub enum MergeRule {
     /// The value is one that was assigned and not overwritten.
     Register,
     /// A latest value that was set, plus all additions that the setter had not seen.
@@ -33,12 +33,12 @@ pub enum Rule {
 #[derive(Debug)]
 pub struct Unit {
     pub path: Vec<usize>,
-    pub rule: Rule,
+    pub rule: MergeRule,
     pub of: Type,
 }
 
 #[derive(Debug)]
-pub enum Change {
+pub enum ModelChange {
     Assigned,
     Added(i64),
     Inserted(u64),
@@ -46,9 +46,9 @@ pub enum Change {
 }
 
 #[derive(Debug)]
-pub struct Edit {
+pub struct ModelEdit {
     pub unit: usize,
-    pub change: Change,
+    pub change: ModelChange,
     /// The unit as the writer left it.
     pub result: Value,
     /// The edits that the writer had received.
@@ -71,26 +71,26 @@ pub fn generate(random: &mut Random, path: &[usize], units: &mut Vec<Unit>) -> T
                 .unwrap();
             wrappers.clear();
             (
-                Rule::Register,
+                MergeRule::Register,
                 Type::of(
                     kind,
                     &Type::random(random, u32::from(kind != Kind::Untagged), &[&PLAIN[..4], &ENUMS].concat()),
                 ),
             )
         }
-        2 => (Rule::Counter, leaf(Kind::Counter)),
+        2 => (MergeRule::Counter, leaf(Kind::Counter)),
         3 => {
             wrappers.extend(ENUMS.into_iter().chain([Kind::Vec]));
-            (Rule::Sum, leaf(Kind::Counter))
+            (MergeRule::Sum, leaf(Kind::Counter))
         }
-        4 => (Rule::Set, leaf(Kind::Set)),
+        4 => (MergeRule::Set, leaf(Kind::Set)),
         5 => (
-            Rule::Sequence,
+            MergeRule::Sequence,
             if random.chance(500) { leaf(Kind::Text) } else { Type::of(Kind::List, &leaf(Kind::Number)) },
         ),
         _ => {
             wrappers.clear();
-            (Rule::Any, Type::random(random, 3, &[&PLAIN[..], &ENUMS, &OTHERS].concat()))
+            (MergeRule::Any, Type::random(random, 3, &[&PLAIN[..], &ENUMS, &OTHERS].concat()))
         }
     };
     let (mut whole, mut path) = (of.clone(), path.to_vec());
@@ -116,25 +116,25 @@ fn elements(value: &Value) -> Vec<u64> {
 
 impl Unit {
     /// Makes a random change. `unique` is a number that no other edit has.
-    pub fn edit(&self, value: &mut Value, unique: u64, random: &mut Random) -> Change {
+    pub fn edit(&self, value: &mut Value, unique: u64, random: &mut Random) -> ModelChange {
         let (removes, element) = (random.chance(400), 0x4e00 + unique);
         match (self.rule, &mut *value) {
-            (Rule::Register, _) => *value = self.of.value(random, false),
-            (Rule::Any, _) => self.of.mutate(value, random),
-            (Rule::Counter, Value::Counter(counter)) if random.chance(200) => {
+            (MergeRule::Register, _) => *value = self.of.value(random, false),
+            (MergeRule::Any, _) => self.of.mutate(value, random),
+            (MergeRule::Counter, Value::Counter(counter)) if random.chance(200) => {
                 counter.set(1_000 * element as i64)
             }
             (_, Value::Counter(counter)) => {
                 let number = random.below(9) as i64 - 6;
                 counter.add(number);
-                return Change::Added(number);
+                return ModelChange::Added(number);
             }
             (_, Value::Set(set)) => {
                 let element = random.below(3);
                 return if set.remove(&element) {
-                    Change::Removed(element)
+                    ModelChange::Removed(element)
                 } else {
-                    (set.insert(element), Change::Inserted(element)).1
+                    (set.insert(element), ModelChange::Inserted(element)).1
                 };
             }
             _ => {
@@ -150,18 +150,24 @@ impl Unit {
                     }
                     _ => unreachable!(),
                 }
-                return removed.map_or(Change::Inserted(element), |removed| Change::Removed(*removed));
+                return removed
+                    .map_or(ModelChange::Inserted(element), |removed| ModelChange::Removed(*removed));
             }
         }
-        Change::Assigned
+        ModelChange::Assigned
     }
 
     /// Checks what a store reads. Returns whether it has to list a conflict.
-    pub fn check(&self, initial: &Value, edits: &[(usize, &Edit)], read: &Value) -> Result<bool, String> {
-        let is_latest = |id: usize, of: &dyn Fn(&Change) -> bool| {
+    pub fn check(
+        &self,
+        initial: &Value,
+        edits: &[(usize, &ModelEdit)],
+        read: &Value,
+    ) -> Result<bool, String> {
+        let is_latest = |id: usize, of: &dyn Fn(&ModelChange) -> bool| {
             !edits.iter().any(|(_, later)| of(&later.change) && later.past.contains(&id))
         };
-        let is_assignment = |change: &Change| matches!(change, Change::Assigned);
+        let is_assignment = |change: &ModelChange| matches!(change, ModelChange::Assigned);
         let assigned =
             edits.iter().filter(|(id, edit)| is_assignment(&edit.change) && is_latest(*id, &is_assignment));
         let none = BTreeSet::new();
@@ -172,7 +178,7 @@ impl Unit {
         }
         let allowed: Vec<Value> = match self.rule {
             // A write stores only its own change, so it repeats earlier conflicts.
-            Rule::Any if !edits.windows(2).all(|pair| pair[1].1.past.contains(&pair[0].0)) => {
+            MergeRule::Any if !edits.windows(2).all(|pair| pair[1].1.past.contains(&pair[0].0)) => {
                 let is_settled = latest.len() == 1;
                 return if !is_settled || latest[0].0 == read {
                     Ok(false)
@@ -180,27 +186,29 @@ impl Unit {
                     Err(format!("{:?}", latest[0].0))
                 };
             }
-            Rule::Register | Rule::Any => latest.iter().map(|(value, _)| (*value).clone()).collect(),
-            Rule::Counter | Rule::Sum => {
+            MergeRule::Register | MergeRule::Any => {
+                latest.iter().map(|(value, _)| (*value).clone()).collect()
+            }
+            MergeRule::Counter | MergeRule::Sum => {
                 let with_additions = |(value, past): &(&Value, &BTreeSet<usize>)| {
                     let Value::Counter(mut counter) = (*value).clone() else { unreachable!() };
                     for (_, edit) in edits.iter().filter(|(id, _)| !past.contains(id)) {
-                        counter.add(if let Change::Added(number) = edit.change { number } else { 0 });
+                        counter.add(if let ModelChange::Added(number) = edit.change { number } else { 0 });
                     }
                     Value::Counter(counter)
                 };
                 latest.iter().map(with_additions).collect()
             }
-            Rule::Set | Rule::Sequence => {
-                let removes = |element: u64| move |change: &Change| matches!(change, Change::Removed(it) if *it == element);
+            MergeRule::Set | MergeRule::Sequence => {
+                let removes = |element: u64| move |change: &ModelChange| matches!(change, ModelChange::Removed(it) if *it == element);
                 let mut expected = BTreeSet::from_iter(elements(initial));
                 expected.retain(|element| !edits.iter().any(|(_, edit)| removes(*element)(&edit.change)));
                 expected.extend(edits.iter().filter_map(|(id, edit)| match edit.change {
-                    Change::Inserted(element) if is_latest(*id, &removes(element)) => Some(element),
+                    ModelChange::Inserted(element) if is_latest(*id, &removes(element)) => Some(element),
                     _ => None,
                 }));
                 let order = elements(read);
-                let agrees = |(_, edit): &(usize, &Edit)| {
+                let agrees = |(_, edit): &(usize, &ModelEdit)| {
                     elements(&edit.result)
                         .iter()
                         .filter_map(|it| order.iter().position(|other| other == it))

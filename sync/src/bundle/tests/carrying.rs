@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_bundle_brings_what_is_lacking_and_a_receipt_makes_the_next_one_short() {
+fn bundle_delivers_missing_events_and_a_receipt_shrinks_the_next() {
     let (mut hub, [mut store, _]) = fleet();
     (0..50).for_each(|number| hub.write_profile(&format!("p{number}"), number));
     let first = hub.for_site("store-1");
@@ -29,7 +29,7 @@ fn a_bundle_brings_what_is_lacking_and_a_receipt_makes_the_next_one_short() {
 }
 
 #[test]
-fn an_import_names_events_from_before_the_bundle_that_are_missing() {
+fn import_reports_missing_events_before_the_bundle_start() {
     let (mut hub, [mut store, _]) = fleet();
     hub.write_profile("p0", 1);
     store.take(&hub.for_site("store-1"));
@@ -37,22 +37,22 @@ fn an_import_names_events_from_before_the_bundle_that_are_missing() {
     hub.write_profile("p1", 1);
     let later = hub.for_site("store-1");
     // The store lost its disk. A new, empty node has joined in its place.
-    let (_, [mut anew, _]) = fleet();
-    let imported = anew.take(&later);
+    let (_, [mut replacement, _]) = fleet();
+    let imported = replacement.take(&later);
     assert_eq!(imported.accepted, 0);
     let profiles = Scope::profiles("acme");
     let missing: Vec<_> = imported.missing.iter().filter(|missing| missing.scope == profiles).collect();
     let [missing] = missing[..] else { panic!("{:?}", imported.missing) };
     assert_eq!((missing.from_seq, missing.to_seq, missing.is_before), (1, 2, true));
     // The new node's receipt is empty, so it gets everything.
-    let mut anew = anew.restarted(11, 2);
-    hub.take(&anew.for_hubs());
-    let imported = anew.take(&hub.for_site("store-1"));
-    assert!(imported.missing.is_empty() && agree(&hub, &anew), "{imported:?}");
+    let mut replacement = replacement.restarted(11, 2);
+    hub.take(&replacement.for_hubs());
+    let imported = replacement.take(&hub.for_site("store-1"));
+    assert!(imported.missing.is_empty() && agree(&hub, &replacement), "{imported:?}");
 }
 
 #[test]
-fn events_that_came_by_hand_do_not_come_again() {
+fn events_imported_from_a_bundle_are_not_sent_again() {
     let (mut hub, [mut store, _]) = fleet();
     store.take(&hub.for_site("store-1"));
     (0..500).for_each(|number| store.write_machine(&format!("store-1.m{number}"), number));
@@ -124,7 +124,7 @@ fn sites_that_only_ever_see_bundles_converge() {
     eprintln!("lost {lost}, reordered {reordered}, repeated {repeated}, began too late {behind}");
 }
 
-impl Node {
+impl BundleNode {
     /// Writes a machine, unless the store has not received its own enrolment yet.
     fn write_machine_once_enrolled(&mut self, site: &str, serial: u64) {
         if self.replica.authority().is_enrolled(&self.replica.author()) {
@@ -138,12 +138,12 @@ fn a_bundle_of_a_trimmed_scope_serves_newcomers_and_stores_that_were_offline() {
     let (mut hub, _) = fleet();
     let scope = Scope::entries("acme", "shop");
     let scopes = [Scope::fleet(), scope.clone()];
-    let write = |hub: &mut Node, count: u64| {
+    let write = |hub: &mut BundleNode, count: u64| {
         testing::put(&mut hub.replica, Kind::Entry, "acme", "shop/milk", json!({"spec": {"count": count}}));
         hub.replica.commit().unwrap();
     };
     let [mut offline, newcomer] =
-        [8, 9].map(|key| Node::new(testing::open(MemoryStore::new(), key, 1), hub_kind()));
+        [8, 9].map(|key| BundleNode::new(testing::open(MemoryStore::new(), key, 1), hub_kind()));
     write(&mut hub, 1);
     testing::carry(&hub.replica, &mut offline.replica);
     write(&mut hub, 2);

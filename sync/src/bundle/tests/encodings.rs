@@ -16,9 +16,10 @@ fn parts_of_bundles_keep_their_encodings() {
     let (mut hub, _) = fleet();
     hub.write_profile("p0", 1);
     let scopes = [Scope::profiles("acme")];
-    let outlines = scopes.iter().map(|scope| Outline::of(&hub.replica, scope, &Vector::default())).collect();
-    let head = Head { certificates: vec![vec![1, 2]], ..hub.head(Purpose::Snapshot) };
-    let record = Record { name: "identity/node.key".to_owned(), value: vec![3, 4] };
+    let outlines =
+        scopes.iter().map(|scope| ScopeOutline::of(&hub.replica, scope, &VersionVector::default())).collect();
+    let head = BundleHeader { certificates: vec![vec![1, 2]], ..hub.head(Purpose::Snapshot) };
+    let record = AuxiliaryRecord { name: "identity/node.key".to_owned(), value: vec![3, 4] };
     let file = hub.write(Exporter::new(head, outlines, vec![record]));
     let (start, mut rest) = file.split_at(MAGIC.len() + 1);
     let mut rows = vec![("bundle/start", start.to_vec())];
@@ -30,8 +31,8 @@ fn parts_of_bundles_keep_their_encodings() {
     assert!((HEAD..=END).all(|kind| rows.iter().any(|(found, _)| *found == name(kind))));
     for purpose in [Purpose::Hubs, Purpose::Site { namespace: "acme".into(), site: "store-1".into() }] {
         let name = if purpose == Purpose::Hubs { "bundle/head for hubs" } else { "bundle/head for a site" };
-        let head = Head { maker: site_kind("store-1"), ..hub.head(purpose) };
-        let mut writer = Writer::default();
+        let head = BundleHeader { maker: site_kind("store-1"), ..hub.head(purpose) };
+        let mut writer = BinaryWriter::default();
         head.encode(&mut writer);
         rows.push((name, writer.bytes));
     }
@@ -40,10 +41,10 @@ fn parts_of_bundles_keep_their_encodings() {
 
 #[test]
 fn receipts_keep_their_encoding() {
-    let chain = ChainId { author: Author([1; 32]), boot: Boot([2; 16]) };
-    let head = version_vector::Head { seq: 300, id: EventId([3; 32]) };
+    let chain = ChainId { author: Author([1; 32]), boot: WriterEpoch([2; 16]) };
+    let head = version_vector::ChainHead { seq: 300, id: EventId([3; 32]) };
     let scopes = [(Scope::fleet(), [(chain, head)].into_iter().collect())].into();
-    TABLE.check([("receipt/receipt", Stored, Receipt { boot: Boot([2; 16]), scopes }.encode())]);
+    TABLE.check([("receipt/receipt", Stored, BundleReceipt { boot: WriterEpoch([2; 16]), scopes }.encode())]);
 }
 
 fn name(kind: u8) -> &'static str {

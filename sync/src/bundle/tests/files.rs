@@ -6,15 +6,15 @@ use super::*;
 const GOLDEN: &[u8] = include_bytes!("golden.bundle");
 
 /// Returns a hub's file for `store-1` that contains a profile.
-fn small() -> (Node, Vec<u8>) {
+fn small() -> (BundleNode, Vec<u8>) {
     let (mut hub, _) = fleet();
     hub.write_profile("p0", 1);
     let file = hub.for_site("store-1");
     (hub, file)
 }
 
-fn parts_of(file: &[u8]) -> Result<Vec<Part>, BundleError> {
-    let mut parts = Parts::default();
+fn parts_of(file: &[u8]) -> Result<Vec<BundlePart>, BundleError> {
+    let mut parts = BundleReader::default();
     parts.push(file);
     let mut found = vec![];
     while let Some(part) = parts.take()? {
@@ -28,7 +28,8 @@ fn a_released_file_is_read() {
     let (hub, file) = small();
     let parts = parts_of(GOLDEN).unwrap();
     assert_eq!(parts, parts_of(&file).unwrap());
-    let [Part::Head(head), Part::Scope(fleet), .., Part::End { records }] = &parts[..] else {
+    let [BundlePart::Head(head), BundlePart::Scope(fleet), .., BundlePart::End { records }] = &parts[..]
+    else {
         panic!("{parts:?}")
     };
     assert_eq!(**head, hub.head(Purpose::Site { namespace: "acme".into(), site: "store-1".into() }));
@@ -36,13 +37,13 @@ fn a_released_file_is_read() {
 }
 
 #[test]
-fn no_flipped_bit_is_overlooked_and_what_came_before_is_good() {
+fn every_bit_flip_is_detected_and_earlier_parts_stay_valid() {
     let (hub, file) = small();
     let whole = parts_of(&file).unwrap();
     for at in 0..file.len() {
         let mut flipped = file.clone();
         flipped[at] ^= 1 << (at % 8);
-        let mut parts = Parts::default();
+        let mut parts = BundleReader::default();
         parts.push(&flipped);
         let mut found = vec![];
         let error = loop {
@@ -68,7 +69,7 @@ fn no_flipped_bit_is_overlooked_and_what_came_before_is_good() {
 }
 
 #[test]
-fn of_a_file_that_is_cut_off_the_beginning_is_taken() {
+fn truncated_bundle_is_imported_up_to_the_cut() {
     let (hub, file) = small();
     let (_, [mut store, _]) = fleet();
     for length in (0..file.len()).step_by(7) {
@@ -111,20 +112,20 @@ impl Forger {
         self
     }
 
-    fn head(self, node: &Node) -> Self {
-        let mut writer = Writer::default();
+    fn head(self, node: &BundleNode) -> Self {
+        let mut writer = BinaryWriter::default();
         node.head(Purpose::Hubs).encode(&mut writer);
         self.part(HEAD, &writer.bytes)
     }
 
-    fn scope(self, node: &Node, scope: &Scope) -> Self {
-        let mut writer = Writer::default();
-        Outline::of(&node.replica, scope, &Vector::default()).encode(&mut writer);
+    fn scope(self, node: &BundleNode, scope: &Scope) -> Self {
+        let mut writer = BinaryWriter::default();
+        ScopeOutline::of(&node.replica, scope, &VersionVector::default()).encode(&mut writer);
         self.part(SCOPE, &writer.bytes)
     }
 
-    fn end(self, node: &Node) -> Vec<u8> {
-        let mut writer = Writer::default();
+    fn end(self, node: &BundleNode) -> Vec<u8> {
+        let mut writer = BinaryWriter::default();
         writer.varint(0);
         writer.fixed(&node.replica.sign(&signed(&self.hasher)));
         self.part(END, &writer.bytes).file
@@ -158,7 +159,7 @@ fn a_contradictory_bundle_is_refused_from_any_signer() {
 }
 
 #[test]
-fn a_maker_carries_only_scopes_that_it_may_send() {
+fn bundle_with_unauthorised_scopes_is_rejected() {
     let (mut hub, [mut store, mut other]) = fleet();
     for node in [&mut store, &mut other] {
         let name = node.kind.to_string();
@@ -184,13 +185,14 @@ fn a_maker_carries_only_scopes_that_it_may_send() {
     let mut foreign = store.head(Purpose::Hubs);
     foreign.fleet = FleetId([7; 32]);
     let mut importer = Importer::new(Interest::All);
-    let outcome = importer.take(Part::Head(Box::new(foreign)), &mut hub.replica);
+    let outcome = importer.take(BundlePart::Head(Box::new(foreign)), &mut hub.replica);
     assert!(matches!(outcome, Err(ImportError::Fleet { .. })), "{outcome:?}");
     // The file has events of a scope that it does not list.
     let file = parts_of(&hub.for_site("store-1")).unwrap();
     let mut importer = Importer::new(Interest::All);
-    let mut take = |part: Part| importer.take(part, &mut store.replica);
-    let outcome = file.into_iter().filter(|part| !matches!(part, Part::Scope(_))).try_for_each(&mut take);
+    let mut take = |part: BundlePart| importer.take(part, &mut store.replica);
+    let outcome =
+        file.into_iter().filter(|part| !matches!(part, BundlePart::Scope(_))).try_for_each(&mut take);
     assert!(matches!(outcome, Err(ImportError::Undeclared { .. })), "{outcome:?}");
 }
 
@@ -199,7 +201,7 @@ fn a_bundle_leaves_out_events_that_are_written_during_its_export() {
     let (mut hub, [mut store, _]) = fleet();
     (0..400).for_each(|number| hub.write_profile(&format!("p{number}"), number));
     let purpose = Purpose::Site { namespace: "acme".into(), site: "store-1".into() };
-    let mut exporter = hub.exporter(purpose, &scopes_of("acme", "store-1"), &Holdings::new());
+    let mut exporter = hub.exporter(purpose, &scopes_of("acme", "store-1"), &ScopeVectors::new());
     let mut file = vec![];
     let mut steps = 0;
     while let Some(bytes) = exporter.step(&hub.replica).unwrap() {

@@ -1,24 +1,24 @@
 //! Delivery status of an event for each peer, and the size of a peer's backlog.
 //!
 //! The engine derives all of this from its sessions and keeps no extra state. It covers this node's own peers; those of
-//! other hubs need a [query](super::inquiry).
+//! other hubs need a [query](super::query).
 
 use std::collections::BTreeMap;
 
-use driftless_core::event::record::Record;
-use driftless_core::event::version_vector::Vector;
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::version_vector::VersionVector;
 use driftless_core::ids::Author;
-use driftless_core::log::Entry;
+use driftless_core::log::LogEntry;
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 
-use super::away::{Away, Gone};
-use super::sessions::Sessions;
-use crate::proto::frame::inquiry::{Backlog, Delivery, EventPlace, PeerDelivery};
+use super::disconnected::{DisconnectedPeer, DisconnectedPeers};
+use super::sessions::SessionTable;
+use crate::proto::frame::query::{Backlog, Delivery, EventLocator, PeerDelivery};
 use crate::proto::interest::{Interest, PeerId, PeerKind};
-use crate::proto::session::Session;
-use crate::proto::session::scopes::Known;
+use crate::proto::session::PeerSession;
+use crate::proto::session::scopes::PeerVectors;
 
 /// Maximum number of log bytes read to measure one peer's backlog.
 pub const BACKLOG_BYTES_MAX: u64 = 1 << 20;
@@ -26,40 +26,40 @@ pub const BACKLOG_BYTES_MAX: u64 = 1 << 20;
 const BACKLOG_READ_BYTES: usize = 64 << 10;
 
 /// A view of a peer for delivery tracking: its session, or the remembered state of its last one.
-pub(crate) struct Standing<'a> {
+pub(crate) struct PeerView<'a> {
     pub(crate) key: Author,
     pub(crate) peer: &'a PeerKind,
-    pub(crate) session: Option<&'a Session>,
-    gone: Option<&'a Gone>,
+    pub(crate) session: Option<&'a PeerSession>,
+    gone: Option<&'a DisconnectedPeer>,
 }
 
 /// Lookups.
-impl<'a> Standing<'a> {
+impl<'a> PeerView<'a> {
     /// Iterates over every peer once, connected or remembered. Of two sessions with one key the newer is used, because
     /// the older most likely belongs to a crashed process and has not timed out yet.
-    pub(crate) fn all(sessions: &'a Sessions, away: &'a Away) -> impl Iterator<Item = Self> {
-        let newest: BTreeMap<Author, &Session> =
+    pub(crate) fn all(sessions: &'a SessionTable, away: &'a DisconnectedPeers) -> impl Iterator<Item = Self> {
+        let newest: BTreeMap<Author, &PeerSession> =
             sessions.values().map(|session| (session.peer.key, session)).collect();
         newest.into_values().map(Self::of_session).chain(away.without(sessions).map(Self::of_gone))
     }
 
     /// Returns the view of the peer with this key, if it is connected or remembered.
-    pub(crate) fn find(key: Author, sessions: &'a Sessions, away: &'a Away) -> Option<Self> {
+    pub(crate) fn find(key: Author, sessions: &'a SessionTable, away: &'a DisconnectedPeers) -> Option<Self> {
         let session = sessions.with_key(key).last();
         session.map(Self::of_session).or_else(|| away.get(PeerId(key)).map(Self::of_gone))
     }
 
-    fn of_session(session: &'a Session) -> Self {
+    fn of_session(session: &'a PeerSession) -> Self {
         Self { key: session.peer.key, peer: &session.peer.kind, session: Some(session), gone: None }
     }
 
-    fn of_gone(gone: &'a Gone) -> Self {
+    fn of_gone(gone: &'a DisconnectedPeer) -> Self {
         Self { key: gone.peer.key, peer: &gone.peer.kind, session: None, gone: Some(gone) }
     }
 }
 
 /// The peer's interest and acknowledged events.
-impl<'a> Standing<'a> {
+impl<'a> PeerView<'a> {
     /// Returns whether a scope is in the peer's interest and it may replicate it. Before the handshake, interest is
     /// assumed.
     pub(crate) fn wants(&self, scope: &Scope) -> bool {
@@ -67,7 +67,8 @@ impl<'a> Standing<'a> {
             (Some(session), _) => session.interest(),
             (None, gone) => gone.and_then(|gone| gone.interest.as_ref()),
         };
-        let is_too_old = self.session.is_some_and(|session| session.is_live() && !session.knows(scope));
+        let is_too_old =
+            self.session.is_some_and(|session| session.is_live() && !session.supports_scope(scope));
         self.peer.may_hold(scope)
             && !is_too_old
             && interest.is_none_or(|interest: &Interest| interest.contains(scope))
@@ -75,7 +76,7 @@ impl<'a> Standing<'a> {
 
     /// Returns whether the peer has acknowledged an event as durable. If a compared scope has no recorded version
     /// vector, the peer is assumed to be at `own`.
-    pub(crate) fn holds(&self, place: &EventPlace, own: &Vector) -> bool {
+    pub(crate) fn has_acknowledged(&self, place: &EventLocator, own: &VersionVector) -> bool {
         match (self.known(&place.scope), self.session) {
             (Some(known), _) => known.acked.covers(&place.chain, place.seq),
             (None, Some(session)) => session.is_compared(&place.scope) && own.covers(&place.chain, place.seq),
@@ -83,14 +84,14 @@ impl<'a> Standing<'a> {
         }
     }
 
-    fn known(&self, scope: &Scope) -> Option<&'a Known> {
+    fn known(&self, scope: &Scope) -> Option<&'a PeerVectors> {
         match (self.session, self.gone) {
             (Some(session), _) => session.scopes.known_of(scope),
             (None, gone) => gone.and_then(|gone| gone.known.get(scope)),
         }
     }
 
-    pub(crate) fn all_known(&self) -> impl Iterator<Item = (&'a Scope, &'a Known)> + use<'a> {
+    pub(crate) fn all_known(&self) -> impl Iterator<Item = (&'a Scope, &'a PeerVectors)> + use<'a> {
         let gone = self.gone.filter(|_| self.session.is_none());
         let remembered = gone.into_iter().flat_map(|gone| &gone.known);
         self.session.into_iter().flat_map(|session| session.scopes.all_known()).chain(remembered)
@@ -98,12 +99,12 @@ impl<'a> Standing<'a> {
 }
 
 /// Delivery status.
-impl Standing<'_> {
+impl PeerView<'_> {
     /// Returns the delivery status of an event for this peer. If `exactly` is given, reads that replica's log to
     /// measure the backlog ahead of the event.
     pub(crate) fn delivery(
         &self,
-        (place, own): (&EventPlace, &Vector),
+        (place, own): (&EventLocator, &VersionVector),
         (is_cut, now_ms): (bool, u64),
         exactly: Option<&Replica>,
     ) -> Result<PeerDelivery, StoreError> {
@@ -114,24 +115,24 @@ impl Standing<'_> {
             let backlog = backlog(replica, &place.scope, &known.acked, Some(place), BACKLOG_BYTES_MAX)?;
             (*events, *bytes) = (backlog.events, Some(backlog.bytes));
         }
-        let heard = self.session.map(|session| session.last_acked_ms.unwrap_or(session.since_ms));
-        let heard = heard.or(self.gone.map(|gone| gone.since_ms)).unwrap_or(now_ms);
+        let last_seen = self.session.map(|session| session.last_acked_ms.unwrap_or(session.since_ms));
+        let last_seen = last_seen.or(self.gone.map(|gone| gone.since_ms)).unwrap_or(now_ms);
         Ok(PeerDelivery {
             key: self.key,
             peer: self.peer.clone(),
             connected: self.session.is_some(),
             cut: is_cut || (self.session.is_none() && self.gone.is_some_and(|gone| gone.was_cut)),
-            heard_ms: now_ms.saturating_sub(heard),
+            heard_ms: now_ms.saturating_sub(last_seen),
             delivery,
         })
     }
 
     /// Classifies an event's delivery to the peer. This is the only place that decides it.
-    fn delivery_of(&self, place: &EventPlace, own: &Vector, now_ms: u64) -> Delivery {
+    fn delivery_of(&self, place: &EventLocator, own: &VersionVector, now_ms: u64) -> Delivery {
         if !self.wants(&place.scope) {
             return Delivery::OutsideInterest;
         }
-        if self.holds(place, own) {
+        if self.has_acknowledged(place, own) {
             return Delivery::Durable;
         }
         let session = match (self.session, self.gone) {
@@ -163,8 +164,8 @@ impl Standing<'_> {
 pub(crate) fn backlog(
     replica: &Replica,
     scope: &Scope,
-    acked: &Vector,
-    until: Option<&EventPlace>,
+    acked: &VersionVector,
+    until: Option<&EventLocator>,
     bytes_max: u64,
 ) -> Result<Backlog, StoreError> {
     let mut backlog = Backlog::default();
@@ -197,8 +198,8 @@ pub(crate) fn backlog(
 }
 
 /// Returns the timestamp of the first event in a log entry whose sequence number is above `after_seq`.
-fn written_ms(replica: &Replica, entry: &Entry, after_seq: u64) -> Option<u64> {
-    let Ok(Record::Group(group)) = Record::decode(replica.fleet(), &entry.bytes) else { return None };
+fn written_ms(replica: &Replica, entry: &LogEntry, after_seq: u64) -> Option<u64> {
+    let Ok(LogRecord::Group(group)) = LogRecord::decode(replica.fleet(), &entry.bytes) else { return None };
     let mut events = group.events().filter(|event| event.header().author_seq > after_seq);
     events.next().map(|event| event.header().time_ms)
 }

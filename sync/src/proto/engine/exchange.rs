@@ -5,32 +5,32 @@
 //!
 //! [`LocalVectors`] tracks what this node stores, and [`EventSender`] sends events. Only this module connects the two.
 
-mod behind;
-pub(super) mod finding;
+mod fast_forward;
 pub(super) mod gossip;
 pub(super) mod holdings;
+pub(super) mod reconcile;
 pub(super) mod sender;
 
 use std::sync::Arc;
 
 use driftless_core::capability::{Capabilities, Capability};
-use driftless_core::event::version_vector::Vector;
-use driftless_core::log::Earlier;
+use driftless_core::event::version_vector::VersionVector;
+use driftless_core::log::EarlierLogState;
 use driftless_core::name::{Scope, ScopeKind};
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 
-use self::holdings::{OwnHoldings, held_now};
-use self::sender::Sender;
-use crate::proto::frame::{Ask, Frame, Held, Hello, Holdings};
+use self::holdings::{LocalVectors, scope_digest};
+use self::sender::EventSender;
+use crate::proto::frame::{Frame, HandshakeDigests, Hello, ScopeSummary, VectorRequest};
 use crate::proto::interest::{Class, Interest};
 use crate::proto::output::Output;
-use crate::proto::reason::{Fault, Violation};
+use crate::proto::reason::{EngineInputError, Violation};
 use crate::proto::reconciliation::summary::{first_bytes, tag};
-use crate::proto::session::finding::Finding;
-use crate::proto::session::scopes::Stage;
-use crate::proto::session::{Phase, Session};
-use crate::proto::status::Counters;
+use crate::proto::session::reconciliation::ReconciliationStage;
+use crate::proto::session::scopes::ComparisonStage;
+use crate::proto::session::{PeerSession, SessionPhase};
+use crate::proto::status::EngineCounters;
 use crate::proto::this_node::{SCHEMA_VERSIONS, ThisNode};
 
 /// Maximum number of differing scopes per session.
@@ -39,16 +39,16 @@ const DIFFERING_MAX: usize = 65_536;
 const AWAITING_MAX: usize = 64;
 
 /// The anti-entropy state of a node: its own version vectors and its event sender.
-pub(crate) struct Exchange {
-    pub(super) holdings: OwnHoldings,
-    pub(super) sender: Sender,
+pub(crate) struct ScopeExchange {
+    pub(super) holdings: LocalVectors,
+    pub(super) sender: EventSender,
     /// Number of times this node asked a peer to resend a scope.
     restarts: u64,
 }
 
 /// The reply that a peer's version vector requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Due {
+pub(crate) enum VectorReply {
     /// No reply.
     Nothing,
     /// A confirmation that this node stores everything in the peer's version vector.
@@ -57,23 +57,23 @@ pub(crate) enum Due {
     Vector,
 }
 
-impl Exchange {
+impl ScopeExchange {
     pub(crate) fn new() -> Self {
-        Self { holdings: OwnHoldings::default(), sender: Sender::new(), restarts: 0 }
+        Self { holdings: LocalVectors::default(), sender: EventSender::new(), restarts: 0 }
     }
 
-    pub(crate) fn counters(&self) -> Counters {
-        Counters { restarts: self.restarts, ..self.sender.counters() }
+    pub(crate) fn counters(&self) -> EngineCounters {
+        EngineCounters { restarts: self.restarts, ..self.sender.counters() }
     }
 }
 
 /// Handshake.
-impl Exchange {
+impl ScopeExchange {
     /// Sends `Hello`. An acceptor passes the dialler's interest as `peer`; if it replicates everything, it sends
     /// digests for those scopes.
-    pub(crate) fn greet(
+    pub(crate) fn send_hello(
         &mut self,
-        session: &mut Session,
+        session: &mut PeerSession,
         peer: Option<&Interest>,
         node: &ThisNode,
         replica: &Replica,
@@ -86,18 +86,18 @@ impl Exchange {
             }
             (Interest::All, _) => None,
         };
-        let mut said = vec![];
+        let mut advertised = vec![];
         let holdings = match listed {
             Some(scopes) => {
                 let mut held = Vec::with_capacity(scopes.len());
                 for scope in scopes {
                     let own = self.holdings.vector(&scope, replica);
-                    held.push(held_now(&scope, &own, replica));
-                    said.push((scope, own));
+                    held.push(scope_digest(&scope, &own, replica));
+                    advertised.push((scope, own));
                 }
-                Holdings::Scopes(held)
+                HandshakeDigests::Scopes(held)
             }
-            None => Holdings::Root(self.holdings.root(replica)),
+            None => HandshakeDigests::Root(self.holdings.root(replica)),
         };
         let hello = Hello {
             protocol: node.config.protocol,
@@ -111,8 +111,8 @@ impl Exchange {
             capabilities: Capabilities::CURRENT.with(Capability::Blobs, node.offers_blobs),
         };
         session.send(&Frame::Hello(hello), Class::Control, out);
-        said.into_iter().for_each(|(scope, own)| session.scopes.say(&scope, own));
-        if let Phase::Greeting { listed, .. } = &mut session.phase {
+        advertised.into_iter().for_each(|(scope, own)| session.scopes.record_sent_summary(&scope, own));
+        if let SessionPhase::Handshake { listed, .. } = &mut session.phase {
             *listed = Some(own.clone());
         }
     }
@@ -120,21 +120,21 @@ impl Exchange {
     /// Compares the digests in the peer's `Hello` with this node's. `listed` is the interest that this node advertised.
     pub(crate) fn compare(
         &mut self,
-        session: &mut Session,
+        session: &mut PeerSession,
         hello: &Hello,
         listed: &Interest,
         node: &ThisNode,
         replica: &Replica,
         out: &mut Vec<Output>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), EngineInputError> {
         let held = match &hello.holdings {
-            Holdings::Scopes(held) => held,
-            Holdings::Root(root) => {
+            HandshakeDigests::Scopes(held) => held,
+            HandshakeDigests::Root(root) => {
                 let everything =
                     [&hello.interest, &node.config.interest].iter().all(|i| **i == Interest::All);
                 if everything && *root != self.holdings.root(replica) {
                     if session.peer.dialled {
-                        self.describe(session, replica, out)?
+                        self.start_reconciliation(session, replica, out)?
                     } else {
                         session.root_differs = true
                     }
@@ -148,20 +148,20 @@ impl Exchange {
             return Err(Violation::Digests { expected: scopes.len(), found: held.len() }.into());
         }
         for (scope, held) in scopes.iter().zip(held) {
-            let said = session.scopes.said(scope).cloned();
-            self.compare_scope(session, scope, (said, held), node, replica, out)?;
+            let advertised = session.scopes.sent_summary(scope).cloned();
+            self.compare_scope(session, scope, (advertised, held), node, replica, out)?;
         }
         // The peer will not reply about the other scopes that this node listed.
         listed
             .listed()
             .filter(|scope| !listing.contains(scope))
-            .for_each(|scope| session.scopes.unsay(scope));
+            .for_each(|scope| session.scopes.clear_sent_summary(scope));
         Ok(())
     }
 }
 
 /// Comparison of one scope.
-impl Exchange {
+impl ScopeExchange {
     /// Compares one scope by digest. If equal, marks it in sync. If one side is strictly behind, the other sends the
     /// rest: see [`fast_forward`]. Otherwise the two exchange version vectors.
     ///
@@ -169,36 +169,36 @@ impl Exchange {
     /// sides decide by the advertised states rather than their current ones, so they agree on who sends next.
     pub(crate) fn compare_scope(
         &mut self,
-        session: &mut Session,
+        session: &mut PeerSession,
         scope: &Scope,
-        (said, theirs): (Option<Arc<Vector>>, &Held),
+        (advertised, theirs): (Option<Arc<VersionVector>>, &ScopeSummary),
         node: &ThisNode,
         replica: &Replica,
         out: &mut Vec<Output>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), EngineInputError> {
         if !session.shares(scope, node) {
             return Ok(());
         }
         let own = self.holdings.vector(scope, replica);
-        let is_answered = said.is_some();
-        let said = said.unwrap_or_else(|| own.clone());
-        let ours = if said == own {
-            held_now(scope, &own, replica)
+        let is_answered = advertised.is_some();
+        let advertised = advertised.unwrap_or_else(|| own.clone());
+        let ours = if advertised == own {
+            scope_digest(scope, &own, replica)
         } else {
-            Held { events: said.events(), digest: first_bytes(&said.digest().0) }
+            ScopeSummary { events: advertised.events(), digest: first_bytes(&advertised.digest().0) }
         };
         if ours == *theirs {
-            if said != own {
-                self.catch_up(session, scope, Arc::unwrap_or_clone(said), replica)?;
-                session.note_covered(scope, node);
+            if advertised != own {
+                self.catch_up(session, scope, Arc::unwrap_or_clone(advertised), replica)?;
+                session.record_covered(scope, node);
                 return Ok(());
             }
             if session.is_hub() {
-                session.scopes.show(scope, own.clone());
+                session.scopes.set_advertised(scope, own.clone());
             }
-            session.settle(scope, own.clone(), &own);
+            session.record_peer_vector(scope, own.clone(), &own);
             if !is_answered {
-                session.answer_covered(scope, node);
+                session.queue_covered(scope, node);
             }
             return Ok(());
         }
@@ -206,67 +206,70 @@ impl Exchange {
             return Err(Violation::Limit { what: "differing scopes", max: DIFFERING_MAX }.into());
         }
         if is_answered && ours.events < theirs.events {
-            session.scopes.turn_to(scope, Stage::Expected(tag(scope)));
+            session.scopes.set_stage(scope, ComparisonStage::Expected(tag(scope)));
             return Ok(());
         }
         // No watermark covers entries, so a site's node needs the version vector to know when it has caught up on them.
         let needs_vector = !session.is_hub() && matches!(scope.kind(), ScopeKind::Entries { .. });
-        if ours.events > theirs.events && !needs_vector && self.send_rest(session, scope, theirs, replica)? {
-            session.answer_covered(scope, node);
+        if ours.events > theirs.events
+            && !needs_vector
+            && self.try_fast_forward(session, scope, theirs, replica)?
+        {
+            session.queue_covered(scope, node);
             return Ok(());
         }
-        session.scopes.turn_to(scope, Stage::Waiting);
+        session.scopes.set_stage(scope, ComparisonStage::Waiting);
         if is_answered {
-            session.scopes.unsay(scope);
+            session.scopes.clear_sent_summary(scope);
         }
-        self.ask_for_vectors(session, replica, out);
+        self.request_vectors(session, replica, out);
         Ok(())
     }
 
     /// Starts the version vector exchange for waiting scopes, up to the limit of outstanding requests.
-    pub(crate) fn ask_for_vectors(
+    pub(crate) fn request_vectors(
         &mut self,
-        session: &mut Session,
+        session: &mut PeerSession,
         replica: &Replica,
         out: &mut Vec<Output>,
     ) {
-        for scope in session.scopes.give_turns(AWAITING_MAX) {
-            self.holdings.tell(session, &scope, Ask::Reply, replica, out);
+        for scope in session.scopes.start_requests(AWAITING_MAX) {
+            self.holdings.send_vector(session, &scope, VectorRequest::Reply, replica, out);
         }
-        session.say_what_was_found(out);
+        session.send_page_differences(out);
     }
 
     /// Handles the peer's version vector of a scope, and queues the events that it lacks. Returns the reply that is
     /// due.
-    pub(crate) fn take_vector(
+    pub(crate) fn handle_vector(
         &mut self,
-        session: &mut Session,
+        session: &mut PeerSession,
         scope: &Scope,
-        (vector, ask): (Vector, Ask),
+        (vector, ask): (VersionVector, VectorRequest),
         node: &ThisNode,
         replica: &Replica,
-    ) -> Result<Due, Fault> {
+    ) -> Result<VectorReply, EngineInputError> {
         let own = self.holdings.vector(scope, replica);
-        let told = session.scopes.take_told(scope);
-        session.scopes.note_mistaken(scope);
+        let was_sent = session.scopes.take_sent_vector(scope);
+        session.scopes.handle_tag_collision(scope);
         // The peer may be waiting for a version vector that is still queued here. The code below completes the
         // comparison, so it must be sent as the reply.
         let stage = session.scopes.stage(scope);
-        let is_promised = stage == Stage::Waiting;
-        let is_listed = match &mut session.finding {
-            Some(Finding::Listing { offered, .. }) => offered.remove(scope).is_some(),
+        let is_promised = stage == ComparisonStage::Waiting;
+        let is_listed = match &mut session.reconciliation {
+            Some(ReconciliationStage::Listing { offered, .. }) => offered.remove(scope).is_some(),
             _ => false,
         };
         // Each version vector costs a log search, which is rate-limited. A scope's first, and those offered or
         // requested, are exempt.
         let is_free = match ask {
-            Ask::Restart => session.scopes.take_offer(scope),
-            Ask::Reply | Ask::Nothing => {
+            VectorRequest::Restart => session.scopes.take_offer(scope),
+            VectorRequest::Reply | VectorRequest::Nothing => {
                 is_listed || stage.is_comparing() || session.scopes.known_of(scope).is_none()
             }
         };
         if !is_free {
-            session.spend_search(node)?;
+            session.charge_log_scan(node)?;
         }
         let covered = vector
             .iter()
@@ -279,7 +282,7 @@ impl Exchange {
         };
         // A hub does not announce what its version vector already showed, and sends those events only in reply to a
         // vector, so schedule a fetch.
-        let is_unasked = ask == Ask::Restart || (ask == Ask::Nothing && !told);
+        let is_unasked = ask == VectorRequest::Restart || (ask == VectorRequest::Nothing && !was_sent);
         let must_fetch =
             is_unasked && node.is_hub() && session.is_hub() && session.scopes.has_more(scope, &vector, &own);
         self.catch_up(session, scope, vector, replica)?;
@@ -288,73 +291,81 @@ impl Exchange {
         }
         Ok(match ask {
             // The peer has nothing new: it gets the missing events and a confirmation instead of a version vector.
-            Ask::Reply if !told && covered => Due::Covered,
-            Ask::Reply if !told => Due::Vector,
+            VectorRequest::Reply if !was_sent && covered => VectorReply::Covered,
+            VectorRequest::Reply if !was_sent => VectorReply::Vector,
             // The peer did not wait for this node's queued version vector.
-            Ask::Restart | Ask::Nothing if is_promised => Due::Vector,
-            Ask::Restart | Ask::Reply | Ask::Nothing => Due::Nothing,
+            VectorRequest::Restart | VectorRequest::Nothing if is_promised => VectorReply::Vector,
+            VectorRequest::Restart | VectorRequest::Reply | VectorRequest::Nothing => VectorReply::Nothing,
         })
     }
 
     /// Sends the reply that a peer's version vector requires, and continues with the next waiting scopes.
-    pub(crate) fn answer_vector(
+    pub(crate) fn reply_to_vector(
         &mut self,
-        session: &mut Session,
-        (scope, due): (&Scope, Due),
+        session: &mut PeerSession,
+        (scope, due): (&Scope, VectorReply),
         node: &ThisNode,
         replica: &Replica,
         out: &mut Vec<Output>,
     ) {
         match due {
-            Due::Nothing => {}
-            Due::Covered => session.answer_covered(scope, node),
-            Due::Vector => self.holdings.tell(session, scope, Ask::Nothing, replica, out),
+            VectorReply::Nothing => {}
+            VectorReply::Covered => session.queue_covered(scope, node),
+            VectorReply::Vector => {
+                self.holdings.send_vector(session, scope, VectorRequest::Nothing, replica, out)
+            }
         }
-        self.ask_for_vectors(session, replica, out);
+        self.request_vectors(session, replica, out);
     }
 
     /// Handles the peer's confirmation that it stores everything that this node advertised for a scope.
-    pub(crate) fn covers(
+    pub(crate) fn handle_covers(
         &mut self,
-        session: &mut Session,
+        session: &mut PeerSession,
         scope: &Scope,
         node: &ThisNode,
         replica: &Replica,
         out: &mut Vec<Output>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), EngineInputError> {
         if !session.shares(scope, node) {
-            return session.outside(scope);
+            return session.check_unshared(scope);
         }
         let Some(covered) = session.scopes.take_answered(scope) else {
             // A version vector from the peer crossed with the advertisement, and has already completed the comparison.
             return Ok(());
         };
         self.catch_up(session, scope, Arc::unwrap_or_clone(covered), replica)?;
-        self.ask_for_vectors(session, replica, out);
+        self.request_vectors(session, replica, out);
         Ok(())
     }
 
     /// Records `vector` as the peer's state of a scope, and queues all events beyond it.
     pub(crate) fn catch_up(
         &mut self,
-        session: &mut Session,
+        session: &mut PeerSession,
         scope: &Scope,
-        vector: Vector,
+        vector: VersionVector,
         replica: &Replica,
     ) -> Result<(), StoreError> {
-        if !session.knows(scope) {
+        if !session.supports_scope(scope) {
             return Ok(());
         }
         let position = replica.start_for(scope, &vector)?;
-        self.send_after(session, scope, Earlier { vector, position }, replica);
+        self.send_after(session, scope, EarlierLogState { vector, position }, replica);
         Ok(())
     }
 
     /// Does the same as `catch_up` when the log position to resume from is already known.
-    fn send_after(&mut self, session: &mut Session, scope: &Scope, held: Earlier, replica: &Replica) {
+    fn send_after(
+        &mut self,
+        session: &mut PeerSession,
+        scope: &Scope,
+        held: EarlierLogState,
+        replica: &Replica,
+    ) {
         self.sender.note_search();
         let own = self.holdings.vector(scope, replica);
-        session.settle(scope, Arc::new(held.vector), &own);
+        session.record_peer_vector(scope, Arc::new(held.vector), &own);
         session.queue.stop(scope);
         session.queue.send_from(scope, held.position, replica.position());
         self.sender.wake(session.id);

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use driftless_core::authority::Enrolment;
-use driftless_core::replica::{Refusal, Replica};
+use driftless_core::replica::{RejectedEvent, Replica};
 
-use crate::proto::allowance::Allowances;
 use crate::proto::interest::{PeerInfo, PeerKind};
+use crate::proto::quota::IngestQuotas;
 use crate::proto::reason::Reason;
 use crate::proto::refusals::RefusedLog;
 use crate::proto::status::CutTarget;
@@ -18,15 +18,15 @@ use crate::proto::this_node::ThisNode;
 
 /// Admission control for sessions, with a log of refusals.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub(crate) struct SessionGate {
     /// Links that an operator has cut, each with its expiry if it has one.
     cuts: BTreeMap<CutTarget, Option<u64>>,
-    allowances: Allowances,
+    quotas: IngestQuotas,
     refused: RefusedLog,
     violations: u64,
 }
 
-impl Gate {
+impl SessionGate {
     /// Returns the reason to refuse a new session with a peer, if any. `sessions` is the current number of sessions.
     pub(crate) fn refusal(
         &self,
@@ -45,7 +45,7 @@ impl Gate {
         } else if self.is_cut(&peer.kind, node.now_ms) {
             Some(Reason::Cut)
         } else {
-            self.allowances.refusal(peer, node.now_ms, limits)
+            self.quotas.refusal(peer, node.now_ms, limits)
         }
     }
 
@@ -60,23 +60,23 @@ impl Gate {
     ) -> Option<Reason> {
         let is_unknown = || !is_vouched && !is_enrolled(peer, replica);
         let reason = why_revoked(peer, replica).or_else(|| is_unknown().then_some(Reason::Unvouched))?;
-        self.refused.note_end(now_ms, peer, &reason);
+        self.refused.record_session_end(now_ms, peer, &reason);
         Some(reason)
     }
 
     /// Charges `bytes` to a peer's ingest quota. Fails if the quota is exceeded.
     pub(crate) fn spend(&mut self, peer: &PeerInfo, bytes: u64, node: &ThisNode) -> Result<(), Reason> {
-        self.allowances.spend(peer, bytes, node.now_ms, node.limits())
+        self.quotas.spend(peer, bytes, node.now_ms, node.limits())
     }
 
     /// Drops the quota entries that have fully recovered.
     pub(crate) fn sweep(&mut self, node: &ThisNode) {
-        self.allowances.sweep(node.now_ms, node.limits());
+        self.quotas.sweep(node.now_ms, node.limits());
     }
 }
 
 /// Link cuts by operators.
-impl Gate {
+impl SessionGate {
     pub(crate) fn cut(&mut self, target: CutTarget, until_ms: Option<u64>) {
         self.cuts.insert(target, until_ms);
     }
@@ -114,7 +114,7 @@ impl Gate {
 }
 
 /// The refusal log.
-impl Gate {
+impl SessionGate {
     pub(crate) fn refused(&self) -> &RefusedLog {
         &self.refused
     }
@@ -124,13 +124,13 @@ impl Gate {
     }
 
     /// Logs the events of a peer that the replica rejected.
-    pub(crate) fn note_events(&mut self, peer: &PeerInfo, refused: &[Refusal], node: &ThisNode) {
-        refused.iter().for_each(|refusal| self.refused.note_event(node.now_ms, peer, refusal));
+    pub(crate) fn note_events(&mut self, peer: &PeerInfo, refused: &[RejectedEvent], node: &ThisNode) {
+        refused.iter().for_each(|refusal| self.refused.record_event(node.now_ms, peer, refusal));
     }
 
     /// Logs the end of a session, and counts it if it is a protocol violation.
     pub(crate) fn note_end(&mut self, peer: &PeerInfo, reason: &Reason, now_ms: u64) {
-        self.refused.note_end(now_ms, peer, reason);
+        self.refused.record_session_end(now_ms, peer, reason);
         self.violations += u64::from(matches!(reason, Reason::Violation(_)));
     }
 }

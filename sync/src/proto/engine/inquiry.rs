@@ -12,11 +12,12 @@ use driftless_core::name::{Scope, ScopeKind};
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 
-use super::Engine;
-use super::delivery::{BACKLOG_BYTES_MAX, Standing, backlog};
-use super::exchange::holdings::OwnHoldings;
-use crate::proto::frame::inquiry::{
-    ANSWER_ENTRIES_MAX, Answer, Backlog, Bits, EventPlace, PLACES_MAX, PeerDelivery, Question, SiteReach,
+use super::SyncEngine;
+use super::delivery::{BACKLOG_BYTES_MAX, PeerView, backlog};
+use super::exchange::holdings::LocalVectors;
+use crate::proto::frame::query::{
+    Backlog, EventBits, EventLocator, PeerDelivery, PropagationQuery, PropagationResponse, QUERY_EVENTS_MAX,
+    RESPONSE_ENTRIES_MAX, SiteReach,
 };
 use crate::proto::interest::{PeerInfo, PeerKind, SessionId};
 use crate::proto::output::Output;
@@ -24,7 +25,7 @@ use crate::proto::output::Output;
 /// Maximum number of peers for which a response includes the exact backlog in bytes.
 const EXACT_PEERS_MAX: usize = 16;
 
-impl Engine {
+impl SyncEngine {
     /// Returns whether this node is a hub.
     pub fn is_hub(&self) -> bool {
         self.node.is_hub()
@@ -38,22 +39,34 @@ impl Engine {
     /// Sends a query to a hub, and returns the number that [`Output::Answered`] will carry.
     ///
     /// Returns `None` if the session is not with a hub, or already has
-    /// [`OPEN_INQUIRIES_MAX`](crate::proto::inquiry::OPEN_INQUIRIES_MAX) outstanding queries.
+    /// [`OPEN_QUERIES_MAX`](crate::proto::query::OPEN_QUERIES_MAX) outstanding queries.
     ///
     /// # Panics
-    /// If the query covers more than [`PLACES_MAX`] events.
-    pub fn inquire(&mut self, id: SessionId, question: Question, out: &mut Vec<Output>) -> Option<u64> {
-        assert!(question.places() <= PLACES_MAX, "a query may cover at most {PLACES_MAX} events");
-        self.sessions.get_mut(id)?.inquire(question, self.node.now_ms, out)
+    /// If the query covers more than [`QUERY_EVENTS_MAX`] events.
+    pub fn inquire(
+        &mut self,
+        id: SessionId,
+        question: PropagationQuery,
+        out: &mut Vec<Output>,
+    ) -> Option<u64> {
+        assert!(
+            question.event_count() <= QUERY_EVENTS_MAX,
+            "a query may cover at most {QUERY_EVENTS_MAX} events"
+        );
+        self.sessions.get_mut(id)?.send_query(question, self.node.now_ms, out)
     }
 
     /// Answers a query from this node's own state.
     ///
     /// # Panics
-    /// If the query covers more than [`PLACES_MAX`] events.
-    pub fn answer(&self, question: &Question, replica: &Replica) -> Result<Answer, StoreError> {
+    /// If the query covers more than [`QUERY_EVENTS_MAX`] events.
+    pub fn answer(
+        &self,
+        question: &PropagationQuery,
+        replica: &Replica,
+    ) -> Result<PropagationResponse, StoreError> {
         match question {
-            Question::Deliveries { place, site, after } => {
+            PropagationQuery::Deliveries { place, site, after } => {
                 let asked = |peer: &PeerKind| match (peer, site) {
                     (PeerKind::Hub { .. }, _) => false,
                     (PeerKind::Site { .. }, None) => true,
@@ -61,18 +74,21 @@ impl Engine {
                         *namespace == asked.0 && *site == asked.1
                     }
                 };
-                let exact = self.standings().filter(|standing| asked(standing.peer));
+                let exact = self.peer_views().filter(|view| asked(view.peer));
                 let exact = exact.take(EXACT_PEERS_MAX + 1).count() <= EXACT_PEERS_MAX;
                 let mut peers = self.deliveries(place, asked, exact, replica)?;
                 peers.retain(|peer| peer.key > *after);
-                let more = peers.len() > ANSWER_ENTRIES_MAX;
-                peers.truncate(ANSWER_ENTRIES_MAX);
-                Ok(Answer::Deliveries { peers, more })
+                let more = peers.len() > RESPONSE_ENTRIES_MAX;
+                peers.truncate(RESPONSE_ENTRIES_MAX);
+                Ok(PropagationResponse::Deliveries { peers, more })
             }
-            Question::Reach { places, after } => {
-                assert!(places.len() <= PLACES_MAX, "a query may cover at most {PLACES_MAX} events");
-                let (sites, more) = reach(self.standings(), places, after, &self.exchange.holdings);
-                Ok(Answer::Reach { sites, more })
+            PropagationQuery::Reach { places, after } => {
+                assert!(
+                    places.len() <= QUERY_EVENTS_MAX,
+                    "a query may cover at most {QUERY_EVENTS_MAX} events"
+                );
+                let (sites, more) = reach(self.peer_views(), places, after, &self.exchange.holdings);
+                Ok(PropagationResponse::Reach { sites, more })
             }
         }
     }
@@ -84,7 +100,7 @@ impl Engine {
     /// [`BACKLOG_BYTES_MAX`] per peer, so use it only for a few peers.
     pub fn deliveries(
         &self,
-        place: &EventPlace,
+        place: &EventLocator,
         which: impl Fn(&PeerKind) -> bool,
         exact: bool,
         replica: &Replica,
@@ -92,10 +108,10 @@ impl Engine {
         let mut found = BTreeMap::new();
         let kept = self.exchange.holdings.vectors().get(&place.scope).cloned();
         let own = kept.unwrap_or_else(|| Arc::new(replica.vector(&place.scope)));
-        for standing in self.standings().filter(|standing| which(standing.peer)) {
-            let link = (self.is_cut(standing.peer), self.node.now_ms);
-            let delivery = standing.delivery((place, &own), link, exact.then_some(replica))?;
-            found.insert(standing.key, delivery);
+        for view in self.peer_views().filter(|view| which(view.peer)) {
+            let link = (self.is_cut(view.peer), self.node.now_ms);
+            let delivery = view.delivery((place, &own), link, exact.then_some(replica))?;
+            found.insert(view.key, delivery);
         }
         Ok(found.into_values().collect())
     }
@@ -105,8 +121,8 @@ impl Engine {
     /// This reads at most [`BACKLOG_BYTES_MAX`] of the log.
     pub fn backlog(&self, key: Author, replica: &Replica) -> Result<Backlog, StoreError> {
         let mut total = Backlog::default();
-        let Some(standing) = Standing::find(key, &self.sessions, &self.away) else { return Ok(total) };
-        for (scope, known) in standing.all_known() {
+        let Some(view) = PeerView::find(key, &self.sessions, &self.disconnected) else { return Ok(total) };
+        for (scope, known) in view.all_known() {
             if self.exchange.holdings.lag([(scope, known)].into_iter()) == 0 {
                 continue;
             }
@@ -123,54 +139,54 @@ impl Engine {
         Ok(total)
     }
 
-    fn standings(&self) -> impl Iterator<Item = Standing<'_>> {
-        Standing::all(&self.sessions, &self.away)
+    fn peer_views(&self) -> impl Iterator<Item = PeerView<'_>> {
+        PeerView::all(&self.sessions, &self.disconnected)
     }
 }
 
 /// Returns one page of sites, each with the events that it wants and has acknowledged, and whether more pages follow.
 fn reach<'a>(
-    standings: impl Iterator<Item = Standing<'a>>,
-    places: &[EventPlace],
+    views: impl Iterator<Item = PeerView<'a>>,
+    places: &[EventLocator],
     after: &(String, String),
-    holdings: &OwnHoldings,
+    holdings: &LocalVectors,
 ) -> (Vec<SiteReach>, bool) {
-    let asked = Asked::new(places);
-    let mut sites: BTreeMap<(&str, &str), Vec<Standing<'_>>> = BTreeMap::new();
-    for standing in standings {
-        let PeerKind::Site { namespace, site, .. } = standing.peer else { continue };
+    let asked = QueriedEvents::new(places);
+    let mut sites: BTreeMap<(&str, &str), Vec<PeerView<'_>>> = BTreeMap::new();
+    for view in views {
+        let PeerKind::Site { namespace, site, .. } = view.peer else { continue };
         let key = (namespace.as_str(), site.as_str());
         if key > (after.0.as_str(), after.1.as_str()) {
-            sites.entry(key).or_default().push(standing);
+            sites.entry(key).or_default().push(view);
         }
     }
-    let more = sites.len() > ANSWER_ENTRIES_MAX;
-    let page = sites.into_iter().take(ANSWER_ENTRIES_MAX);
+    let more = sites.len() > RESPONSE_ENTRIES_MAX;
+    let page = sites.into_iter().take(RESPONSE_ENTRIES_MAX);
     (page.map(|(site, nodes)| reach_of(site, &nodes, &asked, holdings)).collect(), more)
 }
 
 fn reach_of(
     site: (&str, &str),
-    nodes: &[Standing<'_>],
-    asked: &Asked<'_>,
-    holdings: &OwnHoldings,
+    nodes: &[PeerView<'_>],
+    asked: &QueriedEvents<'_>,
+    holdings: &LocalVectors,
 ) -> SiteReach {
     let connected = nodes.iter().any(|node| node.session.is_some());
     // Use a site's disconnected nodes only if none of its nodes is connected.
     let nodes = || nodes.iter().filter(|node| node.session.is_some() == connected);
-    let mut wants = Bits::default();
-    let mut holds = Bits::default();
+    let mut wants = EventBits::default();
+    let mut holds = EventBits::default();
     for (scope, events) in asked.of_site(site) {
         if !nodes().any(|node| node.wants(scope)) {
             continue;
         }
-        let own = holdings.kept(scope);
+        let own = holdings.cached(scope);
         for (at, place) in events {
             let mut that_want = nodes().filter(|node| node.wants(scope));
             let held = if connected {
-                that_want.all(|node| node.holds(place, &own))
+                that_want.all(|node| node.has_acknowledged(place, &own))
             } else {
-                that_want.any(|node| node.holds(place, &own))
+                that_want.any(|node| node.has_acknowledged(place, &own))
             };
             wants.set(*at, true);
             holds.set(*at, held);
@@ -180,16 +196,16 @@ fn reach_of(
 }
 
 /// The events of a query by scope, split into shared scopes and those of single sites.
-struct Asked<'a> {
+struct QueriedEvents<'a> {
     shared: ByScope<'a>,
     own: ByScope<'a>,
 }
 
 /// Events of a query by scope, each with its index in the query.
-type ByScope<'a> = BTreeMap<&'a Scope, Vec<(usize, &'a EventPlace)>>;
+type ByScope<'a> = BTreeMap<&'a Scope, Vec<(usize, &'a EventLocator)>>;
 
-impl<'a> Asked<'a> {
-    fn new(places: &'a [EventPlace]) -> Self {
+impl<'a> QueriedEvents<'a> {
+    fn new(places: &'a [EventLocator]) -> Self {
         let mut asked = Self { shared: BTreeMap::new(), own: BTreeMap::new() };
         for (at, place) in places.iter().enumerate() {
             let is_own = matches!(place.scope.kind(), ScopeKind::Site { .. });
@@ -200,7 +216,7 @@ impl<'a> Asked<'a> {
     }
 
     /// Returns the queried events that can affect a site: those of shared scopes and of its own.
-    fn of_site(&self, site: (&str, &str)) -> Vec<(&'a Scope, &[(usize, &'a EventPlace)])> {
+    fn of_site(&self, site: (&str, &str)) -> Vec<(&'a Scope, &[(usize, &'a EventLocator)])> {
         let scope = Scope::site(site.0, site.1);
         let shared = self.shared.iter().map(|(scope, events)| (*scope, events.as_slice()));
         shared

@@ -3,26 +3,26 @@
 use std::collections::BTreeSet;
 
 use driftless_core::event::ChainId;
-use driftless_core::event::record::Record;
+use driftless_core::event::record::LogRecord;
 use driftless_core::event::watermark::Watermark;
 use driftless_core::name::Scope;
-use driftless_core::replica::{MergeError, ProtocolViolation, Replica, Want};
+use driftless_core::replica::{MergeError, MissingPrerequisite, ProtocolViolation, Replica};
 
-use super::exchange::Exchange;
-use super::gate::Gate;
-use crate::proto::allowance;
+use super::exchange::ScopeExchange;
+use super::gate::SessionGate;
 use crate::proto::frame::codec;
 use crate::proto::interest::SessionId;
-use crate::proto::reason::{Fault, Violation};
-use crate::proto::session::Session;
-use crate::proto::status::Counters;
+use crate::proto::quota;
+use crate::proto::reason::{EngineInputError, Violation};
+use crate::proto::session::PeerSession;
+use crate::proto::status::EngineCounters;
 use crate::proto::this_node::ThisNode;
 
 /// The receiver of event frames, which tracks the sessions to acknowledge after the next commit.
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
     uncommitted: BTreeSet<SessionId>,
-    counters: Counters,
+    counters: EngineCounters,
 }
 
 impl Intake {
@@ -46,7 +46,7 @@ impl Intake {
         self.uncommitted.remove(&id);
     }
 
-    pub(crate) fn counters(&self) -> Counters {
+    pub(crate) fn counters(&self) -> EngineCounters {
         self.counters
     }
 
@@ -55,21 +55,21 @@ impl Intake {
     /// Returns the heads of its chains that can be provisional, whether or not they were merged.
     pub(crate) fn events(
         &mut self,
-        session: &mut Session,
+        session: &mut PeerSession,
         (number, body): (u64, &[u8]),
-        gate: &mut Gate,
-        exchange: &mut Exchange,
+        gate: &mut SessionGate,
+        exchange: &mut ScopeExchange,
         node: &ThisNode,
         replica: &mut Replica,
-    ) -> Result<Watermark, Fault> {
+    ) -> Result<Watermark, EngineInputError> {
         let _step = tracing::trace_span!("receive").entered();
         let records = codec::decode(replica.fleet(), body, &mut session.flow.received)?;
         let mut taken = Vec::with_capacity(records.len());
         let mut places = Vec::with_capacity(records.len());
         for record in records {
-            let place = Place::of(&record.record);
+            let place = ReceivedHead::of(&record.record);
             if !session.shares(&place.scope, node) {
-                session.outside(&place.scope)?;
+                session.check_unshared(&place.scope)?;
                 continue;
             }
             if replica.is_past(&place.scope, &place.chain) {
@@ -78,7 +78,7 @@ impl Intake {
             taken.push(record);
             places.push(place);
         }
-        let weight = allowance::weight(&session.peer, &taken);
+        let weight = quota::weight(&session.peer, &taken);
         let heads =
             taken.iter().map(|one| (one.record.scope(), one.record.chain(), one.record.last().last_place()));
         let heads: Watermark = heads
@@ -103,7 +103,7 @@ impl Intake {
         if merged.accepted > 0 {
             gate.spend(&session.peer, weight, node)?;
         }
-        session.replies.take(number);
+        session.replies.record_frame(number);
         self.uncommitted.insert(session.id);
         let refused: BTreeSet<_> =
             merged.refused.iter().map(|refusal| (refusal.scope.clone(), refusal.chain)).collect();
@@ -116,27 +116,33 @@ impl Intake {
             note_received(session, places, exchange, replica);
             return Ok(heads);
         }
-        session.replies.leave_out(number)?;
+        session.replies.record_incomplete(number)?;
         // The peer cannot know which of the frame's events were accepted, so send it the version vectors.
-        places.into_iter().for_each(|place| session.replies.tell(place.scope));
+        places.into_iter().for_each(|place| session.replies.queue_vector(place.scope));
         for want in merged.wanted {
-            if matches!(want, Want::Enrolment { .. }) {
-                session.replies.ask_again(Scope::fleet());
+            if matches!(want, MissingPrerequisite::Enrolment { .. }) {
+                session.replies.request_restart(Scope::fleet());
             }
-            let (Want::Chain { scope, .. } | Want::Event { scope, .. } | Want::Enrolment { scope, .. }) =
-                want;
-            session.replies.ask_again(scope);
+            let (MissingPrerequisite::Chain { scope, .. }
+            | MissingPrerequisite::Event { scope, .. }
+            | MissingPrerequisite::Enrolment { scope, .. }) = want;
+            session.replies.request_restart(scope);
         }
         Ok(heads)
     }
 }
 
 /// Records that a peer stores the events that it sent, and which of them came from a hub.
-fn note_received(session: &mut Session, places: Vec<Place>, exchange: &mut Exchange, replica: &Replica) {
-    for Place { scope, chain, last_seq } in places {
+fn note_received(
+    session: &mut PeerSession,
+    places: Vec<ReceivedHead>,
+    exchange: &mut ScopeExchange,
+    replica: &Replica,
+) {
+    for ReceivedHead { scope, chain, last_seq } in places {
         let own = exchange.holdings.vector(&scope, replica);
         session.scopes.known(&scope, Some(&own));
-        session.scopes.note_received(&scope, chain, last_seq);
+        session.scopes.record_received(&scope, chain, last_seq);
         if session.is_hub() {
             exchange.sender.note_via_hub(scope, chain, last_seq);
         }
@@ -144,14 +150,14 @@ fn note_received(session: &mut Session, places: Vec<Place>, exchange: &mut Excha
 }
 
 /// The scope, chain and last sequence number of a received record.
-struct Place {
+struct ReceivedHead {
     scope: Scope,
     chain: ChainId,
     last_seq: u64,
 }
 
-impl Place {
-    fn of(record: &Record) -> Self {
+impl ReceivedHead {
+    fn of(record: &LogRecord) -> Self {
         Self { scope: record.scope().clone(), chain: record.chain(), last_seq: record.last().seq }
     }
 }

@@ -4,14 +4,14 @@ use driftless_core::name::{Scope, ScopeKind};
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 
-use super::Engine;
-use super::exchange::holdings::held_now;
-use crate::proto::frame::{Frame, Held};
+use super::SyncEngine;
+use super::exchange::holdings::scope_digest;
+use crate::proto::frame::{Frame, ScopeSummary};
 use crate::proto::interest::{Class, Interest, SessionId};
 use crate::proto::output::Output;
-use crate::proto::reason::Fault;
+use crate::proto::reason::EngineInputError;
 
-impl Engine {
+impl SyncEngine {
     /// Changes the set of scopes that this node replicates. Removed scopes are deleted from the replica, except scopes
     /// of entries. Added ones are synced with every peer that shares them.
     ///
@@ -48,14 +48,14 @@ impl Engine {
             }
         }
         for id in self.sessions.ids_of(|_| true) {
-            self.tell_interest(id, &added, &removed, replica, out);
+            self.send_interest(id, &added, &removed, replica, out);
         }
         self.watermarks.interest_changed(&removed);
         self.advance_watermarks(replica, out);
         Ok(())
     }
 
-    fn tell_interest(
+    fn send_interest(
         &mut self,
         id: SessionId,
         added: &[Scope],
@@ -71,13 +71,13 @@ impl Engine {
         removed.iter().for_each(|scope| session.leave(scope));
         let mut held = Vec::with_capacity(added.len());
         for scope in added {
-            session.scopes.take_up(scope);
+            session.scopes.rejoin(scope);
             let own = self.exchange.holdings.vector(scope, replica);
-            held.push((scope.clone(), held_now(scope, &own, replica)));
-            session.scopes.say(scope, own);
+            held.push((scope.clone(), scope_digest(scope, &own, replica)));
+            session.scopes.record_sent_summary(scope, own);
         }
         session.send(&Frame::Interest { added: held, removed: removed.to_vec() }, Class::Control, out);
-        let taken: Vec<&Scope> = added.iter().filter(|scope| session.takes(scope)).collect();
+        let taken: Vec<&Scope> = added.iter().filter(|scope| session.accepts(scope)).collect();
         taken.into_iter().for_each(|scope| self.sessions.subscribe(id, scope));
     }
 
@@ -85,14 +85,14 @@ impl Engine {
     pub(super) fn interest_changed(
         &mut self,
         id: SessionId,
-        added: Vec<(Scope, Held)>,
+        added: Vec<(Scope, ScopeSummary)>,
         removed: &[Scope],
         replica: &Replica,
         out: &mut Vec<Output>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), EngineInputError> {
         let Some(session) = self.sessions.get_mut(id) else { return Ok(()) };
         let added = session.change_interest(added, removed, &self.node)?;
-        self.watermarks.ask(session, &self.node, replica);
+        self.watermarks.schedule_request(session, &self.node, replica);
         removed.iter().for_each(|scope| self.sessions.unsubscribe(id, scope));
         for (scope, held) in added.iter().filter(|(scope, _)| self.node.wants(scope)) {
             self.sessions.subscribe(id, scope);

@@ -10,11 +10,11 @@
 use std::collections::BTreeMap;
 
 use driftless_core::name::Scope;
-use driftless_core::replica::{Fault, Replica};
+use driftless_core::replica::{MissingRange, Replica};
 
-use super::exchange::holdings::OwnHoldings;
-use super::sessions::Sessions;
-use crate::proto::frame::Ask;
+use super::exchange::holdings::LocalVectors;
+use super::sessions::SessionTable;
+use crate::proto::frame::VectorRequest;
 use crate::proto::interest::SessionId;
 use crate::proto::output::Output;
 use crate::proto::this_node::ThisNode;
@@ -24,28 +24,28 @@ use crate::proto::this_node::ThisNode;
 const GIVE_UP_AFTER: u32 = 6;
 /// Minimum interval at which a peer's resend requests count as failed repair attempts. A peer sends them when it cannot
 /// apply what it received.
-const DEMANDS_EVERY_MS: u64 = 10_000;
+const RESEND_REQUEST_INTERVAL_MS: u64 = 10_000;
 /// Maximum number of scopes requested in one call, because peers rate-limit log searches.
-const ASKED_AT_ONCE: usize = 64;
+const SCOPES_PER_CALL_MAX: usize = 64;
 
 /// Progress of re-fetching the events that the local store lost, by scope.
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
-    searches: BTreeMap<Scope, Search>,
+    searches: BTreeMap<Scope, RepairAttempts>,
     /// Total number of repair requests sent.
     count: u64,
 }
 
 /// The attempts so far to repair one scope.
 #[derive(Debug, Default)]
-struct Search {
+struct RepairAttempts {
     /// The session that was asked last.
     last: Option<SessionId>,
     /// Number of repair requests sent, plus resend requests that showed a peer to lack the events too.
     times: u32,
     demanded_ms: Option<u64>,
     /// Whether, at the last check, the attempts were exhausted and no peer had the missing events.
-    is_hopeless: bool,
+    is_unrecoverable: bool,
 }
 
 impl Repair {
@@ -57,40 +57,40 @@ impl Repair {
     /// Sends a repair request for each scope with missing events, up to the limit per call. Returns the number sent.
     pub(crate) fn ask(
         &mut self,
-        sessions: &mut Sessions,
-        holdings: &mut OwnHoldings,
+        sessions: &mut SessionTable,
+        holdings: &mut LocalVectors,
         node: &ThisNode,
         replica: &Replica,
         out: &mut Vec<Output>,
     ) -> usize {
         let mut asked = 0;
         for scope in self.due(sessions, replica) {
-            if asked == ASKED_AT_ONCE {
+            if asked == SCOPES_PER_CALL_MAX {
                 break;
             }
-            let Some(id) = self.whom_to_ask(&scope, sessions, node) else { continue };
+            let Some(id) = self.next_peer(&scope, sessions, node) else { continue };
             let Some(session) = sessions.get_mut(id) else { continue };
             let search = self.searches.entry(scope.clone()).or_default();
             search.last = Some(id);
             search.times = search.times.saturating_add(1);
             self.count += 1;
-            holdings.tell(session, &scope, Ask::Restart, replica, out);
+            holdings.send_vector(session, &scope, VectorRequest::Restart, replica, out);
             asked += 1;
         }
         self.searches.retain(|scope, _| replica.is_faulty(scope));
-        holdings.tell_the_rest(sessions, node, replica, out);
+        holdings.correct_understated(sessions, node, replica, out);
         asked
     }
 
     /// Returns the scopes to request, those with the fewest attempts first.
-    fn due(&self, sessions: &Sessions, replica: &Replica) -> Vec<Scope> {
+    fn due(&self, sessions: &SessionTable, replica: &Replica) -> Vec<Scope> {
         let times = |scope: &Scope| self.searches.get(scope).map_or(0, |search| search.times);
         let last = |scope: &Scope| self.searches.get(scope).and_then(|search| search.last);
         // Events that a sender omitted were not lost from disk. Request them up to the attempt limit, and once more
         // whenever another hub connects.
-        let is_due = |(scope, faults): &(&Scope, &[Fault])| {
+        let is_due = |(scope, faults): &(&Scope, &[MissingRange])| {
             times(scope) < GIVE_UP_AFTER
-                || !faults.iter().all(Fault::is_left_out)
+                || !faults.iter().all(MissingRange::is_left_out)
                 || last(scope) < sessions.hub_ids().last().copied()
         };
         let mut scopes: Vec<Scope> =
@@ -99,7 +99,7 @@ impl Repair {
         scopes
     }
 
-    fn whom_to_ask(&self, scope: &Scope, sessions: &Sessions, node: &ThisNode) -> Option<SessionId> {
+    fn next_peer(&self, scope: &Scope, sessions: &SessionTable, node: &ThisNode) -> Option<SessionId> {
         let last = self.searches.get(scope).and_then(|search| search.last);
         let others = sessions.iter().filter(|(id, _)| !sessions.hub_ids().contains(id));
         let all = sessions.hubs().chain(others.map(|(_, session)| session));
@@ -114,15 +114,28 @@ impl Repair {
 /// Detection of unrecoverable losses.
 impl Repair {
     /// Returns a scope whose missing events no peer has, once the attempts are exhausted.
-    pub(crate) fn hopeless(&self, sessions: &Sessions, node: &ThisNode, replica: &Replica) -> Option<Scope> {
-        let was_hopeless = |scope: &Scope| self.searches.get(scope).is_some_and(|search| search.is_hopeless);
+    pub(crate) fn unrecoverable_scope(
+        &self,
+        sessions: &SessionTable,
+        node: &ThisNode,
+        replica: &Replica,
+    ) -> Option<Scope> {
+        let was_hopeless =
+            |scope: &Scope| self.searches.get(scope).is_some_and(|search| search.is_unrecoverable);
         let mut faults = replica.faults();
-        let found = faults
-            .find(|(scope, faults)| was_hopeless(scope) || self.is_hopeless(scope, faults, sessions, node));
+        let found = faults.find(|(scope, faults)| {
+            was_hopeless(scope) || self.is_unrecoverable(scope, faults, sessions, node)
+        });
         found.map(|(scope, _)| scope.clone())
     }
 
-    fn is_hopeless(&self, scope: &Scope, faults: &[Fault], sessions: &Sessions, node: &ThisNode) -> bool {
+    fn is_unrecoverable(
+        &self,
+        scope: &Scope,
+        faults: &[MissingRange],
+        sessions: &SessionTable,
+        node: &ThisNode,
+    ) -> bool {
         let asked = self.searches.get(scope).map_or(0, |search| search.times);
         let mut peers = sessions.values().filter(|session| session.shares(scope, node)).peekable();
         let is_compared = peers.peek().is_some();
@@ -145,21 +158,21 @@ impl Repair {
 
     /// Counts a peer's resend request for a damaged scope as a failed repair attempt, since the peer lacks the same
     /// events. It may end the session before this node has asked it.
-    pub(crate) fn note_demand(
+    pub(crate) fn note_resend_request(
         &mut self,
         scope: &Scope,
-        sessions: &Sessions,
+        sessions: &SessionTable,
         node: &ThisNode,
         replica: &Replica,
     ) {
         let Some((_, faults)) = replica.faults().find(|(faulty, _)| *faulty == scope) else { return };
         let search = self.searches.entry(scope.clone()).or_default();
-        if search.demanded_ms.is_some_and(|before_ms| node.now_ms < before_ms + DEMANDS_EVERY_MS) {
+        if search.demanded_ms.is_some_and(|before_ms| node.now_ms < before_ms + RESEND_REQUEST_INTERVAL_MS) {
             return;
         }
         search.demanded_ms = Some(node.now_ms);
         search.times = search.times.saturating_add(1);
-        let is_hopeless = self.is_hopeless(scope, faults, sessions, node);
-        self.searches.entry(scope.clone()).or_default().is_hopeless = is_hopeless;
+        let is_hopeless = self.is_unrecoverable(scope, faults, sessions, node);
+        self.searches.entry(scope.clone()).or_default().is_unrecoverable = is_hopeless;
     }
 }

@@ -8,37 +8,37 @@ use std::sync::Arc;
 
 use driftless_core::capability::Capability;
 use driftless_core::event::ChainId;
-use driftless_core::event::version_vector::Vector;
+use driftless_core::event::version_vector::VersionVector;
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 
-use super::{Engine, uplink};
+use super::{SyncEngine, uplink};
 use crate::proto::interest::{PeerId, PeerInfo, PeerKind, SessionId};
 use crate::proto::limits::CAUGHT_UP_MS;
 use crate::proto::output::Output;
 use crate::proto::presence::{Lease, Presence};
 use crate::proto::refusals::RefusedLog;
-use crate::proto::session::Session;
-use crate::proto::session::scopes::Known;
+use crate::proto::session::PeerSession;
+use crate::proto::session::scopes::PeerVectors;
 use crate::proto::session::site_lag::SiteLag;
-use crate::proto::status::{Condition, Counters, CutTarget, PeerState, PeerStatus};
+use crate::proto::status::{CutTarget, EngineCounters, PeerState, PeerStatus, SyncCondition};
 
 /// Status of peers.
-impl Engine {
+impl SyncEngine {
     /// Returns the status of every peer: connected ones first, by session id, then disconnected ones.
     pub fn peers(&self) -> Vec<PeerStatus> {
         let holdings = &self.exchange.holdings;
         let connected = self.sessions.values().map(|session| {
-            let last = self.away.get(PeerId(session.peer.key));
+            let last = self.disconnected.get(PeerId(session.peer.key));
             session.status(holdings.lag(session.scopes.all_known()), last.map(|gone| gone.reason.clone()))
         });
-        let gone = self.away.without(&self.sessions).map(|gone| PeerStatus {
+        let gone = self.disconnected.without(&self.sessions).map(|gone| PeerStatus {
             peer: gone.peer.clone(),
             session: None,
             state: PeerState::Gone { since_ms: gone.since_ms },
             since_ms: gone.since_ms,
-            lease: Lease::Gone { heard_ms: gone.heard_ms },
+            lease: Lease::Gone { heard_ms: gone.last_seen_ms },
             lag_events: holdings.lag(gone.known.iter()),
             in_flight_bytes: 0,
             last_acked_ms: None,
@@ -51,9 +51,10 @@ impl Engine {
 
     /// Iterates over the version vectors that each peer has acknowledged as durable, in its current or last session. A
     /// scope is absent if no vector was recorded for it.
-    pub fn acknowledged(&self) -> impl Iterator<Item = (&PeerInfo, BTreeMap<Scope, Vector>)> {
-        let acked = |(scope, known): (&Scope, &Known)| (scope.clone(), Vector::clone(&known.acked));
-        let gone = self.away.without(&self.sessions);
+    pub fn acknowledged(&self) -> impl Iterator<Item = (&PeerInfo, BTreeMap<Scope, VersionVector>)> {
+        let acked =
+            |(scope, known): (&Scope, &PeerVectors)| (scope.clone(), VersionVector::clone(&known.acked));
+        let gone = self.disconnected.without(&self.sessions);
         let gone = gone.map(move |gone| (&gone.peer, gone.known.iter().map(acked).collect()));
         let connected = self.sessions.values();
         connected
@@ -81,9 +82,10 @@ impl Engine {
     /// sends a backlog unannounced, so its dialler may see `true` between the comparison and the first event frame.
     pub fn has_caught_up_with(&self, id: SessionId, replica: &Replica) -> bool {
         self.sessions.get(&id).is_some_and(|session| {
-            let is_compared =
-                session.is_live() && !session.is_comparing() && !session.is_unknown(self.node.now_ms);
-            let is_held = |(scope, known): (&Scope, &Known)| {
+            let is_compared = session.is_live()
+                && !session.is_comparing()
+                && !session.has_unknown_differences(self.node.now_ms);
+            let is_held = |(scope, known): (&Scope, &PeerVectors)| {
                 known.acked.iter().all(|(chain, head)| replica.has_reached(scope, &chain, head.last_place()))
             };
             is_compared && !replica.is_catching_up() && session.scopes.all_known().all(is_held)
@@ -94,7 +96,7 @@ impl Engine {
     ///
     /// A hub of an older release may send its backlog without a vector, so that this is `true` before the backlog ends.
     pub fn has_caught_up_on_entries(&self, scope: &Scope, replica: &Replica) -> bool {
-        let is_stored = |known: &Known| {
+        let is_stored = |known: &PeerVectors| {
             known.acked.iter().all(|(chain, head)| replica.has_reached(scope, &chain, head.last_place()))
         };
         self.sessions.hubs().any(|session| {
@@ -147,22 +149,24 @@ impl Engine {
 
     /// Returns whether a session's handshake is complete.
     pub fn is_live(&self, id: SessionId) -> bool {
-        self.sessions.get(&id).is_some_and(Session::is_live)
+        self.sessions.get(&id).is_some_and(PeerSession::is_live)
     }
 
     /// Returns whether another node of this site, with a smaller key and a live session, reports that it has an uplink.
     pub fn uplink_elsewhere(&self) -> bool {
-        uplink::elsewhere(&self.sessions, &self.node).any(|other| other.peer.key < self.node.config.local.key)
+        uplink::siblings_with_uplink(&self.sessions, &self.node)
+            .any(|other| other.peer.key < self.node.config.local.key)
     }
 
     /// Returns whether any node of this site, including this one, is known to have a session with a hub.
     pub fn site_has_uplink(&self) -> bool {
-        !self.sessions.hub_ids().is_empty() || uplink::elsewhere(&self.sessions, &self.node).next().is_some()
+        !self.sessions.hub_ids().is_empty()
+            || uplink::siblings_with_uplink(&self.sessions, &self.node).next().is_some()
     }
 }
 
 /// Status of this node.
-impl Engine {
+impl SyncEngine {
     /// Returns this node's view of which sites and hubs are connected.
     pub fn presence(&self) -> &Presence {
         self.presence.known()
@@ -172,22 +176,23 @@ impl Engine {
     ///
     /// A hub is absent until it has reported. Hubs of the first release never do.
     pub fn site_lags(&self) -> BTreeMap<String, Arc<SiteLag>> {
-        let counts = |session: &&Session| session.boot() == self.presence.boot_of(PeerId(session.peer.key));
+        let counts =
+            |session: &&PeerSession| session.boot() == self.presence.epoch_of(PeerId(session.peer.key));
         let report =
-            |session: &Session| Some((session.peer.kind.to_string(), session.reports.heard.clone()?));
+            |session: &PeerSession| Some((session.peer.kind.to_string(), session.reports.received.clone()?));
         self.sessions.hubs().filter(counts).filter_map(report).collect()
     }
 
     /// Returns the conditions to report to operators, oldest first.
-    pub fn conditions(&self) -> &[Condition] {
+    pub fn conditions(&self) -> &[SyncCondition] {
         self.conditions.raised()
     }
 
     /// Returns the counters accumulated since the engine was created.
-    pub fn counters(&self) -> Counters {
+    pub fn counters(&self) -> EngineCounters {
         let sent = self.exchange.counters();
         let taken = self.intake.counters();
-        Counters {
+        EngineCounters {
             violations: self.gate.violations(),
             events_accepted: taken.events_accepted,
             events_duplicate: taken.events_duplicate,
@@ -219,8 +224,8 @@ impl Engine {
 
     /// Returns a scope with lost events that repeated requests could not recover from any peer, if there is one. See
     /// [`Replica::give_up`].
-    pub fn hopeless(&self, replica: &Replica) -> Option<Scope> {
-        self.repair.hopeless(&self.sessions, &self.node, replica)
+    pub fn unrecoverable_scope(&self, replica: &Replica) -> Option<Scope> {
+        self.repair.unrecoverable_scope(&self.sessions, &self.node, replica)
     }
 
     /// Requests from peers the events that the local store lost. Returns the number of scopes requested.

@@ -1,17 +1,17 @@
 //! Tests of engines that exchange frames in memory, without a network.
 #![allow(clippy::unwrap_used)]
 
-mod asking;
 mod behind;
 mod bulk;
 mod corpus;
 mod dark;
 mod decommission;
 mod fairness;
-mod finding;
 mod lifecycle;
 mod losses;
 mod presence;
+mod queries;
+mod reconciliation;
 mod star;
 mod table;
 mod traffic;
@@ -28,16 +28,16 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use self::table::{
-    HUB_EU, HUB_US, STORE_1, STORE_2, Seat, Table, edge_interest, interest, is_events, kind_of,
+    HUB_EU, HUB_US, NetworkNode, STORE_1, STORE_2, TestNetwork, edge_interest, interest, is_events, kind_of,
 };
 use super::*;
-use crate::proto::frame::codec::{Codec, Prefix};
+use crate::proto::frame::codec::{EventsEncoder, Prefix};
 use crate::proto::reconciliation::iblt::Cell;
-use crate::proto::{Condition, CutTarget, Delivery, Interest, Limits, PeerState, frame};
+use crate::proto::{CutTarget, Delivery, EngineLimits, Interest, PeerState, SyncCondition, frame};
 
 #[test]
-fn a_new_edge_gets_what_it_wants_and_nothing_else() {
-    let mut world = Table::set();
+fn new_edge_receives_only_the_scopes_of_its_interest() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.write(hub, Kind::Profile, "base", 1);
@@ -53,8 +53,8 @@ fn a_new_edge_gets_what_it_wants_and_nothing_else() {
 }
 
 #[test]
-fn peers_in_sync_greet_in_two_frames() {
-    let mut world = Table::set();
+fn peers_in_sync_complete_the_handshake_in_two_frames() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.connect(edge, hub);
@@ -68,7 +68,7 @@ fn peers_in_sync_greet_in_two_frames() {
 
 #[test]
 fn writes_travel_both_ways_while_connected() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.connect(edge, hub);
@@ -81,8 +81,8 @@ fn writes_travel_both_ways_while_connected() {
 }
 
 #[test]
-fn nothing_is_acknowledged_or_passed_on_before_it_is_durable() {
-    let mut world = Table::set();
+fn events_are_acknowledged_and_forwarded_only_when_durable() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     let other = world.edge("store-2", STORE_2, 1);
@@ -102,8 +102,8 @@ fn nothing_is_acknowledged_or_passed_on_before_it_is_durable() {
 }
 
 #[test]
-fn a_site_cannot_have_another_sites_state() {
-    let mut world = Table::set();
+fn site_cannot_read_another_sites_scope() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.nodes[edge].engine.node.config.interest = interest(&["fleet", "sites/acme/store-2"]);
@@ -116,9 +116,9 @@ fn a_site_cannot_have_another_sites_state() {
 }
 
 #[test]
-fn a_hub_that_does_not_know_entries_gets_everything_else() {
+fn hub_without_entry_support_receives_all_other_scopes() {
     for dials in [true, false] {
-        let mut world = Table::set();
+        let mut world = TestNetwork::new();
         let new = world.hub("hub-eu", HUB_EU, 1);
         let old = world.hub("hub-us", HUB_US, 1);
         world.write(new, Kind::Entry, "store-1/tills/17", 1);
@@ -126,8 +126,8 @@ fn a_hub_that_does_not_know_entries_gets_everything_else() {
         let (dialler, acceptor) = if dials { (old, new) } else { (new, old) };
         world.start(dialler, acceptor);
         // The first release's `Hello` does not advertise support for entries.
-        let greet_as_old = |(to, input): &mut (usize, Input)| {
-            if let Input::Frame { bytes, .. } = input
+        let greet_as_old = |(to, input): &mut (usize, EngineInput)| {
+            if let EngineInput::Frame { bytes, .. } = input
                 && *to == new
                 && let Ok((number, Frame::Hello(hello))) = frame::decode(bytes)
             {
@@ -140,7 +140,7 @@ fn a_hub_that_does_not_know_entries_gets_everything_else() {
         } {}
         world.write(new, Kind::Entry, "store-2/tills/17", 1);
         world.write(new, Kind::Profile, "more", 1);
-        world.pass(10_000);
+        world.advance_time(10_000);
         assert!(world.shows(old, Kind::Profile, "base", 1) && world.shows(old, Kind::Profile, "more", 1));
         let named = |(_, bytes): &(_, Vec<u8>)| bytes.windows(8).any(|part| part == b"entries/");
         assert!(!world.carried.iter().any(named));
@@ -152,7 +152,7 @@ fn a_hub_that_does_not_know_entries_gets_everything_else() {
 
 #[test]
 fn a_site_cannot_push_into_another_sites_state() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let thief = world.edge("store-1", STORE_1, 1);
     let victim = world.edge("store-2", STORE_2, 1);
@@ -162,16 +162,16 @@ fn a_site_cannot_push_into_another_sites_state() {
     let scope = "sites/acme/store-2".parse().unwrap();
     let entry = world.nodes[victim].replica.log(&scope, 0, 1 << 20).unwrap().entries.pop().unwrap();
     let session = world.session(hub, thief);
-    let body = Codec::default().encode(&Pack::of([(&scope, &entry)].into_iter()), &Prefix::default());
+    let body = EventsEncoder::default().encode(&Pack::of([(&scope, &entry)].into_iter()), &Prefix::default());
     let number = world.nodes[hub].engine.sessions.get(&session).unwrap().next_received;
-    let bytes = frame::encode_events(number, &body, Backlog::Drained);
-    world.input(hub, Input::Frame { session, bytes });
+    let bytes = frame::encode_events(number, &body, SenderBacklog::Drained);
+    world.input(hub, EngineInput::Frame { session, bytes });
     assert!(world.reason(hub, thief).contains("sites/acme/store-2 is outside this session"));
 }
 
 #[test]
-fn an_added_scope_is_synchronised_and_a_left_one_forgotten() {
-    let mut world = Table::set();
+fn added_scope_is_synced_and_removed_scope_is_evicted() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.write(hub, Kind::App, "pos", 1);
@@ -194,26 +194,26 @@ fn an_added_scope_is_synchronised_and_a_left_one_forgotten() {
 }
 
 #[test]
-fn a_left_scope_has_no_subscribers_among_the_nodes_of_the_site() {
-    let mut world = Table::set();
+fn removed_scope_has_no_subscribers_among_the_sites_nodes() {
+    let mut world = TestNetwork::new();
     let [one, other] = [STORE_1, 40].map(|key| world.edge("store-1", key, 1));
     world.connect(one, other);
     let subscribers =
-        |world: &Table| world.nodes[one].engine.sessions.interested(&Scope::profiles("acme")).len();
+        |world: &TestNetwork| world.nodes[one].engine.sessions.interested(&Scope::profiles("acme")).len();
     assert_eq!(subscribers(&world), 1);
     world.set_interest(one, interest(&["fleet", "sites/acme/store-1"]));
     assert_eq!(subscribers(&world), 0);
 }
 
 #[test]
-fn a_lost_beginning_costs_one_demand() {
-    let mut world = Table::set();
+fn lost_log_prefix_is_repaired_with_one_request() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.connect(edge, hub);
     world.write(hub, Kind::Profile, "base", 1);
     world.run();
-    let counts = |world: &Table| {
+    let counts = |world: &TestNetwork| {
         (world.nodes[edge].engine.counters().restarts, world.nodes[hub].engine.counters().log_searches)
     };
     let (demands, searches) = counts(&world);
@@ -227,7 +227,7 @@ fn a_lost_beginning_costs_one_demand() {
 
 #[test]
 fn events_of_a_hub_go_to_edges_and_are_announced_to_hubs() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let eu = world.hub("hub-eu", HUB_EU, 1);
     let us = world.hub("hub-us", HUB_US, 1);
     let third = world.hub("hub-ap", 3, 1);
@@ -240,19 +240,19 @@ fn events_of_a_hub_go_to_edges_and_are_announced_to_hubs() {
     world.write(eu, Kind::Profile, "base", 5);
     world.run();
     assert!(world.shows(edge, Kind::Profile, "base", 5) && world.shows(third, Kind::Profile, "base", 5));
-    let between = |from: usize, to: usize, world: &Table| {
+    let between = |from: usize, to: usize, world: &TestNetwork| {
         let events =
             world.carried.iter().filter(|((f, t), bytes)| (*f, *t) == (from, to) && is_events(bytes));
         events.count()
     };
     assert_eq!(between(us, third, &world) + between(third, us, &world), 0, "hubs do not echo hubs");
-    world.pass(1_000);
+    world.advance_time(1_000);
     assert_eq!(world.peer(us, third).lag_events, 0, "the announcement says that it is there");
 }
 
 #[test]
 fn a_hub_fetches_missed_events_from_another() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let eu = world.hub("hub-eu", HUB_EU, 1);
     let us = world.hub("hub-us", HUB_US, 1);
     let third = world.hub("hub-ap", 3, 1);
@@ -262,13 +262,13 @@ fn a_hub_fetches_missed_events_from_another() {
     world.write(eu, Kind::Profile, "base", 5);
     world.run();
     assert!(world.shows(us, Kind::Profile, "base", 5) && !world.shows(third, Kind::Profile, "base", 5));
-    world.pass(2_000);
+    world.advance_time(2_000);
     assert!(world.shows(third, Kind::Profile, "base", 5));
 }
 
 #[test]
-fn versions_without_overlap_are_named_on_both_sides() {
-    let mut world = Table::set();
+fn incompatible_versions_are_reported_on_both_sides() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.nodes[edge].engine.node.config.protocol = (3, 4);
@@ -282,20 +282,20 @@ fn versions_without_overlap_are_named_on_both_sides() {
 
 #[test]
 fn an_operator_cuts_and_heals() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.connect(edge, hub);
     let mut outputs = vec![];
     let target = CutTarget::Named("store-1".into());
     world.nodes[hub].engine.cut(target.clone(), Some(world.now + 5_000), &mut outputs);
-    world.carry(hub, outputs);
+    world.route_outputs(hub, outputs);
     world.run();
     assert_eq!(world.reason(hub, edge), "cut by operator");
     assert!(world.reason(edge, hub).contains("cut by operator"));
     world.connect(edge, hub);
     assert!(!world.is_connected(edge, hub), "new sessions are refused");
-    world.pass(6_000);
+    world.advance_time(6_000);
     world.connect(edge, hub);
     assert!(world.is_connected(edge, hub), "until the cut ends by itself");
     world.nodes[hub].engine.cut(CutTarget::All, None, &mut vec![]);
@@ -304,7 +304,7 @@ fn an_operator_cuts_and_heals() {
 
 #[test]
 fn a_rolled_back_disk_is_reported_and_refilled() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.connect(edge, hub);
@@ -315,19 +315,19 @@ fn a_rolled_back_disk_is_reported_and_refilled() {
     }
     let boot = world.nodes[edge].replica.boot();
     world.disconnect(edge, hub, "power lost");
-    world.nodes[edge] = Seat::new(kind_of("store-1"), STORE_1, 77, image, edge_interest("store-1"));
+    world.nodes[edge] = NetworkNode::new(kind_of("store-1"), STORE_1, 77, image, edge_interest("store-1"));
     world.connect(edge, hub);
     assert!(world.shows(edge, Kind::Machine, "store-1.m1", 2));
     let conditions = world.nodes[edge].engine.conditions();
     assert!(
-        matches!(conditions, [Condition::OwnHistoryRecovered { boot: b, events: 3, .. }] if *b == boot),
+        matches!(conditions, [SyncCondition::OwnHistoryRecovered { boot: b, events: 3, .. }] if *b == boot),
         "{conditions:?}"
     );
 }
 
 #[test]
 fn a_node_asks_one_peer_after_another_for_events_that_its_disk_lost() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let eu = world.hub("hub-eu", HUB_EU, 1);
     let us = world.hub("hub-us", HUB_US, 1);
     let edge = world.edge("store-1", STORE_1, 1);
@@ -339,8 +339,8 @@ fn a_node_asks_one_peer_after_another_for_events_that_its_disk_lost() {
     let scope: Scope = "profiles/acme".parse().unwrap();
     let digest = world.nodes[us].replica.digest(&scope);
     // Two hubs lose different segments of the same log; the edge has all of it.
-    world.lose_run(eu, HUB_EU, 0);
-    world.lose_run(us, HUB_US, 1);
+    world.lose_segment(eu, HUB_EU, 0);
+    world.lose_segment(us, HUB_US, 1);
     for hub in [eu, us] {
         assert!(world.nodes[hub].replica.scrub_scope(&scope).unwrap().unwrap().missing > 0);
         assert_eq!(world.nodes[hub].replica.digest(&scope), digest, "the vector does not notice");
@@ -373,8 +373,8 @@ fn a_node_asks_one_peer_after_another_for_events_that_its_disk_lost() {
 }
 
 #[test]
-fn two_live_nodes_with_one_key_are_reported_and_one_run_has_one_session() {
-    let mut world = Table::set();
+fn duplicate_key_is_reported_and_each_epoch_has_one_session() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.connect(edge, hub);
@@ -391,15 +391,15 @@ fn two_live_nodes_with_one_key_are_reported_and_one_run_has_one_session() {
     world.connect(edge, hub);
     let sessions = &world.nodes[hub].engine.sessions;
     assert!(sessions.len() == 2 && sessions.get(&before).is_none(), "the newer session stays");
-    world.pass(16_000);
-    assert_eq!(world.nodes[hub].engine.conditions(), [Condition::SameKeyTwice { key }]);
+    world.advance_time(16_000);
+    assert_eq!(world.nodes[hub].engine.conditions(), [SyncCondition::SameKeyTwice { key }]);
     world.disconnect(copy, hub, "it was stopped");
     assert_eq!(world.nodes[hub].engine.conditions(), [], "it ends with its cause");
 }
 
 #[test]
-fn a_node_that_was_killed_and_started_again_is_no_copy() {
-    let mut world = Table::set();
+fn restarted_node_is_not_reported_as_a_duplicate() {
+    let mut world = TestNetwork::new();
     let eu = world.hub("hub-eu", HUB_EU, 1);
     let us = world.hub("hub-us", HUB_US, 1);
     world.connect(us, eu);
@@ -407,18 +407,21 @@ fn a_node_that_was_killed_and_started_again_is_no_copy() {
     world.links.clear();
     let kind = world.nodes[us].kind.clone();
     let disk = world.nodes[us].replica.store().fork();
-    world.nodes[us] = Seat::new(kind, HUB_US, 2, disk, Interest::All);
+    world.nodes[us] = NetworkNode::new(kind, HUB_US, 2, disk, Interest::All);
     world.connect(us, eu);
-    world.pass(12_000);
-    world.input(eu, Input::Closed { session: dead, reason: "nothing was heard".into(), silent_ms: 12_000 });
-    world.pass(60_000);
+    world.advance_time(12_000);
+    world.input(
+        eu,
+        EngineInput::Closed { session: dead, reason: "nothing was heard".into(), silent_ms: 12_000 },
+    );
+    world.advance_time(60_000);
     assert_eq!(world.nodes[eu].engine.conditions(), []);
     assert!(world.is_connected(eu, us));
 }
 
 #[test]
-fn a_node_that_crashes_again_and_again_is_no_copy() {
-    let mut world = Table::set();
+fn crash_looping_node_is_not_reported_as_a_duplicate() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     let mut dead = None;
@@ -427,12 +430,14 @@ fn a_node_that_crashes_again_and_again_is_no_copy() {
         let session = world.session(hub, edge);
         world.links.clear();
         world.nodes[edge] =
-            Seat::new(kind_of("store-1"), STORE_1, boot, MemoryStore::new(), edge_interest("store-1"));
-        world.pass(8_000);
+            NetworkNode::new(kind_of("store-1"), STORE_1, boot, MemoryStore::new(), edge_interest("store-1"));
+        world.advance_time(8_000);
         // The transport times out the previous process's session, so there are always two.
         if let Some(session) = dead.replace(session) {
-            world
-                .input(hub, Input::Closed { session, reason: "nothing was heard".into(), silent_ms: 12_000 });
+            world.input(
+                hub,
+                EngineInput::Closed { session, reason: "nothing was heard".into(), silent_ms: 12_000 },
+            );
         }
         assert_eq!(world.nodes[hub].engine.conditions(), [], "run {boot}");
     }
@@ -440,7 +445,7 @@ fn a_node_that_crashes_again_and_again_is_no_copy() {
 
 #[test]
 fn the_backlog_of_a_stopped_hub_is_counted_without_other_peers() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let eu = world.hub("hub-eu", HUB_EU, 1);
     let us = world.hub("hub-us", HUB_US, 1);
     let edge = world.edge("store-1", STORE_1, 1);
@@ -448,10 +453,10 @@ fn the_backlog_of_a_stopped_hub_is_counted_without_other_peers() {
     world.connect(edge, eu);
     world.write(eu, Kind::Profile, "before", 1);
     world.run();
-    world.pass(10_000);
+    world.advance_time(10_000);
     world.disconnect(us, eu, "the node stops");
     world.disconnect(edge, eu, "the node stops");
-    let lag = |world: &Table, peer| {
+    let lag = |world: &TestNetwork, peer| {
         let backlog =
             world.nodes[eu].engine.backlog(testing::author(peer), &world.nodes[eu].replica).unwrap();
         (backlog.events, backlog.oldest_ms.is_some())
@@ -468,28 +473,28 @@ fn the_backlog_of_a_stopped_hub_is_counted_without_other_peers() {
     );
     assert_eq!([lag(&world, HUB_US), lag(&world, STORE_1)], [(6, true), (5, true)]);
     world.connect(us, eu);
-    world.pass(1_000);
+    world.advance_time(1_000);
     assert_eq!(world.peer(eu, us).lag_events, 0);
 }
 
 #[test]
 fn a_silent_peer_is_disconnected() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let peer = PeerInfo { key: testing::author(STORE_1), kind: kind_of("store-1"), dialled: false };
-    world.input(hub, Input::Connected { session: SessionId(900), peer });
+    world.input(hub, EngineInput::Connected { session: SessionId(900), peer });
     assert_eq!(world.nodes[hub].engine.next_timeout(), Some(world.now + 10_000));
-    world.pass(9_000);
+    world.advance_time(9_000);
     assert_eq!(world.nodes[hub].engine.sessions.len(), 1);
-    world.pass(2_000);
+    world.advance_time(2_000);
     assert!(world.nodes[hub].engine.sessions.is_empty());
     let reason = world.nodes[hub].engine.peers()[0].reason.clone();
     assert_eq!(reason.as_deref(), Some("no greeting within 10000 ms"));
 }
 
 #[test]
-fn a_peer_that_owes_an_answer_for_long_is_let_go() {
-    let mut world = Table::set();
+fn stalled_peer_is_disconnected() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.connect(edge, hub);
@@ -498,13 +503,13 @@ fn a_peer_that_owes_an_answer_for_long_is_let_go() {
     world.run();
     assert_eq!(world.peer(hub, edge).state, PeerState::Sending);
     for _ in 0..4 {
-        world.pass(60_000);
+        world.advance_time(60_000);
     }
     assert_eq!(world.reason(hub, edge), "no answer within 120000 ms");
 }
 
 #[test]
-fn frames_out_of_turn_end_the_session() {
+fn out_of_order_frames_end_the_session() {
     type MakeFrame = fn(u64) -> Vec<u8>;
     let cases: [(&str, MakeFrame); 5] = [
         ("hello out of turn", |number| {
@@ -514,7 +519,7 @@ fn frames_out_of_turn_end_the_session() {
                 fleet: testing::fleet(),
                 boot: testing::boot(5),
                 interest: Interest::All,
-                holdings: frame::Holdings::Root([0; 16]),
+                holdings: frame::HandshakeDigests::Root([0; 16]),
                 knows_entries: true,
                 offers_blobs: false,
                 capabilities: Capabilities::CURRENT,
@@ -533,13 +538,13 @@ fn frames_out_of_turn_end_the_session() {
         ("malformed frame", |_| vec![5, 1, 2, 3, 4, 5]),
     ];
     for (expected, bytes) in cases {
-        let mut world = Table::set();
+        let mut world = TestNetwork::new();
         let hub = world.hub("hub-eu", HUB_EU, 1);
         let edge = world.edge("store-1", STORE_1, 1);
         world.connect(edge, hub);
         let session = world.session(hub, edge);
         let number = world.nodes[hub].engine.sessions.get(&session).unwrap().next_received;
-        world.input(hub, Input::Frame { session, bytes: bytes(number) });
+        world.input(hub, EngineInput::Frame { session, bytes: bytes(number) });
         let reason = world.reason(hub, edge);
         assert!(reason.contains(expected), "{reason}");
         assert_eq!(world.nodes[hub].engine.counters().violations, 1);
@@ -550,14 +555,14 @@ fn frames_out_of_turn_end_the_session() {
 
 #[test]
 fn frames_of_unknown_type_are_skipped() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.connect(edge, hub);
     let session = world.session(hub, edge);
     let number = world.nodes[hub].engine.sessions.get(&session).unwrap().next_received;
     let bytes = frame::encode(number, &Frame::Unknown { code: 99 });
-    world.input(hub, Input::Frame { session, bytes });
+    world.input(hub, EngineInput::Frame { session, bytes });
     assert!(world.is_connected(edge, hub));
 }
 
@@ -567,22 +572,22 @@ proptest! {
     /// Two hubs and an edge converge after one session each, whatever they wrote while partitioned.
     #[test]
     fn any_sets_converge(writes in proptest::collection::vec((0usize..3, 0u8..6, 0u64..5), 0..40), met in any::<bool>()) {
-        let mut world = Table::set();
+        let mut world = TestNetwork::new();
         let eu = world.hub("hub-eu", HUB_EU, 1);
         let us = world.hub("hub-us", HUB_US, 1);
         let edge = world.edge("store-1", STORE_1, 1);
         let half = writes.len() / 2;
-        world.act(&writes[..half]);
+        world.apply_writes(&writes[..half]);
         if met {
             world.connect(us, eu);
             world.connect(edge, us);
             world.disconnect(us, eu, "partition");
             world.disconnect(edge, us, "partition");
         }
-        world.act(&writes[half..]);
+        world.apply_writes(&writes[half..]);
         world.connect(edge, eu);
         world.connect(us, eu);
-        world.pass(2_000);
+        world.advance_time(2_000);
         prop_assert_eq!(world.digests(eu, edge), world.digests(us, edge));
         prop_assert_eq!(world.digests(eu, edge), world.digests(edge, edge));
         prop_assert_eq!(world.views(eu), world.views(us));

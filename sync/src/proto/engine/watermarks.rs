@@ -28,16 +28,16 @@ use driftless_core::name::Scope;
 use driftless_core::replica::{Replica, ReplicaView};
 
 use self::own_events::OwnEvents;
-use self::transfer::{Pending, Step, Transfer};
-use super::exchange::holdings::OwnHoldings;
-use super::sessions::Sessions;
+use self::transfer::{PendingWatermark, Transfer, WatermarkStage};
+use super::exchange::holdings::LocalVectors;
+use super::sessions::SessionTable;
 use crate::proto::frame::Frame;
-use crate::proto::frame::codec::Backlog;
+use crate::proto::frame::codec::SenderBacklog;
 use crate::proto::frame::watermark::{WatermarkFrame, WatermarkPage};
 use crate::proto::interest::{Class, SessionId};
 use crate::proto::output::Output;
 use crate::proto::reason::Violation;
-use crate::proto::session::Session;
+use crate::proto::session::PeerSession;
 use crate::proto::this_node::ThisNode;
 
 /// Time for which a transfer may run before the node requests a watermark. Most transfers end with the flag earlier.
@@ -96,8 +96,8 @@ impl Watermarks {
     /// Handles a merged frame of events. `heads` are the last sequence numbers of its hub chains.
     pub(crate) fn events(
         &mut self,
-        session: &mut Session,
-        (heads, backlog): (&Watermark, Backlog),
+        session: &mut PeerSession,
+        (heads, backlog): (&Watermark, SenderBacklog),
         node: &ThisNode,
         replica: &mut Replica,
     ) -> Result<(), Violation> {
@@ -114,13 +114,15 @@ impl Watermarks {
             legacy::events(transfer, session, backlog, node, replica);
             return Ok(());
         }
-        let is_whole =
-            matches!(backlog, Backlog::Complete { .. }) && transfer.explains_all(session, node, replica);
+        let is_whole = matches!(backlog, SenderBacklog::Complete { .. })
+            && transfer.explains_all(session, node, replica);
         let covers = |scope: &Scope| session.has_compared(scope, node);
         if is_whole && self.required.confirm(&transfer.received, covers, replica) {
             transfer.finish();
-        } else if !heads.is_empty() || backlog != Backlog::More {
-            transfer.ask_by(node.now_ms + if backlog == Backlog::More { REQUEST_AFTER_MS } else { 0 });
+        } else if !heads.is_empty() || backlog != SenderBacklog::More {
+            transfer.schedule_request_by(
+                node.now_ms + if backlog == SenderBacklog::More { REQUEST_AFTER_MS } else { 0 },
+            );
         }
         Ok(())
     }
@@ -128,7 +130,7 @@ impl Watermarks {
     /// Handles a page of the response to this node's request.
     pub(crate) fn response(
         &mut self,
-        session: &Session,
+        session: &PeerSession,
         page: &WatermarkPage,
         node: &ThisNode,
     ) -> Result<(), Violation> {
@@ -138,20 +140,22 @@ impl Watermarks {
 
     /// Handles a source's refusal to answer for now.
     pub(crate) fn unavailable(&mut self, id: SessionId, node: &ThisNode) -> Result<(), Violation> {
-        let transfer =
-            self.transfers.get_mut(&id).filter(|transfer| matches!(transfer.step, Step::Requested(_)));
+        let transfer = self
+            .transfers
+            .get_mut(&id)
+            .filter(|transfer| matches!(transfer.step, WatermarkStage::Requested(_)));
         let transfer = transfer.ok_or(Violation::Turn("watermark"))?;
-        transfer.step = Step::Idle;
-        transfer.ask_by(node.now_ms + REQUEST_AFTER_MS);
+        transfer.step = WatermarkStage::Idle;
+        transfer.schedule_request_by(node.now_ms + REQUEST_AFTER_MS);
         Ok(())
     }
 
     /// Schedules a watermark request to a peer whose complete state may have changed, if this node is catching up.
-    pub(crate) fn ask(&mut self, session: &Session, node: &ThisNode, replica: &Replica) {
+    pub(crate) fn schedule_request(&mut self, session: &PeerSession, node: &ThisNode, replica: &Replica) {
         if replica.is_catching_up() && session.is_live() && is_source(session, node) {
             let transfer = self.transfers.entry(session.id).or_default();
             match session.supports(Capability::CompleteStates) {
-                true => transfer.ask_by(node.now_ms),
+                true => transfer.schedule_request_by(node.now_ms),
                 false => legacy::probe_later(transfer, node),
             }
         }
@@ -160,7 +164,7 @@ impl Watermarks {
     /// Handles a change of this node's interest. Pending watermarks no longer cover the `removed` scopes, which were
     /// evicted.
     pub(crate) fn interest_changed(&mut self, removed: &[Scope]) {
-        self.transfers.values_mut().for_each(|transfer| transfer.leave(removed));
+        self.transfers.values_mut().for_each(|transfer| transfer.remove_scopes(removed));
         self.should_ask_all = true;
     }
 
@@ -183,7 +187,7 @@ impl Watermarks {
     /// Confirms the watermarks that were reached and sends the requests that are due. It runs after every input.
     pub(crate) fn advance(
         &mut self,
-        (sessions, holdings): (&mut Sessions, &mut OwnHoldings),
+        (sessions, holdings): (&mut SessionTable, &mut LocalVectors),
         node: &ThisNode,
         replica: &mut Replica,
         out: &mut Vec<Output>,
@@ -191,7 +195,9 @@ impl Watermarks {
         for (id, transfer) in &mut self.transfers {
             let Some(session) = sessions.get_mut(*id) else { continue };
             legacy::take_probe(transfer, session, node, replica);
-            if let Some(Pending { watermark, scopes, .. }) = transfer.take_reached(session, node, replica) {
+            if let Some(PendingWatermark { watermark, scopes, .. }) =
+                transfer.take_reached(session, node, replica)
+            {
                 let covers = |scope: &Scope| scopes.as_ref().is_none_or(|scopes| scopes.contains(scope));
                 self.required.confirm(&watermark, covers, replica);
             }
@@ -205,7 +211,7 @@ impl Watermarks {
             sources
                 .iter()
                 .filter_map(|id| sessions.get(id))
-                .for_each(|session| self.ask(session, node, replica));
+                .for_each(|session| self.schedule_request(session, node, replica));
         }
         for (id, transfer) in self.transfers.iter_mut().filter(|(_, transfer)| transfer.is_due(node.now_ms)) {
             let Some(session) = sessions.get_mut(*id) else { continue };
@@ -222,7 +228,7 @@ impl Watermarks {
     /// Drops the transfers that have nothing left to confirm.
     ///
     /// A transfer stays while events of it could not be merged, so that no later flag is trusted without them.
-    fn close_finished(&mut self, sessions: &Sessions, replica: &Replica) {
+    fn close_finished(&mut self, sessions: &SessionTable, replica: &Replica) {
         if self.transfers.is_empty() {
             return;
         }
@@ -273,7 +279,7 @@ impl Requirement {
 /// Sends a request for a watermark, if the peer shares a scope that has provisional events.
 fn request(
     transfer: &mut Transfer,
-    session: &mut Session,
+    session: &mut PeerSession,
     node: &ThisNode,
     replica: &Replica,
     out: &mut Vec<Output>,
@@ -284,13 +290,14 @@ fn request(
     if chains.is_empty() {
         return;
     }
-    transfer.step = Step::Requested(Pending::new(Watermark::default(), session, node, |_| true));
+    transfer.step =
+        WatermarkStage::Requested(PendingWatermark::new(Watermark::default(), session, node, |_| true));
     for page in WatermarkPage::split(&chains) {
         session.send(&Frame::Watermark(WatermarkFrame::Request(page)), Class::Control, out);
     }
 }
 
 /// Returns whether this node accepts a peer's state as complete.
-fn is_source(session: &Session, node: &ThisNode) -> bool {
+fn is_source(session: &PeerSession, node: &ThisNode) -> bool {
     session.is_hub() || !node.is_hub()
 }

@@ -6,12 +6,12 @@
 //! ```
 //! A cell takes about 21 bytes, because the count of cell i in an IBLT of n scopes is close to 2n/(i + 2).
 
-use driftless_core::event::codec::{DecodeError, Reader, Writer};
+use driftless_core::event::codec::{BinaryReader, BinaryWriter, DecodeError};
 
-use super::{Cells, SKETCH_CELLS};
+use super::{Cells, IBLT_CELLS};
 use crate::proto::reconciliation::iblt::Cell;
 
-pub(super) fn encode(body: &mut Writer, cells: &Cells) {
+pub(super) fn encode(body: &mut BinaryWriter, cells: &Cells) {
     body.varint(cells.first as u64);
     if let Some(root) = &cells.root {
         body.fixed(root);
@@ -25,25 +25,25 @@ pub(super) fn encode(body: &mut Writer, cells: &Cells) {
     }
 }
 
-pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Cells, DecodeError> {
+pub(super) fn decode(reader: &mut BinaryReader<'_>) -> Result<Cells, DecodeError> {
     let first = number(reader)?;
     let root = if first == 0 { Some(reader.fixed("root digest")?) } else { None };
     let scopes = reader.varint("scopes")?;
-    let count = reader.count(SKETCH_CELLS - first, "cells")?;
+    let count = reader.count(IBLT_CELLS - first, "cells")?;
     let mut cells = Vec::with_capacity(count);
     for at in first..first + count {
         let items = u128::from_be_bytes(reader.fixed("cell items")?);
         let checks = u32::from_be_bytes(reader.fixed("cell checks")?);
-        let stray = reader.signed("cell count")?;
-        cells.push(Cell { items, checks, count: stray.wrapping_add(expected(scopes, at)) });
+        let deviation = reader.signed("cell count")?;
+        cells.push(Cell { items, checks, count: deviation.wrapping_add(expected(scopes, at)) });
     }
     Ok(Cells { root, first, scopes, cells })
 }
 
 /// Decodes a cell count or index, and checks it against the size of the IBLT.
-pub(super) fn number(reader: &mut Reader<'_>) -> Result<usize, DecodeError> {
+pub(super) fn number(reader: &mut BinaryReader<'_>) -> Result<usize, DecodeError> {
     match usize::try_from(reader.varint("cells")?) {
-        Ok(number) if number <= SKETCH_CELLS => Ok(number),
+        Ok(number) if number <= IBLT_CELLS => Ok(number),
         _ => Err(reader.fault("cells")),
     }
 }

@@ -15,7 +15,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use driftless_core::event::codec::{DecodeError, Reader, Writer};
+use driftless_core::event::codec::{BinaryReader, BinaryWriter, DecodeError};
 use driftless_core::event::pack::{Pack, Unpacked};
 use driftless_core::ids::FleetId;
 use zstd::zstd_safe::{CCtx, CParameter, DCtx, compress_bound};
@@ -28,8 +28,8 @@ pub const PREFIX_BYTES_MAX: usize = 64 << 10;
 const COMPRESS_BYTES_MIN: usize = 128;
 const COMPRESS_LEVEL: i32 = 3;
 const COMPRESSED: u8 = 1;
-const BUILDS: u8 = 2;
-const KEEP: u8 = 4;
+const USES_PREFIX: u8 = 2;
+const KEEP_PREFIX: u8 = 4;
 const COMPLETE: u8 = 8;
 /// Maximum size of a pack that uses the cached zstd context, in bytes. A context grows with its input, and an edge
 /// would keep that memory.
@@ -52,7 +52,7 @@ pub(crate) struct Prefix {
 
 /// What the sender of a frame of events still has to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Backlog {
+pub(crate) enum SenderBacklog {
     /// More events follow, and may use this frame as their compression prefix.
     More,
     /// The send queue is empty.
@@ -64,11 +64,11 @@ pub(crate) enum Backlog {
     },
 }
 
-impl Backlog {
+impl SenderBacklog {
     /// Reads the flags of a body.
     pub(crate) fn of(body: &[u8]) -> Self {
         let flags = body.first().copied().unwrap_or_default();
-        match (flags & COMPLETE != 0, flags & KEEP != 0) {
+        match (flags & COMPLETE != 0, flags & KEEP_PREFIX != 0) {
             (true, has_more) => Self::Complete { has_more },
             (false, true) => Self::More,
             (false, false) => Self::Drained,
@@ -87,40 +87,40 @@ pub(crate) struct EventsBody {
 
 impl EventsBody {
     /// Returns the frame's flags byte for a session with this backlog.
-    pub(crate) fn flags(&self, backlog: Backlog) -> u8 {
+    pub(crate) fn flags(&self, backlog: SenderBacklog) -> u8 {
         self.bytes[0]
             | match backlog {
-                Backlog::More => KEEP,
-                Backlog::Drained => 0,
-                Backlog::Complete { has_more: true } => COMPLETE | KEEP,
-                Backlog::Complete { has_more: false } => COMPLETE,
+                SenderBacklog::More => KEEP_PREFIX,
+                SenderBacklog::Drained => 0,
+                SenderBacklog::Complete { has_more: true } => COMPLETE | KEEP_PREFIX,
+                SenderBacklog::Complete { has_more: false } => COMPLETE,
             }
     }
 }
 
 /// Encodes frame bodies and gives each resulting compression prefix a unique serial number.
 #[derive(Debug, Default)]
-pub(crate) struct Codec {
+pub(crate) struct EventsEncoder {
     bodies: u64,
 }
 
-impl Codec {
+impl EventsEncoder {
     /// Encodes a pack, which must fit [`EVENTS_BYTES_MAX`].
     pub(crate) fn encode(&mut self, pack: &Pack, prefix: &Prefix) -> EventsBody {
         let bytes = pack.plain.len() + pack.noise.len();
         assert!(bytes <= EVENTS_BYTES_MAX, "a pack must fit into one frame");
-        let mut writer = Writer { bytes: vec![0] };
+        let mut writer = BinaryWriter { bytes: vec![0] };
         writer.blob(&pack.noise);
         match compress(&pack.plain, &prefix.bytes) {
             Some(compressed) => {
-                writer.bytes[0] = COMPRESSED | if prefix.bytes.is_empty() { 0 } else { BUILDS };
+                writer.bytes[0] = COMPRESSED | if prefix.bytes.is_empty() { 0 } else { USES_PREFIX };
                 writer.varint(pack.plain.len() as u64);
                 writer.fixed(&compressed);
             }
             None => writer.fixed(&pack.plain),
         }
         self.bodies += 1;
-        let next = Prefix { bytes: end_of(&prefix.bytes, &pack.plain), serial: self.bodies };
+        let next = Prefix { bytes: next_prefix(&prefix.bytes, &pack.plain), serial: self.bodies };
         EventsBody { bytes: writer.bytes.into(), next }
     }
 }
@@ -128,9 +128,9 @@ impl Codec {
 /// Decodes a frame body into records using the compression prefix `prefix`, which it replaces with the prefix for the
 /// next frame.
 pub(crate) fn decode(fleet: FleetId, body: &[u8], prefix: &mut Prefix) -> Result<Vec<Unpacked>, DecodeError> {
-    let mut reader = Reader::new(body);
+    let mut reader = BinaryReader::new(body);
     let flags = reader.byte("events encoding")?;
-    if flags > COMPRESSED | BUILDS | KEEP | COMPLETE {
+    if flags > COMPRESSED | USES_PREFIX | KEEP_PREFIX | COMPLETE {
         return Err(reader.fault("events encoding"));
     }
     let noise = reader.blob(EVENTS_BYTES_MAX, "events noise")?.to_vec();
@@ -144,17 +144,17 @@ pub(crate) fn decode(fleet: FleetId, body: &[u8], prefix: &mut Prefix) -> Result
         }
         let fault = reader.fault("compressed events");
         let compressed = reader.take(reader.remaining(), "events")?;
-        let built_on = if flags & BUILDS == 0 { &[] } else { &*before.bytes };
+        let built_on = if flags & USES_PREFIX == 0 { &[] } else { &*before.bytes };
         decompress(compressed, length, built_on).ok_or(fault)?
     };
-    if flags & KEEP != 0 {
-        *prefix = Prefix { bytes: end_of(&before.bytes, &plain), serial: 0 };
+    if flags & KEEP_PREFIX != 0 {
+        *prefix = Prefix { bytes: next_prefix(&before.bytes, &plain), serial: 0 };
     }
     Pack { plain, noise }.records(fleet)
 }
 
 /// Returns the last `PREFIX_BYTES_MAX` bytes of `before` followed by `bytes`.
-fn end_of(before: &[u8], bytes: &[u8]) -> Arc<[u8]> {
+fn next_prefix(before: &[u8], bytes: &[u8]) -> Arc<[u8]> {
     let bytes = &bytes[bytes.len().saturating_sub(PREFIX_BYTES_MAX)..];
     let before = &before[before.len().saturating_sub(PREFIX_BYTES_MAX - bytes.len())..];
     [before, bytes].concat().into()

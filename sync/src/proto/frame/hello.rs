@@ -1,10 +1,10 @@
 //! Wire format of the handshake.
 
 use driftless_core::capability::{Capabilities, Capability};
-use driftless_core::event::codec::{DecodeError, Reader, Writer};
-use driftless_core::ids::{Boot, FleetId};
+use driftless_core::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use driftless_core::ids::{FleetId, WriterEpoch};
 
-use super::{Held, Hello, Holdings, decode_scope};
+use super::{HandshakeDigests, Hello, ScopeSummary, decode_scope};
 use crate::proto::interest::{INTEREST_SCOPES_MAX, Interest};
 
 impl Hello {
@@ -16,7 +16,7 @@ impl Hello {
     }
 }
 
-pub(super) fn encode(body: &mut Writer, hello: &Hello) {
+pub(super) fn encode(body: &mut BinaryWriter, hello: &Hello) {
     for version in [hello.protocol.0, hello.protocol.1, hello.schema.0, hello.schema.1] {
         body.varint(u64::from(version));
     }
@@ -31,11 +31,11 @@ pub(super) fn encode(body: &mut Writer, hello: &Hello) {
         }
     }
     match &hello.holdings {
-        Holdings::Root(digest) => {
+        HandshakeDigests::Root(digest) => {
             body.byte(0);
             body.fixed(digest);
         }
-        Holdings::Scopes(scopes) => {
+        HandshakeDigests::Scopes(scopes) => {
             body.byte(1);
             body.varint(scopes.len() as u64);
             scopes.iter().for_each(|held| held.encode(body));
@@ -47,13 +47,13 @@ pub(super) fn encode(body: &mut Writer, hello: &Hello) {
     extensions[..length].iter().for_each(|value| body.varint(*value));
 }
 
-pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Hello, DecodeError> {
+pub(super) fn decode(reader: &mut BinaryReader<'_>) -> Result<Hello, DecodeError> {
     let mut version =
         || u32::try_from(reader.varint("version")?).map_err(|_| DecodeError { what: "version", at: 0 });
     let protocol = (version()?, version()?);
     let schema = (version()?, version()?);
     let fleet = FleetId(reader.fixed("hello fleet")?);
-    let boot = Boot(reader.fixed("hello boot")?);
+    let boot = WriterEpoch(reader.fixed("hello boot")?);
     let interest = match reader.byte("hello interest")? {
         0 => Interest::All,
         1 => {
@@ -63,10 +63,12 @@ pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Hello, DecodeError> {
         _ => return Err(reader.fault("hello interest")),
     };
     let holdings = match reader.byte("hello digests")? {
-        0 => Holdings::Root(reader.fixed("hello root")?),
+        0 => HandshakeDigests::Root(reader.fixed("hello root")?),
         1 => {
             let count = reader.count(INTEREST_SCOPES_MAX, "hello digests")?;
-            Holdings::Scopes((0..count).map(|_| Held::decode(reader)).collect::<Result<_, _>>()?)
+            HandshakeDigests::Scopes(
+                (0..count).map(|_| ScopeSummary::decode(reader)).collect::<Result<_, _>>()?,
+            )
         }
         _ => return Err(reader.fault("hello digests")),
     };

@@ -7,23 +7,23 @@ use std::collections::BTreeSet;
 use driftless_core::capability::Capabilities;
 use driftless_core::event::ChainId;
 use driftless_core::event::pack::Pack;
-use driftless_core::event::version_vector::Head;
+use driftless_core::event::version_vector::ChainHead;
 use driftless_core::ids::{Author, EventId};
 use proptest::prelude::*;
 
-use super::codec::{Codec, Prefix};
+use super::codec::{EventsEncoder, Prefix};
 use super::watermark::WatermarkPage;
 use super::*;
 
-const HELD: Held = Held { events: 300, digest: [9; 16] };
+const HELD: ScopeSummary = ScopeSummary { events: 300, digest: [9; 16] };
 
 fn scope(text: &str) -> Scope {
     text.parse().unwrap()
 }
 
-fn vector() -> Vector {
-    let chain = |n: u8| ChainId { author: Author([n; 32]), boot: Boot([n; 16]) };
-    let head = |seq| Head { seq, id: EventId([7; 32]) };
+fn vector() -> VersionVector {
+    let chain = |n: u8| ChainId { author: Author([n; 32]), boot: WriterEpoch([n; 16]) };
+    let head = |seq| ChainHead { seq, id: EventId([7; 32]) };
     [(chain(1), head(5)), (chain(2), head(1))].into_iter().collect()
 }
 
@@ -36,9 +36,9 @@ fn hello(scopes: &[&str]) -> Hello {
         protocol: (1, 1),
         schema: (1, 1),
         fleet: FleetId([1; 32]),
-        boot: Boot([2; 16]),
+        boot: WriterEpoch([2; 16]),
         interest: Interest::Scopes(scopes.iter().map(|text| scope(text)).collect::<BTreeSet<_>>()),
-        holdings: Holdings::Scopes(vec![HELD; scopes.len()]),
+        holdings: HandshakeDigests::Scopes(vec![HELD; scopes.len()]),
         knows_entries: false,
         offers_blobs: false,
         capabilities: Capabilities::NONE,
@@ -53,11 +53,11 @@ fn page(is_last: bool) -> WatermarkPage {
     WatermarkPage { chains: chains.collect(), is_last }
 }
 
-const BACKLOGS: [Backlog; 4] = [
-    Backlog::More,
-    Backlog::Drained,
-    Backlog::Complete { has_more: false },
-    Backlog::Complete { has_more: true },
+const BACKLOGS: [SenderBacklog; 4] = [
+    SenderBacklog::More,
+    SenderBacklog::Drained,
+    SenderBacklog::Complete { has_more: false },
+    SenderBacklog::Complete { has_more: true },
 ];
 
 /// Returns a sample of every frame type except events.
@@ -69,7 +69,11 @@ pub(in crate::proto) fn frames() -> Vec<Frame> {
             "sites/default/store-0001",
             "catalog/default/pos",
         ])),
-        Frame::Hello(Hello { interest: Interest::All, holdings: Holdings::Root([3; 16]), ..hello(&[]) }),
+        Frame::Hello(Hello {
+            interest: Interest::All,
+            holdings: HandshakeDigests::Root([3; 16]),
+            ..hello(&[])
+        }),
         Frame::Hello(Hello { knows_entries: true, ..hello(&["fleet"]) }),
         Frame::Hello(Hello { knows_entries: true, offers_blobs: true, ..hello(&["fleet"]) }),
         Frame::Hello(Hello {
@@ -77,22 +81,30 @@ pub(in crate::proto) fn frames() -> Vec<Frame> {
             capabilities: Capabilities::from_bits(1),
             ..hello(&["fleet"])
         }),
-        Frame::Vector { scope: scope("fleet"), vector: vector(), ask: Ask::Reply },
-        Frame::Vector { scope: scope("profiles/acme"), vector: Vector::default(), ask: Ask::Restart },
+        Frame::Vector { scope: scope("fleet"), vector: vector(), ask: VectorRequest::Reply },
+        Frame::Vector {
+            scope: scope("profiles/acme"),
+            vector: VersionVector::default(),
+            ask: VectorRequest::Restart,
+        },
         Frame::Restarted { scope: scope("fleet") },
         Frame::Ack { through: 300, incomplete: vec![2, 299] },
         Frame::Covers { scopes: vec![scope("sites/acme/store-1"), scope("fleet")] },
         Frame::Cells(Cells { root: Some([3; 16]), first: 0, scopes: 2, cells: cells(&[2, 1, 0]) }),
         Frame::Cells(Cells { root: None, first: 3, scopes: u64::MAX, cells: cells(&[-7, i64::MIN]) }),
         Frame::More { cells: 4_096 },
-        Frame::Found(Found { differing: vec![[1; 4], [2; 4]], lacking: vec![[3; 4]], items: vec![[5; 16]] }),
+        Frame::Found(ScopeDifferences {
+            differing: vec![[1; 4], [2; 4]],
+            lacking: vec![[3; 4]],
+            items: vec![[5; 16]],
+        }),
         Frame::Page { scopes: vec![(scope("sites/acme/s"), HELD)], last: true },
         Frame::Interest { added: vec![(scope("catalog/acme/pos"), HELD)], removed: vec![scope("fleet")] },
         Frame::Announce(vec![(scope("fleet"), vector())]),
         Frame::Presence(vec![
-            Told { site: scope("sites/acme/store-1"), silent_ms: None },
-            Told { site: scope("sites/acme/store-2"), silent_ms: Some(0) },
-            Told { site: scope("sites/other/a"), silent_ms: Some(86_400_000) },
+            SitePresenceReport { site: scope("sites/acme/store-1"), silent_ms: None },
+            SitePresenceReport { site: scope("sites/acme/store-2"), silent_ms: Some(0) },
+            SitePresenceReport { site: scope("sites/other/a"), silent_ms: Some(86_400_000) },
         ]),
         Frame::Behind(Some(vec![scope("sites/acme/store-1"), scope("sites/acme/store-17")])),
         Frame::Behind(Some(vec![])),
@@ -107,18 +119,18 @@ pub(in crate::proto) fn frames() -> Vec<Frame> {
 }
 
 #[test]
-fn every_frame_comes_back_as_it_was_sent() {
+fn every_frame_round_trips() {
     for (number, frame) in frames().into_iter().enumerate() {
         let bytes = encode(number as u64, &frame);
         assert_eq!(frame_length(&bytes).unwrap(), Some(bytes.len()));
         assert_eq!(decode(&bytes).unwrap(), (number as u64, frame));
     }
     let pack = Pack { plain: vec![1; 500], noise: vec![2; 3] };
-    let body = Codec::default().encode(&pack, &Prefix::default());
+    let body = EventsEncoder::default().encode(&pack, &Prefix::default());
     for backlog in BACKLOGS {
         let (number, frame) = decode(&encode_events(5, &body, backlog)).unwrap();
         let Frame::Events { body: received } = frame else { panic!("{frame:?}") };
-        assert_eq!((number, Backlog::of(&received)), (5, backlog));
+        assert_eq!((number, SenderBacklog::of(&received)), (5, backlog));
         assert_eq!(received[1..], body.bytes[1..]);
     }
 }
@@ -132,7 +144,7 @@ fn a_cell_takes_about_21_bytes() {
 }
 
 #[test]
-fn a_greeting_of_an_edge_is_small() {
+fn edge_handshake_is_small() {
     let hello = hello(&["fleet", "profiles/default", "sites/default/store-0001", "catalog/default/pos"]);
     let bytes = encode(0, &Frame::Hello(hello)).len();
     assert!(bytes <= 220, "{bytes} bytes");
@@ -165,7 +177,7 @@ fn any_flipped_bit_is_noticed() {
 }
 
 #[test]
-fn lengths_are_refused_before_anything_is_read() {
+fn oversized_length_is_rejected_before_reading_the_body() {
     assert_eq!(frame_length(&[]).unwrap(), None);
     assert_eq!(frame_length(&[0x80, 0x80]).unwrap(), None);
     assert_eq!(frame_length(&[0x80, 0x80, 0x40]).unwrap(), Some(FRAME_BYTES_MAX + 3));
@@ -177,7 +189,7 @@ fn lengths_are_refused_before_anything_is_read() {
 }
 
 #[test]
-fn farewells_are_cut_to_size() {
+fn close_reason_is_truncated() {
     let reason = "ä".repeat(REASON_BYTES_MAX);
     let (_, frame) = decode(&encode(0, &Frame::Bye { code: 1, reason })).unwrap();
     assert_eq!(frame, Frame::Bye { code: 1, reason: "ä".repeat(REASON_BYTES_MAX / 2) });
@@ -186,13 +198,13 @@ fn farewells_are_cut_to_size() {
 proptest! {
     /// Decoding any bytes returns a frame or an error, without panicking.
     #[test]
-    fn arbitrary_bodies_do_no_harm(code in 0u8..24, body in proptest::collection::vec(any::<u8>(), 0..600)) {
+    fn arbitrary_bodies_do_not_panic(code in 0u8..24, body in proptest::collection::vec(any::<u8>(), 0..600)) {
         let _ = decode(&envelope(0, code, &[&body]));
     }
 
     /// Decoding a valid frame with a few corrupted bytes does not panic.
     #[test]
-    fn nearly_right_bodies_do_no_harm(
+    fn mutated_bodies_do_not_panic(
         which in 0usize..15,
         edits in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
@@ -210,7 +222,7 @@ proptest! {
 }
 
 fn body_start(bytes: &[u8]) -> usize {
-    let mut reader = Reader::new(bytes);
+    let mut reader = BinaryReader::new(bytes);
     reader.varint("length").unwrap();
     reader.byte("type").unwrap();
     reader.varint("number").unwrap();
@@ -218,7 +230,7 @@ fn body_start(bytes: &[u8]) -> usize {
 }
 
 fn decode_code(bytes: &[u8]) -> u8 {
-    let mut reader = Reader::new(bytes);
+    let mut reader = BinaryReader::new(bytes);
     reader.varint("length").unwrap();
     reader.byte("type").unwrap()
 }

@@ -7,7 +7,7 @@
 //!      | 3                            advanced
 //! ```
 
-use driftless_core::event::codec::{DecodeError, Reader, Writer};
+use driftless_core::event::codec::{BinaryReader, BinaryWriter, DecodeError};
 use driftless_core::event::watermark::Watermark;
 
 /// Maximum number of chains in one frame. Even with the longest scope names, they fit into 1 MiB.
@@ -48,12 +48,12 @@ impl WatermarkPage {
         pages
     }
 
-    fn encode(&self, kind: u8, body: &mut Writer) {
+    fn encode(&self, kind: u8, body: &mut BinaryWriter) {
         body.fixed(&[kind, self.is_last.into()]);
         self.chains.encode(body);
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn decode(reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
         let is_last = match reader.byte("watermark page")? {
             0 => false,
             1 => true,
@@ -64,7 +64,7 @@ impl WatermarkPage {
 }
 
 impl WatermarkFrame {
-    pub(super) fn encode(&self, body: &mut Writer) {
+    pub(super) fn encode(&self, body: &mut BinaryWriter) {
         match self {
             Self::Request(page) => page.encode(0, body),
             Self::Response(page) => page.encode(1, body),
@@ -73,7 +73,7 @@ impl WatermarkFrame {
         }
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(super) fn decode(reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
         match reader.byte("watermark frame")? {
             0 => WatermarkPage::decode(reader).map(Self::Request),
             1 => WatermarkPage::decode(reader).map(Self::Response),

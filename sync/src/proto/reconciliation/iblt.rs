@@ -20,10 +20,10 @@
 //! nothing more.
 //!
 //! ```
-//! use driftless_sync::proto::reconciliation::iblt::{Sketch, difference};
+//! use driftless_sync::proto::reconciliation::iblt::{Iblt, difference};
 //!
 //! let item = |name: &str| blake3::hash(name.as_bytes()).as_bytes()[..16].try_into().expect("16 bytes");
-//! let (mut ours, mut theirs) = (Sketch::new(64), Sketch::new(64));
+//! let (mut ours, mut theirs) = (Iblt::new(64), Iblt::new(64));
 //! for n in 0..10_000 {
 //!     ours.insert(&item(&n.to_string()));
 //!     theirs.insert(&item(&n.to_string()));
@@ -35,8 +35,11 @@
 //! assert_eq!(found.theirs, [item("only theirs")]);
 //! ```
 
+#[doc(hidden)]
+pub use crate::compat::proto_reconciliation_iblt::*;
+
 /// An element of a reconciled set: 16 uniformly random bytes.
-pub type Item = [u8; 16];
+pub type IbltItem = [u8; 16];
 
 /// Maximum number of cells for which pair decoding is attempted. It and the next two limits (pairs per round, rounds)
 /// exist because each round scans the whole set, and larger tables decode well without it.
@@ -57,21 +60,21 @@ pub struct Cell {
 
 /// A prefix of a set's rateless IBLT, updated incrementally as the set changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sketch {
+pub struct Iblt {
     cells: Vec<Cell>,
 }
 
 /// Contents of a subtracted cell that appears to contain one local and one remote item: the XOR of both and of their
 /// checksums.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pair {
+pub struct ItemPair {
     items: u128,
     checks: u32,
 }
 
-impl Pair {
+impl ItemPair {
     /// Returns whether `item` is one of the two items, judging by their checksums.
-    pub fn has(&self, item: &Item) -> bool {
+    pub fn has(&self, item: &IbltItem) -> bool {
         self.is_with(&Hashed::of(u128::from_be_bytes(*item)))
     }
 
@@ -82,33 +85,33 @@ impl Pair {
 
 /// Symmetric difference of two sets, in no particular order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Difference {
+pub struct SetDifference {
     /// Items only in the first set.
-    pub ours: Vec<Item>,
+    pub ours: Vec<IbltItem>,
     /// Items only in the second set.
-    pub theirs: Vec<Item>,
+    pub theirs: Vec<IbltItem>,
 }
 
-impl Difference {
+impl SetDifference {
     /// Whether the sets are equal.
     pub fn is_empty(&self) -> bool {
         self.ours.is_empty() && self.theirs.is_empty()
     }
 }
 
-impl Sketch {
+impl Iblt {
     /// Creates the IBLT of the empty set, with `cells` cells.
     pub fn new(cells: usize) -> Self {
         Self { cells: vec![Cell::default(); cells] }
     }
 
     /// Adds an item that is not in the set.
-    pub fn insert(&mut self, item: &Item) {
+    pub fn insert(&mut self, item: &IbltItem) {
         add(&mut self.cells, &Hashed::of(u128::from_be_bytes(*item)), 1);
     }
 
     /// Removes an item that is in the set.
-    pub fn remove(&mut self, item: &Item) {
+    pub fn remove(&mut self, item: &IbltItem) {
         add(&mut self.cells, &Hashed::of(u128::from_be_bytes(*item)), -1);
     }
 
@@ -127,7 +130,7 @@ impl Sketch {
 /// few, or if `ours` is shorter.
 ///
 /// Decoding terminates for any input, after at most one item per cell.
-pub fn difference(ours: &[Cell], theirs: &[Cell]) -> Option<Difference> {
+pub fn difference(ours: &[Cell], theirs: &[Cell]) -> Option<SetDifference> {
     difference_knowing(ours, theirs, &mut |_| vec![])
 }
 
@@ -140,10 +143,10 @@ pub fn difference(ours: &[Cell], theirs: &[Cell]) -> Option<Difference> {
 pub fn difference_knowing(
     ours: &[Cell],
     theirs: &[Cell],
-    ours_of: &mut dyn FnMut(&[Pair]) -> Vec<Item>,
-) -> Option<Difference> {
+    ours_of: &mut dyn FnMut(&[ItemPair]) -> Vec<IbltItem>,
+) -> Option<SetDifference> {
     let mut cells = subtract(ours, theirs)?;
-    let mut found = Difference::default();
+    let mut found = SetDifference::default();
     let mut left = cells.len();
     let mut pure: Vec<usize> = (0..cells.len()).collect();
     for round in 0.. {
@@ -153,12 +156,12 @@ pub fn difference_knowing(
             left = left.checked_sub(1)?;
             let side = if sign > 0 { &mut found.ours } else { &mut found.theirs };
             side.push(hashed.item.to_be_bytes());
-            take_out(&mut cells, &hashed, sign, &mut pure);
+            peel(&mut cells, &hashed, sign, &mut pure);
         }
         if cells.len() > PAIRED_CELLS_MAX || round == PAIR_ROUNDS_MAX {
             break;
         }
-        let pairs: Vec<Pair> = cells.iter().filter_map(Cell::pair).take(PAIRS_MAX).collect();
+        let pairs: Vec<ItemPair> = cells.iter().filter_map(Cell::pair).take(PAIRS_MAX).collect();
         if pairs.is_empty() {
             break;
         }
@@ -168,7 +171,7 @@ pub fn difference_knowing(
             let Some(pair) = pairs.iter().find(|pair| pair.is_with(&our)) else { continue };
             if cells.iter().any(|cell| cell.pair().as_ref() == Some(pair)) {
                 found.ours.push(item);
-                take_out(&mut cells, &our, 1, &mut pure);
+                peel(&mut cells, &our, 1, &mut pure);
             }
         }
         if pure.is_empty() {
@@ -179,12 +182,12 @@ pub fn difference_knowing(
 }
 
 /// Removes an item from its cells, and appends those that become pure to `pure`.
-fn take_out(cells: &mut [Cell], hashed: &Hashed, sign: i64, pure: &mut Vec<usize>) {
+fn peel(cells: &mut [Cell], hashed: &Hashed, sign: i64, pure: &mut Vec<usize>) {
     let length = cells.len();
-    for place in Places::of(hashed).take_while(|place| *place < length) {
-        cells[place].add(hashed, -sign);
-        if cells[place].single().is_some() {
-            pure.push(place);
+    for index in CellIndices::of(hashed).take_while(|index| *index < length) {
+        cells[index].add(hashed, -sign);
+        if cells[index].single().is_some() {
+            pure.push(index);
         }
     }
 }
@@ -217,9 +220,9 @@ impl Cell {
     }
 
     /// Returns the cell's sums if it may contain exactly one item from each side.
-    fn pair(&self) -> Option<Pair> {
+    fn pair(&self) -> Option<ItemPair> {
         let is_pair = self.count == 0 && self.items != 0;
-        is_pair.then_some(Pair { items: self.items, checks: self.checks })
+        is_pair.then_some(ItemPair { items: self.items, checks: self.checks })
     }
 
     /// Returns the item and its sign (1 for local, -1 for remote) if the cell is pure.
@@ -243,8 +246,8 @@ fn subtract(ours: &[Cell], theirs: &[Cell]) -> Option<Vec<Cell>> {
 }
 
 fn add(cells: &mut [Cell], hashed: &Hashed, sign: i64) {
-    for place in Places::of(hashed) {
-        let Some(cell) = cells.get_mut(place) else { break };
+    for index in CellIndices::of(hashed) {
+        let Some(cell) = cells.get_mut(index) else { break };
         cell.add(hashed, sign);
     }
 }
@@ -270,30 +273,30 @@ impl Hashed {
 ///
 /// An item maps to cell i with probability 1/(1 + i/2), so it skips all of i + 1 to j with probability (i+1)(i+2) /
 /// ((j+1)(j+2)). The iterator draws that probability and solves for j, so it never visits a skipped cell.
-struct Places {
+struct CellIndices {
     state: u64,
     next: u64,
 }
 
-impl Places {
+impl CellIndices {
     fn of(hashed: &Hashed) -> Self {
         Self { state: hashed.seed, next: 0 }
     }
 }
 
-impl Iterator for Places {
+impl Iterator for CellIndices {
     type Item = usize;
 
     fn next(&mut self) -> Option<usize> {
-        let place = self.next;
+        let index = self.next;
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         // 32 random bits give a fraction in (0, 1]. IEEE 754 defines the rounding of square root and division exactly,
         // so every machine computes the same indices.
         let fraction = ((mix(self.state) >> 32) + 1) as f64 / 4_294_967_296.0;
-        let passed = (place as f64 + 1.0) * (place as f64 + 2.0) / fraction;
+        let passed = (index as f64 + 1.0) * (index as f64 + 2.0) / fraction;
         let next = ((passed + 0.25).sqrt() - 1.5).ceil();
-        self.next = (next as u64).max(place.saturating_add(1));
-        usize::try_from(place).ok()
+        self.next = (next as u64).max(index.saturating_add(1));
+        usize::try_from(index).ok()
     }
 }
 

@@ -9,8 +9,8 @@ use driftless_core::ids::Digest;
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 
-use super::iblt::{Item, Sketch};
-use crate::proto::frame::{SKETCH_CELLS, ScopeTag, ShortDigest};
+use super::iblt::{Iblt, IbltItem};
+use crate::proto::frame::{IBLT_CELLS, ScopeTag, ShortDigest};
 
 /// The set of a replica's (scope, digest) pairs, as a root digest and as an IBLT.
 ///
@@ -21,19 +21,19 @@ use crate::proto::frame::{SKETCH_CELLS, ScopeTag, ShortDigest};
 /// solve for a collision; with a sum, it takes a search among the forks of very many scopes (Wagner's generalised
 /// birthday attack). Even then, only that author's forks go unnoticed, until one of its scopes changes again.
 #[derive(Debug)]
-pub(crate) struct Summary {
+pub(crate) struct ReplicaSummary {
     /// Log position of the replica that this summary reflects.
     position: u64,
     /// Sum of the pairs' hashes, least significant word first.
     sum: [u64; 4],
     /// The IBLT. It is copy-on-write, so sessions that are sending it keep their snapshot.
-    sketch: Arc<Sketch>,
+    sketch: Arc<Iblt>,
 }
 
-impl Summary {
+impl ReplicaSummary {
     /// Computes the summary from scratch, in time linear in the number of scopes.
     pub(crate) fn of(replica: &Replica) -> Self {
-        let sketch = Arc::new(Sketch::new(SKETCH_CELLS));
+        let sketch = Arc::new(Iblt::new(IBLT_CELLS));
         let mut summary = Self { position: replica.position(), sum: [0; 4], sketch };
         for scope in replica.scopes() {
             summary.replace(scope, &Digest::default(), &replica.digest(scope));
@@ -42,7 +42,7 @@ impl Summary {
     }
 
     /// Updates the summary for the replica's last commit, which changed these scopes.
-    pub(crate) fn follow(&mut self, changed: &[Scope], replica: &Replica) {
+    pub(crate) fn update(&mut self, changed: &[Scope], replica: &Replica) {
         for scope in changed {
             if let Some(before) = replica.before(scope) {
                 self.replace(scope, &before.digest, &replica.digest(scope));
@@ -52,7 +52,7 @@ impl Summary {
     }
 
     /// Returns whether the summary reflects the replica's current log position.
-    pub(crate) fn is_of(&self, replica: &Replica) -> bool {
+    pub(crate) fn is_current(&self, replica: &Replica) -> bool {
         self.position == replica.position()
     }
 
@@ -67,12 +67,12 @@ impl Summary {
     }
 
     /// Returns the current IBLT.
-    pub(crate) fn sketch(&self) -> &Arc<Sketch> {
+    pub(crate) fn sketch(&self) -> &Arc<Iblt> {
         &self.sketch
     }
 
     #[cfg(test)]
-    pub(crate) fn replace_sketch(&mut self, sketch: Arc<Sketch>) {
+    pub(crate) fn replace_sketch(&mut self, sketch: Arc<Iblt>) {
         self.sketch = sketch;
     }
 
@@ -96,7 +96,7 @@ impl Summary {
 
 /// Returns the IBLT item for a scope with a digest: the scope's tag, and 96 bits of a hash of both. The tag lets a peer
 /// look up its own scope of that name.
-pub(crate) fn item(scope: &Scope, digest: &Digest) -> Item {
+pub(crate) fn item(scope: &Scope, digest: &Digest) -> IbltItem {
     item_of(scope, &hash(scope, digest))
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn tag(scope: &Scope) -> ScopeTag {
 }
 
 /// Extracts the scope's tag from an IBLT item.
-pub(crate) fn tag_of(item: &Item) -> ScopeTag {
+pub(crate) fn tag_of(item: &IbltItem) -> ScopeTag {
     let mut tag = ScopeTag::default();
     tag.copy_from_slice(&item[..size_of::<ScopeTag>()]);
     tag
@@ -119,8 +119,8 @@ pub(crate) fn first_bytes<const N: usize>(bytes: &[u8; 32]) -> [u8; N] {
     first
 }
 
-fn item_of(scope: &Scope, hash: &[u8; 32]) -> Item {
-    let mut item = Item::default();
+fn item_of(scope: &Scope, hash: &[u8; 32]) -> IbltItem {
+    let mut item = IbltItem::default();
     let tag = tag(scope);
     let (front, back) = item.split_at_mut(tag.len());
     front.copy_from_slice(&tag);
@@ -182,10 +182,10 @@ mod tests {
 
         /// After any writes, the incrementally updated summary equals one computed from scratch.
         #[test]
-        fn a_summary_that_was_kept_is_the_summary(commits in proptest::collection::vec(proptest::collection::vec(0u8..9, 0..4), 0..12)) {
+        fn incremental_summary_equals_recomputed_summary(commits in proptest::collection::vec(proptest::collection::vec(0u8..9, 0..4), 0..12)) {
             let mut replica = testing::open(MemoryStore::new(), 1, 1);
             testing::carry(&testing::enrolled(&[("hub-eu", 1)], &[]), &mut replica);
-            let mut kept = Summary::of(&replica);
+            let mut kept = ReplicaSummary::of(&replica);
             let mut roots = vec![kept.root()];
             for sites in commits {
                 for site in &sites {
@@ -193,9 +193,9 @@ mod tests {
                     testing::put(&mut replica, Kind::Site, "acme", &name, json!({"spec": {"region": roots.len().to_string()}}));
                 }
                 let changed: Vec<Scope> = replica.commit().unwrap().scopes.into_iter().collect();
-                prop_assert_eq!(kept.is_of(&replica), sites.is_empty());
-                kept.follow(&changed, &replica);
-                let anew = Summary::of(&replica);
+                prop_assert_eq!(kept.is_current(&replica), sites.is_empty());
+                kept.update(&changed, &replica);
+                let anew = ReplicaSummary::of(&replica);
                 prop_assert_eq!((kept.root(), kept.sum, &kept.sketch), (anew.root(), anew.sum, &anew.sketch));
                 if !sites.is_empty() {
                     prop_assert!(!roots.contains(&kept.root()));

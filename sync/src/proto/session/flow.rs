@@ -8,7 +8,7 @@
 //! Timing decides when and how much is sent, never how it is compressed.
 
 use crate::proto::frame::codec::Prefix;
-use crate::proto::limits::Limits;
+use crate::proto::limits::EngineLimits;
 
 /// Queueing delay (round-trip time above the link's latency) beyond which the window shrinks.
 const FLIGHT_MS_MAX: u64 = 1_000;
@@ -35,8 +35,8 @@ pub(crate) struct Flow {
     /// Compression ratio (log bytes per wire byte) of the last large frame.
     ratio: usize,
     /// Token bucket balance, in thousandths of a byte. It is negative after a frame larger than the balance.
-    allowance_milli: i64,
-    allowance_at_ms: u64,
+    tokens_milli: i64,
+    refilled_at_ms: u64,
     /// Time at which sending may resume, while the peer is throttled by the rate limit.
     pub(crate) paced_until_ms: Option<u64>,
     /// Compression prefixes for sent and for received frames.
@@ -45,14 +45,14 @@ pub(crate) struct Flow {
 }
 
 impl Flow {
-    pub(crate) fn new(limits: &Limits, now_ms: u64) -> Self {
+    pub(crate) fn new(limits: &EngineLimits, now_ms: u64) -> Self {
         Self {
             window_bytes: limits.window_bytes_first.min(limits.window_bytes),
             flight_ms_min: LATENCY_MS_MAX,
             shrunk_before: 0,
             ratio: RATIO_FIRST,
-            allowance_milli: limits.rate_bytes_per_second.map_or(0, burst_milli),
-            allowance_at_ms: now_ms,
+            tokens_milli: limits.rate_bytes_per_second.map_or(0, burst_milli),
+            refilled_at_ms: now_ms,
             paced_until_ms: None,
             sent: Prefix::default(),
             received: Prefix::default(),
@@ -60,7 +60,7 @@ impl Flow {
     }
 
     /// Returns the send window: the maximum bytes of events in flight, which one frame may exceed.
-    pub(crate) fn window_bytes(&self, limits: &Limits) -> usize {
+    pub(crate) fn window_bytes(&self, limits: &EngineLimits) -> usize {
         let carried = limits.rate_bytes_per_second.map_or(usize::MAX, |rate| rate as usize);
         let floor = limits.window_bytes_min.min(limits.window_bytes);
         self.window_bytes.min(carried).clamp(floor, limits.window_bytes)
@@ -68,7 +68,7 @@ impl Flow {
 
     /// Returns how many log bytes to read for one frame: enough to fill half a window after compression. The result is
     /// rounded to a power of two, so that peers at the same log position can share frames.
-    pub(crate) fn chunk_bytes(&self, limits: &Limits) -> usize {
+    pub(crate) fn chunk_bytes(&self, limits: &EngineLimits) -> usize {
         let bytes = self.window_bytes(limits) / 2 * self.ratio;
         let bytes = bytes.max(CHUNK_BYTES_MIN);
         if bytes >= limits.chunk_bytes { limits.chunk_bytes } else { 1 << bytes.ilog2() }
@@ -89,7 +89,7 @@ impl Flow {
         flight_ms: u64,
         bytes: usize,
         limited: bool,
-        limits: &Limits,
+        limits: &EngineLimits,
     ) {
         self.flight_ms_min = self.flight_ms_min.min(flight_ms);
         let queued_ms = flight_ms - self.flight_ms_min;
@@ -104,18 +104,18 @@ impl Flow {
 
     /// Charges sent bytes to the rate limit's token bucket.
     pub(crate) fn spend(&mut self, bytes: usize) {
-        self.allowance_milli = self.allowance_milli.saturating_sub_unsigned(bytes as u64 * 1_000);
+        self.tokens_milli = self.tokens_milli.saturating_sub_unsigned(bytes as u64 * 1_000);
     }
 
     /// Refills the token bucket, and returns when the rate limit next allows events, or `None` if it does now.
-    pub(crate) fn wait_until_ms(&mut self, limits: &Limits, now_ms: u64) -> Option<u64> {
+    pub(crate) fn wait_until_ms(&mut self, limits: &EngineLimits, now_ms: u64) -> Option<u64> {
         let rate = limits.rate_bytes_per_second?.max(1);
-        let passed_ms = now_ms.saturating_sub(self.allowance_at_ms);
-        let allowance = self.allowance_milli.saturating_add_unsigned(rate.saturating_mul(passed_ms));
-        self.allowance_milli = allowance.min(burst_milli(rate));
-        self.allowance_at_ms = now_ms;
+        let passed_ms = now_ms.saturating_sub(self.refilled_at_ms);
+        let allowance = self.tokens_milli.saturating_add_unsigned(rate.saturating_mul(passed_ms));
+        self.tokens_milli = allowance.min(burst_milli(rate));
+        self.refilled_at_ms = now_ms;
         // Sending may start as soon as the balance is one byte.
-        let owed_milli = u64::try_from(1_000 - self.allowance_milli).ok().filter(|owed| *owed > 0)?;
+        let owed_milli = u64::try_from(1_000 - self.tokens_milli).ok().filter(|owed| *owed > 0)?;
         Some(now_ms + owed_milli.div_ceil(rate))
     }
 }

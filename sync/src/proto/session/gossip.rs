@@ -56,7 +56,7 @@ impl Gossip {
     }
 
     /// Cancels the fetch of a scope, because the peer has reported its version vector.
-    pub(crate) fn settle(&mut self, scope: &Scope) {
+    pub(crate) fn cancel_fetch(&mut self, scope: &Scope) {
         self.fetch.remove(scope);
     }
 

@@ -9,11 +9,11 @@ use driftless_core::event::ChainId;
 use driftless_core::event::watermark::Watermark;
 use driftless_core::name::Scope;
 
-use crate::proto::frame::inquiry::EventPlace;
+use crate::proto::frame::query::EventLocator;
 
 /// Log position from which a scope has yet to be sent to a peer.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Cursor {
+pub(crate) struct SendCursor {
     /// Log position up to which the peer stores or has been sent every event.
     pub(crate) after: u64,
     /// Log position up to which even events received from other hubs are forwarded to a peer hub.
@@ -21,7 +21,7 @@ pub(crate) struct Cursor {
 }
 
 /// The chain and last sequence number of each record in a frame.
-pub(crate) type Places = Arc<[(ChainId, u64)]>;
+pub(crate) type RecordHeads = Arc<[(ChainId, u64)]>;
 
 /// A frame of events that is not acknowledged yet.
 #[derive(Debug)]
@@ -30,16 +30,16 @@ pub(crate) struct InFlight {
     pub(crate) bytes: usize,
     pub(crate) sent_ms: u64,
     /// The chain and last sequence number of each record, by scope.
-    pub(crate) heads: Vec<(Scope, Places)>,
+    pub(crate) heads: Vec<(Scope, RecordHeads)>,
 }
 
 /// Events that are queued for a peer or in flight to it.
 #[derive(Debug, Default)]
-pub(crate) struct Queue {
+pub(crate) struct SendQueue {
     /// Scopes to send, in priority order.
-    pending: BTreeMap<Scope, Cursor>,
+    pending: BTreeMap<Scope, SendCursor>,
     /// Between hubs: scopes delayed until the next announcement, because another hub may be sending them.
-    held_back: BTreeMap<Scope, Cursor>,
+    held_back: BTreeMap<Scope, SendCursor>,
     /// Between hubs: scopes with configuration events that were skipped so that a third hub delivers them.
     pub(crate) left_to_others: BTreeSet<Scope>,
     /// Log position of the last watermark sent to the peer.
@@ -53,8 +53,8 @@ pub(crate) struct Queue {
 }
 
 /// Scopes to send.
-impl Queue {
-    pub(crate) fn pending(&self) -> &BTreeMap<Scope, Cursor> {
+impl SendQueue {
+    pub(crate) fn pending(&self) -> &BTreeMap<Scope, SendCursor> {
         &self.pending
     }
 
@@ -64,7 +64,7 @@ impl Queue {
         if let Some(cursor) = self.held_back.remove(scope) {
             self.pending.insert(scope.clone(), cursor);
         }
-        let cursor = self.pending.entry(scope.clone()).or_insert(Cursor { after, all_until });
+        let cursor = self.pending.entry(scope.clone()).or_insert(SendCursor { after, all_until });
         cursor.after = cursor.after.min(after);
         cursor.all_until = cursor.all_until.max(all_until);
         self.has_overdue |= cursor.after < self.watermark;
@@ -74,11 +74,11 @@ impl Queue {
     ///
     /// Every other read goes to events that the peer's watermark awaits. Otherwise continuous writes to profiles would
     /// starve the site's own scope on a thin link, and the peer would never hold a complete state.
-    pub(crate) fn next(&mut self) -> Option<(Scope, Cursor)> {
+    pub(crate) fn next(&mut self) -> Option<(Scope, SendCursor)> {
         self.is_overdue_turn = !self.is_overdue_turn;
         let mut overdue = None;
         if self.has_overdue && self.is_overdue_turn {
-            let is_overdue = |(scope, cursor): &(&Scope, &Cursor)| {
+            let is_overdue = |(scope, cursor): &(&Scope, &SendCursor)| {
                 cursor.after < self.watermark && (Watermark::tracks_scope(scope) || **scope == Scope::fleet())
             };
             overdue = self.pending.iter().find(is_overdue);
@@ -138,7 +138,7 @@ impl Queue {
 }
 
 /// Frames in flight.
-impl Queue {
+impl SendQueue {
     pub(crate) fn in_flight(&self) -> &VecDeque<InFlight> {
         &self.in_flight
     }
@@ -162,7 +162,7 @@ impl Queue {
     }
 
     /// Returns whether a frame in flight carries the event.
-    pub(crate) fn carries(&self, place: &EventPlace) -> bool {
+    pub(crate) fn carries(&self, place: &EventLocator) -> bool {
         let heads = self.in_flight.iter().flat_map(|frame| &frame.heads);
         let mut heads = heads.filter(|(scope, _)| *scope == place.scope).flat_map(|(_, heads)| heads.iter());
         heads.any(|(chain, last)| *chain == place.chain && *last >= place.seq)

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use driftless_core::name::{Scope, ScopeKind};
 
 /// Sorted list of a hub's sites that lack some of its events. `None` if there are too many to list.
-pub(crate) type Behind = Option<Arc<[Scope]>>;
+pub(crate) type LaggingSites = Option<Arc<[Scope]>>;
 
 /// What a hub knows about the replication lag of the sites connected to another hub.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl SiteLag {
     /// Creates the state from another hub's report. `lacking` lists the scopes in which that hub lacks events that this
     /// one stores.
     pub(crate) fn new<'a>(behind: Option<Vec<Scope>>, lacking: impl Iterator<Item = &'a Scope>) -> Self {
-        Self { behind: behind.map(BTreeSet::from_iter), unconfirmed: lacking.map(concerned).collect() }
+        Self { behind: behind.map(BTreeSet::from_iter), unconfirmed: lacking.map(audience_scope).collect() }
     }
 
     /// Returns whether a site connected to the other hub is known to store every event that this hub has for it.
@@ -40,31 +40,31 @@ impl SiteLag {
 
 /// Site lag reports of one session between hubs, in both directions.
 #[derive(Debug, Default)]
-pub(crate) struct Reports {
+pub(crate) struct SiteLagReports {
     /// The last report that this hub sent.
-    pub(crate) sent: Option<Behind>,
+    pub(crate) sent: Option<LaggingSites>,
     /// Whether this hub must send a new report, because a frame sent since has outdated the last one.
     pub(crate) is_owed: bool,
     /// The state derived from the peer's last report.
-    pub(crate) heard: Option<Arc<SiteLag>>,
+    pub(crate) received: Option<Arc<SiteLag>>,
     /// Whether a new report is expected, because a frame from the peer has outdated its last one.
     pub(crate) is_coming: bool,
 }
 
-impl Reports {
+impl SiteLagReports {
     /// Records that the peer's last report does not reflect the current state of `scope`.
-    pub(crate) fn doubt(&mut self, scope: &Scope) {
-        let Some(heard) = &mut self.heard else { return };
-        let scope = concerned(scope);
-        if !heard.unconfirmed.contains(&scope) {
-            Arc::make_mut(heard).unconfirmed.insert(scope);
+    pub(crate) fn mark_unconfirmed(&mut self, scope: &Scope) {
+        let Some(report) = &mut self.received else { return };
+        let scope = audience_scope(scope);
+        if !report.unconfirmed.contains(&scope) {
+            Arc::make_mut(report).unconfirmed.insert(scope);
         }
     }
 }
 
 /// Maps a scope to the one that represents all sites that its changes may affect: the fleet, a namespace's profiles or
 /// one site. A quota scope affects no site and maps to itself.
-fn concerned(scope: &Scope) -> Scope {
+fn audience_scope(scope: &Scope) -> Scope {
     match scope.kind() {
         ScopeKind::Fleet | ScopeKind::Profiles { .. } | ScopeKind::Site { .. } | ScopeKind::Quotas { .. } => {
             scope.clone()

@@ -8,19 +8,19 @@ use driftless_core::name::Scope;
 use driftless_core::replica::{OpenError, SCRUB_STEP_BYTES};
 use driftless_core::store::StoreError;
 
-use super::{DOWN_MS, Happening, World};
+use super::{DOWN_MS, SimStep, SimWorld};
 use crate::sim::node::NodeId;
-use crate::sim::report::Broken;
+use crate::sim::report::PropertyViolation;
 
 /// Interval between two maintenance steps of a node.
-const UPKEEP_EVERY_MS: u64 = 4_000;
+const MAINTENANCE_EVERY_MS: u64 = 4_000;
 /// Maintenance steps between two requests to peers for missing events.
-const BEATS_PER_ASKING: u64 = 3;
+const STEPS_PER_REPAIR_REQUEST: u64 = 3;
 /// Minimum number of other running nodes that must store a record's events before the record may be damaged.
 const COPIES_MIN: usize = 2;
 
 /// Crashes a node whose store failed, and schedules its restart.
-pub(crate) fn fail(world: &mut World, node: NodeId, error: &StoreError) -> Result<(), Broken> {
+pub(crate) fn fail(world: &mut SimWorld, node: NodeId, error: &StoreError) -> Result<(), PropertyViolation> {
     check(world, node, error)?;
     world.totals.note_fault("nodes that a disk ended");
     world.crash(node, DOWN_MS);
@@ -28,39 +28,43 @@ pub(crate) fn fail(world: &mut World, node: NodeId, error: &StoreError) -> Resul
 }
 
 /// Plans another start for a node that failed to start.
-pub(crate) fn fail_to_start(world: &mut World, node: NodeId, error: &OpenError) -> Result<(), Broken> {
+pub(crate) fn fail_to_start(
+    world: &mut SimWorld,
+    node: NodeId,
+    error: &OpenError,
+) -> Result<(), PropertyViolation> {
     match error {
         OpenError::Store(error) => check(world, node, error)?,
         OpenError::Fleet { .. } => return Err(broken(world, node, error)),
     }
     world.totals.note_fault("starts that a disk failed");
     let at = world.now + world.random.within(DOWN_MS);
-    world.schedule(at, Happening::Start { node });
+    world.schedule(at, SimStep::Start { node });
     Ok(())
 }
 
 /// Checks that the failure is one that this scenario simulates. A corrupted record must never stop a node.
-fn check(world: &World, node: NodeId, error: &StoreError) -> Result<(), Broken> {
+fn check(world: &SimWorld, node: NodeId, error: &StoreError) -> Result<(), PropertyViolation> {
     let is_failure = matches!(error, StoreError::Io { .. } | StoreError::Poisoned);
     if is_failure && world.scenario.faults.disks.is_some() { Ok(()) } else { Err(broken(world, node, error)) }
 }
 
-fn broken(world: &World, node: NodeId, error: &impl std::fmt::Display) -> Broken {
-    Broken::new(world.elapsed_ms(), "store", format!("node {node}: {error}"))
+fn broken(world: &SimWorld, node: NodeId, error: &impl std::fmt::Display) -> PropertyViolation {
+    PropertyViolation::new(world.elapsed_ms(), "store", format!("node {node}: {error}"))
 }
 
 /// Fills a disk for a while.
-pub(crate) fn fill(world: &mut World) {
+pub(crate) fn fill(world: &mut SimWorld) {
     let Some(disks) = world.scenario.faults.disks else { return };
     let Some(node) = world.any_running(|_| true) else { return };
     world.nodes[node].set_full(true);
     world.totals.note_fault("full disks");
     let at = world.now + 1 + world.random.below(2 * disks.full_ms);
-    world.schedule(at, Happening::Room { node });
+    world.schedule(at, SimStep::FreeDiskSpace { node });
 }
 
 /// Corrupts a record of a random node, but only if other nodes also store its events.
-pub(crate) fn rot(world: &mut World) {
+pub(crate) fn rot(world: &mut SimWorld) {
     let Some(node) = world.any_running(|_| true) else { return };
     let number = world.random.bits();
     if has_copies(world, node)
@@ -68,11 +72,11 @@ pub(crate) fn rot(world: &mut World) {
         && running.replica.store().rot(number, |_| true).is_some()
     {
         world.totals.note_fault("records that rotted");
-        world.nodes[node].forgot += 1;
+        world.nodes[node].data_losses += 1;
     }
 }
 
-fn has_copies(world: &World, node: NodeId) -> bool {
+fn has_copies(world: &SimWorld, node: NodeId) -> bool {
     let Some(replica) = world.replica(node) else { return false };
     replica.scopes().all(|scope| {
         let held = replica.vector(scope);
@@ -83,49 +87,49 @@ fn has_copies(world: &World, node: NodeId) -> bool {
 }
 
 /// Plans the first maintenance step of a started node.
-pub(crate) fn keep_up_later(world: &mut World, node: NodeId, run: u64) {
+pub(crate) fn schedule_maintenance(world: &mut SimWorld, node: NodeId, run: u64) {
     if world.scenario.faults.disks.is_some() {
-        world.schedule(world.now + UPKEEP_EVERY_MS, Happening::Upkeep { node, run });
+        world.schedule(world.now + MAINTENANCE_EVERY_MS, SimStep::Maintenance { node, run });
     }
 }
 
 /// Maintains a node as daemons do: flushes the shared log to segments, scrubs part of the store, and requests missing
 /// events from peers.
-pub(crate) fn keep_up(world: &mut World, node: NodeId, run: u64) -> Result<(), Broken> {
+pub(crate) fn maintain(world: &mut SimWorld, node: NodeId, run: u64) -> Result<(), PropertyViolation> {
     let now = world.now;
     if world.nodes[node].run != run {
         return Ok(());
     }
     let Some(running) = &mut world.nodes[node].running else { return Ok(()) };
-    let kept = running.replica.settle_some().and_then(|_| running.replica.scrub(SCRUB_STEP_BYTES));
+    let kept = running.replica.flush_oldest().and_then(|_| running.replica.scrub(SCRUB_STEP_BYTES));
     if let Err(error) = kept {
         return fail(world, node, &error);
     }
     let mut outputs = vec![];
-    if (now / UPKEEP_EVERY_MS).is_multiple_of(BEATS_PER_ASKING) {
+    if (now / MAINTENANCE_EVERY_MS).is_multiple_of(STEPS_PER_REPAIR_REQUEST) {
         running.engine.ask_for_missing(now, &running.replica, &mut outputs);
-        if let Some(scope) = running.engine.hopeless(&running.replica) {
+        if let Some(scope) = running.engine.unrecoverable_scope(&running.replica) {
             return give_up(world, node, &scope);
         }
     }
-    keep_up_later(world, node, run);
+    schedule_maintenance(world, node, run);
     world.carry_out(node, outputs)
 }
 
 /// Abandons the lost events of a scope and all that depend on them, then restarts the node.
-fn give_up(world: &mut World, node: NodeId, scope: &Scope) -> Result<(), Broken> {
+fn give_up(world: &mut SimWorld, node: NodeId, scope: &Scope) -> Result<(), PropertyViolation> {
     let Some(running) = &mut world.nodes[node].running else { return Ok(()) };
     if let Err(error) = running.replica.give_up(scope) {
         return fail(world, node, &error);
     }
     world.totals.note_fault("scopes of which something was given up");
-    world.nodes[node].forgot += 1;
+    world.nodes[node].data_losses += 1;
     world.crash(node, DOWN_MS);
     Ok(())
 }
 
 /// Ends all failures of disks. Damaged records stay damaged.
-pub(crate) fn end_failures(world: &World) {
+pub(crate) fn end_failures(world: &SimWorld) {
     for node in &world.nodes {
         node.end_disk_failures();
     }
@@ -133,9 +137,9 @@ pub(crate) fn end_failures(world: &World) {
 
 /// Checks that each node can read back every event that it claims to store, and that nodes with equal digests store the
 /// same events.
-pub(crate) fn whole(world: &mut World) -> Result<(), Broken> {
+pub(crate) fn check_integrity(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     let elapsed_ms = world.elapsed_ms();
-    let failed = |detail: String| Err(Broken::new(elapsed_ms, "whole", detail));
+    let failed = |detail: String| Err(PropertyViolation::new(elapsed_ms, "whole", detail));
     if world.scenario.faults.disks.is_none() {
         return Ok(());
     }

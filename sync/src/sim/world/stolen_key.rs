@@ -4,15 +4,17 @@
 //! effect.
 
 use driftless_core::event::pack::Pack;
-use driftless_core::ids::{Author, Boot};
+use driftless_core::ids::{Author, WriterEpoch};
 use driftless_core::name::{Document, Kind, Scope};
-use driftless_core::replica::{ChangeRequest, MergeError, ProtocolViolation, Replica, Write, WriteError};
+use driftless_core::replica::{
+    ChangeRequest, DocumentWrite, MergeError, ProtocolViolation, Replica, WriteError,
+};
 use driftless_core::store::MemoryStore;
 use driftless_core::testing;
 use serde_json::json;
 
-use super::{Happening, World, disks};
-use crate::sim::report::Broken;
+use super::{SimStep, SimWorld, disks};
+use crate::sim::report::PropertyViolation;
 use crate::sim::work::{NAMESPACE, VOID_VALUE};
 
 /// Number of the stolen key. No simulated node uses it.
@@ -28,16 +30,16 @@ const AGAIN_MS: u64 = 500;
 pub(crate) type Thief = Replica<MemoryStore>;
 
 /// Plans the thief's first write and the revocation.
-pub(crate) fn schedule_all(world: &mut World) {
+pub(crate) fn schedule_all(world: &mut SimWorld) {
     if let Some(revoked_ms) = world.scenario.faults.stolen_key_revoked_ms {
-        world.schedule(world.now + EVERY_MS, Happening::Work(crate::sim::work::Kind::Thief));
-        world.schedule(world.now + revoked_ms, Happening::Work(crate::sim::work::Kind::Revocation));
+        world.schedule(world.now + EVERY_MS, SimStep::Work(crate::sim::work::WorkKind::Thief));
+        world.schedule(world.now + revoked_ms, SimStep::Work(crate::sim::work::WorkKind::Revocation));
     }
 }
 
 /// Lets the thief write a machine's document and pass it to a node that accepts it.
-pub(crate) fn write(world: &mut World) -> Result<(), Broken> {
-    world.schedule(world.now + EVERY_MS, Happening::Work(crate::sim::work::Kind::Thief));
+pub(crate) fn write(world: &mut SimWorld) -> Result<(), PropertyViolation> {
+    world.schedule(world.now + EVERY_MS, SimStep::Work(crate::sim::work::WorkKind::Thief));
     let scope = Scope::site(NAMESPACE, &crate::sim::work::site_name(0));
     let Some(node) = world.any_running(|node| node.interest().contains(&scope)) else { return Ok(()) };
     let now = world.now;
@@ -55,8 +57,8 @@ pub(crate) fn write(world: &mut World) -> Result<(), Broken> {
     let versions = json!({"kernel": format!("{VOID_VALUE} {now}")});
     let resource = json!({"apiVersion": "driftless.dev/v1", "kind": "Machine",
         "metadata": {"name": name, "namespace": NAMESPACE}, "spec": {"versions": versions}});
-    let document = World::document(Kind::Machine, &name);
-    match thief.write(Write::new(document, ChangeRequest::Put(resource), "mallory", time_ms)) {
+    let document = SimWorld::document(Kind::Machine, &name);
+    match thief.write(DocumentWrite::new(document, ChangeRequest::Put(resource), "mallory", time_ms)) {
         Ok(_) => {}
         // The thief's replica has not received the enrolment of the key yet.
         Err(WriteError::Forbidden(_)) => {
@@ -90,16 +92,16 @@ fn hand_over<A: driftless_core::store::Store, B: driftless_core::store::Store>(
 
 /// Revokes the stolen key at the first hub, which has the authority's key. Repeats this if the hub forgets
 /// it.
-pub(crate) fn revoke(world: &mut World) -> Result<(), Broken> {
+pub(crate) fn revoke(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     if !world.busy && is_revoked(world).is_ok() {
         return Ok(());
     }
-    world.schedule(world.now + AGAIN_MS, Happening::Work(crate::sim::work::Kind::Revocation));
+    world.schedule(world.now + AGAIN_MS, SimStep::Work(crate::sim::work::WorkKind::Revocation));
     if is_revoked(world).is_ok() {
         return Ok(());
     }
     let now = world.now;
-    let boot = Boot::of_hub(world.random.bytes16());
+    let boot = WriterEpoch::of_hub(world.random.bytes16());
     let authority = Author(world.fleet.0);
     let mut write = {
         let key = testing::author(KEY).to_string();
@@ -107,7 +109,7 @@ pub(crate) fn revoke(world: &mut World) -> Result<(), Broken> {
         let document = Document::new(Kind::Revocation, "", &name).expect("a name of digits and letters");
         let resource = json!({"apiVersion": "driftless.dev/v1", "kind": "Revocation",
             "metadata": {"name": name}, "spec": {"key": key}});
-        Write::new(document, ChangeRequest::Put(resource), "ann", world.clock(0))
+        DocumentWrite::new(document, ChangeRequest::Put(resource), "ann", world.clock(0))
     };
     write.author = Some(authority);
     let Some(running) = &mut world.nodes[0].running else { return Ok(()) };
@@ -118,16 +120,16 @@ pub(crate) fn revoke(world: &mut World) -> Result<(), Broken> {
 }
 
 /// Checks that the first hub knows of the revocation, if a key is stolen at all.
-pub(crate) fn is_revoked(world: &World) -> Result<(), Broken> {
+pub(crate) fn is_revoked(world: &SimWorld) -> Result<(), PropertyViolation> {
     let is_known = world.scenario.faults.stolen_key_revoked_ms.is_none()
         || world.replica(0).is_some_and(|hub| hub.authority().is_revoked(&testing::author(KEY)));
     if is_known {
         Ok(())
     } else {
-        Err(Broken::new(world.elapsed_ms(), "revocation", "the first hub does not know of it"))
+        Err(PropertyViolation::new(world.elapsed_ms(), "revocation", "the first hub does not know of it"))
     }
 }
 
-fn broken(now: u64, error: &impl std::fmt::Display) -> Broken {
-    Broken::new(now, "stolen key", error.to_string())
+fn broken(now: u64, error: &impl std::fmt::Display) -> PropertyViolation {
+    PropertyViolation::new(now, "stolen key", error.to_string())
 }

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use driftless_core::event::record::Record;
-use driftless_core::event::record::group::Group;
-use driftless_core::event::{ChainId, Event, Header, Operation, SCHEMA_VERSION};
-use driftless_core::ids::Boot;
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::record::group::EventGroup;
+use driftless_core::event::{ChainId, Event, Header, RegisterOperation, SCHEMA_VERSION};
+use driftless_core::ids::WriterEpoch;
 use driftless_core::name::{Document, Kind as DocumentKind};
-use driftless_core::replica::{ChangeRequest, Config, MergeError, Replica, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, MergeError, Replica, ReplicaConfig, WriteError};
 use driftless_core::store::{FaultCounts, FaultyStore, MemoryStore};
 use driftless_core::testing;
 use serde_json::{Value, json};
 
-use super::{Happening, World, disks, stolen_key};
+use super::{SimStep, SimWorld, disks, stolen_key};
 use crate::proto::PeerKind;
 use crate::sim::churn::Churn;
-use crate::sim::node::{Audience, Node, NodeId, Running, Uplink};
-use crate::sim::report::Broken;
+use crate::sim::node::{Audience, NodeId, RunningSimNode, SimNode, SimUplink};
+use crate::sim::report::PropertyViolation;
 use crate::sim::scenario::Scenario;
-use crate::sim::work::{Kind, NAMESPACE, VOID_VALUE, site_name};
+use crate::sim::work::{NAMESPACE, VOID_VALUE, WorkKind, site_name};
 
 const PROFILES: u64 = 6;
 /// Separates the seeds of one run's disks from those of another run.
@@ -27,12 +27,12 @@ const DISKS_MAX: u64 = 65_536;
 
 /// Returns the nodes of a scenario, hubs first. The disk of the first hub, or of all hubs, holds the
 /// enrolments.
-pub(crate) fn fleet(scenario: &Scenario, churn: &Churn, seed: u64, counts: &FaultCounts) -> Vec<Node> {
+pub(crate) fn fleet(scenario: &Scenario, churn: &Churn, seed: u64, counts: &FaultCounts) -> Vec<SimNode> {
     let mut nodes = vec![];
     for hub in 0..scenario.hubs {
         let region = region_name(scenario.region_of_hub(hub));
         let kind = PeerKind::Hub { name: format!("hub-{hub}"), region };
-        let mut node = Node::new(kind, identity(1 + hub), 0);
+        let mut node = SimNode::new(kind, identity(1 + hub), 0);
         // In every pair of hubs one dials. In the first pair both dial, as configured peers do.
         let peers = (0..scenario.hubs).filter(|other| hub < *other || (hub == 1 && *other == 0));
         node.uplinks = peers.map(|other| uplink(vec![other])).collect();
@@ -44,9 +44,9 @@ pub(crate) fn fleet(scenario: &Scenario, churn: &Churn, seed: u64, counts: &Faul
             let namespace = NAMESPACE.to_owned();
             let name = site_name(site);
             let kind = PeerKind::Site { namespace, site: name, node: format!("n{place}") };
-            let mut node = Node::new(kind, identity(1 + nodes.len()), 0);
+            let mut node = SimNode::new(kind, identity(1 + nodes.len()), 0);
             node.uplinks
-                .push(Uplink { home_first: scenario.regions > 1, ..uplink(hubs_for(scenario, site)) });
+                .push(SimUplink { home_first: scenario.regions > 1, ..uplink(hubs_for(scenario, site)) });
             node.uplinks.extend((first..nodes.len()).map(|peer| uplink(vec![peer])));
             nodes.push(node);
         }
@@ -83,17 +83,17 @@ fn region_name(region: usize) -> String {
 }
 
 /// Returns the identity with key number `number`. Its writer epoch is a placeholder, which every start replaces.
-pub(crate) fn identity(number: usize) -> Config {
+pub(crate) fn identity(number: usize) -> ReplicaConfig {
     let number = u16::try_from(number).expect("a simulated fleet has fewer than 65,536 nodes");
-    Config { fleet: testing::fleet(), key: testing::key(number), boot: testing::boot(0) }
+    ReplicaConfig { fleet: testing::fleet(), key: testing::key(number), boot: testing::boot(0) }
 }
 
-pub(crate) fn uplink(targets: Vec<NodeId>) -> Uplink {
-    Uplink { targets, next: 0, attempts: 0, connection: None, home_first: false }
+pub(crate) fn uplink(targets: Vec<NodeId>) -> SimUplink {
+    SimUplink { targets, next: 0, attempts: 0, connection: None, home_first: false }
 }
 
 /// Returns a disk with the authority's events, and with the earlier history of the sites.
-fn enrolments(scenario: &Scenario, nodes: &[Node]) -> MemoryStore {
+fn enrolments(scenario: &Scenario, nodes: &[SimNode]) -> MemoryStore {
     let mut authority = testing::open(MemoryStore::new(), testing::AUTHORITY, 1);
     for (written, node) in nodes.iter().enumerate().filter(|(_, node)| !node.is_off) {
         let key = node.author().to_string();
@@ -140,53 +140,54 @@ fn enrol_stolen(authority: &mut Replica<MemoryStore>) {
 }
 
 /// Plans the first work of each kind.
-pub(crate) fn schedule_all(world: &mut World) {
-    for kind in [Kind::Operator, Kind::Site, Kind::Checkpoint, Kind::Void, Kind::Machine] {
+pub(crate) fn schedule_all(world: &mut SimWorld) {
+    for kind in [WorkKind::Operator, WorkKind::Site, WorkKind::Checkpoint, WorkKind::Void, WorkKind::Machine]
+    {
         schedule(world, kind);
     }
     for (number, at_ms) in world.scenario.work.policies_ms.clone().into_iter().enumerate() {
-        world.schedule(world.now + at_ms, Happening::Work(Kind::Policy(number as u64)));
+        world.schedule(world.now + at_ms, SimStep::Work(WorkKind::Policy(number as u64)));
     }
 }
 
-fn schedule(world: &mut World, kind: Kind) {
+fn schedule(world: &mut SimWorld, kind: WorkKind) {
     let work = &world.scenario.work;
     let every = match kind {
-        Kind::Operator => work.operator_every_ms,
-        Kind::Site => work.site_every_ms,
-        Kind::Checkpoint => work.checkpoint_every_ms,
-        Kind::Void => work.void_every_ms,
-        Kind::Machine => work.machine_every_ms,
-        Kind::Policy(_) | Kind::Thief | Kind::Revocation => 0,
+        WorkKind::Operator => work.operator_every_ms,
+        WorkKind::Site => work.site_every_ms,
+        WorkKind::Checkpoint => work.checkpoint_every_ms,
+        WorkKind::Void => work.void_every_ms,
+        WorkKind::Machine => work.machine_every_ms,
+        WorkKind::Policy(_) | WorkKind::Thief | WorkKind::Revocation => 0,
     };
     let over = work.until_ms.is_some_and(|until_ms| world.elapsed_ms() >= until_ms);
     if every > 0 && world.busy && !over {
         let at = world.now + 1 + world.random.below(2 * every);
-        world.schedule(at, Happening::Work(kind));
+        world.schedule(at, SimStep::Work(kind));
     }
 }
 
 /// Does one piece of work and plans the next one.
-pub(crate) fn work(world: &mut World, kind: Kind) -> Result<(), Broken> {
+pub(crate) fn work(world: &mut SimWorld, kind: WorkKind) -> Result<(), PropertyViolation> {
     // A revocation that the hub has lost must be repeated, even after the work phase.
-    if !world.busy && !matches!(kind, Kind::Revocation) {
+    if !world.busy && !matches!(kind, WorkKind::Revocation) {
         return Ok(());
     }
     match kind {
-        Kind::Operator => operate(world)?,
-        Kind::Site => report(world)?,
-        Kind::Checkpoint => checkpoint(world)?,
-        Kind::Void => overstep(world)?,
-        Kind::Machine => machine(world)?,
-        Kind::Policy(number) => policy(world, number)?,
-        Kind::Thief => stolen_key::write(world)?,
-        Kind::Revocation => stolen_key::revoke(world)?,
+        WorkKind::Operator => operate(world)?,
+        WorkKind::Site => report(world)?,
+        WorkKind::Checkpoint => checkpoint(world)?,
+        WorkKind::Void => write_unauthorised(world)?,
+        WorkKind::Machine => machine(world)?,
+        WorkKind::Policy(number) => policy(world, number)?,
+        WorkKind::Thief => stolen_key::write(world)?,
+        WorkKind::Revocation => stolen_key::revoke(world)?,
     }
     schedule(world, kind);
     Ok(())
 }
 
-fn operate(world: &mut World) -> Result<(), Broken> {
+fn operate(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     let Some(hub) = world.any_running(|node| node.kind.is_hub()) else { return Ok(()) };
     for _ in 0..1 + world.random.below(world.scenario.work.burst_max) {
         let number = world.totals.writes;
@@ -206,7 +207,7 @@ fn operate(world: &mut World) -> Result<(), Broken> {
                     patch(DocumentKind::Profile, &profile, resource)
                 }
             }
-            4 => (World::document(DocumentKind::Profile, &profile), ChangeRequest::Delete),
+            4 => (SimWorld::document(DocumentKind::Profile, &profile), ChangeRequest::Delete),
             5 | 6 => {
                 let resource =
                     json!({"spec": {"reason": "INC-7", "permanent": true, "values": {"pos": {"n": number}}}});
@@ -222,13 +223,13 @@ fn operate(world: &mut World) -> Result<(), Broken> {
                 put(DocumentKind::Release, &format!("pos.r{}", number % 16), json!({"spec": spec}))
             }
         };
-        let write = Write::new(document, change, "ann", world.clock(hub)).because("simulated");
+        let write = DocumentWrite::new(document, change, "ann", world.clock(hub)).because("simulated");
         world.write(hub, write)?;
     }
     Ok(())
 }
 
-fn report(world: &mut World) -> Result<(), Broken> {
+fn report(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     let Some(node) = world.any_running(|node| !node.kind.is_hub()) else { return Ok(()) };
     let Some(site) = site_of(world, node) else { return Ok(()) };
     let number = world.totals.writes;
@@ -251,38 +252,38 @@ fn report(world: &mut World) -> Result<(), Broken> {
             put(DocumentKind::Machine, &name, json!({"spec": spec}))
         }
     };
-    let write = Write::new(document, change, "inventory", world.clock(node));
+    let write = DocumentWrite::new(document, change, "inventory", world.clock(node));
     world.write(node, write).map(|_| ())
 }
 
 /// Writes a change of a machine.
-fn machine(world: &mut World) -> Result<(), Broken> {
+fn machine(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     let Some(node) = world.any_running(|node| !node.kind.is_hub()) else { return Ok(()) };
     let Some(site) = site_of(world, node) else { return Ok(()) };
     let number = world.totals.writes;
     let name = format!("{site}.m{}", world.random.below(world.scenario.machines as u64));
     let spec = json!({"capacity": {"cpu": 8}, "versions": {"kernel": format!("6.{number}")}});
     let (document, change) = put(DocumentKind::Machine, &name, json!({"spec": spec}));
-    let write = Write::new(document, change, "inventory", world.clock(node));
+    let write = DocumentWrite::new(document, change, "inventory", world.clock(node));
     let followed = number.checked_rem(world.scenario.work.machines_per_followed) == Some(0);
     world.write_followed(node, write, followed.then_some(Audience::Hubs)).map(|_| ())
 }
 
 /// Makes an operator change a profile that every site replicates.
-fn policy(world: &mut World, number: u64) -> Result<(), Broken> {
+fn policy(world: &mut SimWorld, number: u64) -> Result<(), PropertyViolation> {
     let Some(hub) = world.any_running(|node| node.kind.is_hub()) else { return Ok(()) };
     let resource = json!({"spec": {
         "priority": 100, "selector": {"matchAll": true}, "values": {"pos": {"policy": number}},
     }});
     let (document, change) = put(DocumentKind::Profile, "policy", resource);
-    let write = Write::new(document, change, "ann", world.clock(hub)).because("simulated");
+    let write = DocumentWrite::new(document, change, "ann", world.clock(hub)).because("simulated");
     world.write_followed(hub, write, Some(Audience::Everybody)).map(|_| ())
 }
 
-fn checkpoint(world: &mut World) -> Result<(), Broken> {
+fn checkpoint(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     let Some(node) = world.any_running(|node| !node.kind.is_hub()) else { return Ok(()) };
     let Some(site) = site_of(world, node) else { return Ok(()) };
-    let document = World::document(DocumentKind::SiteStatus, &site);
+    let document = SimWorld::document(DocumentKind::SiteStatus, &site);
     let Some(running) = &mut world.nodes[node].running else { return Ok(()) };
     if running.replica.state(&document).ok().flatten().is_none() {
         return Ok(());
@@ -291,12 +292,16 @@ fn checkpoint(world: &mut World) -> Result<(), Broken> {
 }
 
 /// Writes a checkpoint for a document of a site if its history is too long, as edges do.
-pub(crate) fn keep_short(world: &mut World, node: NodeId, document: &Document) -> Result<(), Broken> {
+pub(crate) fn checkpoint_if_due(
+    world: &mut SimWorld,
+    node: NodeId,
+    document: &Document,
+) -> Result<(), PropertyViolation> {
     // No replica can prove a fork whose first event was pruned: see "Forks" in `docs/SECURITY.md`.
     if world.churn.plan.fork_every_ms > 0 {
         return Ok(());
     }
-    close_boots(world, node)?;
+    fence_old_epochs(world, node)?;
     let Some(policy) = world.scenario.work.history else { return Ok(()) };
     let Some(running) = &world.nodes[node].running else { return Ok(()) };
     // A failing disk may prevent this check. The next write repeats it.
@@ -309,30 +314,34 @@ pub(crate) fn keep_short(world: &mut World, node: NodeId, document: &Document) -
 
 /// Fences old writer epochs of a site's node, as edges do. The node must first store all of the site's events that a
 /// hub has.
-fn close_boots(world: &mut World, node: NodeId) -> Result<(), Broken> {
+fn fence_old_epochs(world: &mut SimWorld, node: NodeId) -> Result<(), PropertyViolation> {
     let (Some(policy), Some(scope)) = (world.scenario.work.boots, world.nodes[node].kind.own_scope()) else {
         return Ok(());
     };
     let now = world.now;
     let clock = world.clock(node);
     let is_excused = may_be_refused(world, node);
-    let Some(Running { replica, engine, .. }) = &mut world.nodes[node].running else { return Ok(()) };
+    let Some(RunningSimNode { replica, engine, .. }) = &mut world.nodes[node].running else { return Ok(()) };
     if !engine.has_all_of(&scope, replica) {
         return Ok(());
     }
     let closed_before = |replica: &Replica<FaultyStore>| replica.closed_before(&scope);
     let before = closed_before(replica);
-    match replica.close_boots(&scope, policy, clock) {
+    match replica.fence_old_epochs(&scope, policy, clock) {
         Ok(_) => {}
         Err(WriteError::Store(error)) => return disks::fail(world, node, &error),
         Err(WriteError::Forbidden(_)) if is_excused => return Ok(()),
-        Err(error) => return Err(Broken::new(now, "closing", format!("node {node}: {error}"))),
+        Err(error) => return Err(PropertyViolation::new(now, "closing", format!("node {node}: {error}"))),
     }
     world.totals.closings += u64::from(closed_before(replica) > before);
     Ok(())
 }
 
-fn write_checkpoint(world: &mut World, node: NodeId, document: &Document) -> Result<(), Broken> {
+fn write_checkpoint(
+    world: &mut SimWorld,
+    node: NodeId,
+    document: &Document,
+) -> Result<(), PropertyViolation> {
     let now = world.now;
     let run = world.nodes[node].run;
     let clock = world.clock(node);
@@ -342,7 +351,7 @@ fn write_checkpoint(world: &mut World, node: NodeId, document: &Document) -> Res
         Ok(_) => {}
         Err(WriteError::Store(error)) => return disks::fail(world, node, &error),
         Err(WriteError::Forbidden(_)) if is_excused => return Ok(()),
-        Err(error) => return Err(Broken::new(now, "checkpoint", format!("node {node}: {error}"))),
+        Err(error) => return Err(PropertyViolation::new(now, "checkpoint", format!("node {node}: {error}"))),
     }
     world.totals.checkpoints += 1;
     world.commit_soon(node, run);
@@ -350,9 +359,9 @@ fn write_checkpoint(world: &mut World, node: NodeId, document: &Document) -> Res
 }
 
 /// Returns whether a node of a site has a reason to refuse its own writes.
-fn may_be_refused(world: &World, node: NodeId) -> bool {
+fn may_be_refused(world: &SimWorld, node: NodeId) -> bool {
     let node = &world.nodes[node];
-    let is_allowed = |running: &Running| {
+    let is_allowed = |running: &RunningSimNode| {
         let authority = running.replica.authority();
         authority.is_enrolled(&node.author()) && !authority.is_revoked(&node.author())
     };
@@ -360,28 +369,32 @@ fn may_be_refused(world: &World, node: NodeId) -> bool {
 }
 
 /// Uses a site's key to sign a change that only operators may make, and checks that a hub refuses it.
-fn overstep(world: &mut World) -> Result<(), Broken> {
+fn write_unauthorised(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     let Some(node) = world.any_running(|node| !node.kind.is_hub()) else { return Ok(()) };
     let Some(site) = site_of(world, node) else { return Ok(()) };
     let now = world.now;
-    let record = sign_void(world, node, World::document(DocumentKind::Site, &site), SCHEMA_VERSION);
+    let record = sign_void(world, node, SimWorld::document(DocumentKind::Site, &site), SCHEMA_VERSION);
     let Some(hub) = world.any_running(|node| node.kind.is_hub()) else { return Ok(()) };
     let Some(running) = &mut world.nodes[hub].running else { return Ok(()) };
     let merged = match running.replica.merge(&[record]) {
         Ok(merged) => merged,
         Err(MergeError::Store(error)) => return disks::fail(world, hub, &error),
-        Err(error) => return Err(Broken::new(now, "merge", format!("hub {hub}: {error}"))),
+        Err(error) => return Err(PropertyViolation::new(now, "merge", format!("hub {hub}: {error}"))),
     };
     if merged.accepted > 0 {
-        return Err(Broken::new(now, "authority", format!("hub {hub} took what node {node} may not write")));
+        return Err(PropertyViolation::new(
+            now,
+            "authority",
+            format!("hub {hub} took what node {node} may not write"),
+        ));
     }
     world.totals.refused += merged.refused.len() as u64;
     Ok(())
 }
 
 /// Returns a record signed with a node's key that writes [`VOID_VALUE`] into a document, in a new writer epoch.
-pub(crate) fn sign_void(world: &mut World, node: NodeId, document: Document, schema: u32) -> Vec<u8> {
-    let boot = Boot::of_hub(world.random.bytes16());
+pub(crate) fn sign_void(world: &mut SimWorld, node: NodeId, document: Document, schema: u32) -> Vec<u8> {
+    let boot = WriterEpoch::of_hub(world.random.bytes16());
     let time_ms = world.clock(node);
     let fleet = world.fleet;
     let header = Header {
@@ -401,13 +414,13 @@ pub(crate) fn sign_void(world: &mut World, node: NodeId, document: Document, sch
         extensions: BTreeMap::new(),
     };
     let value: Arc<str> = Value::from(VOID_VALUE).to_string().into();
-    let operations = vec![Operation::Put { path: "/spec/vars/owner".into(), value }];
+    let operations = vec![RegisterOperation::Put { path: "/spec/vars/owner".into(), value }];
     let event = Arc::new(Event::new(header, operations));
-    let group = Group::sign(&world.nodes[node].identity.key, vec![event]);
-    Record::Group(group).encode()
+    let group = EventGroup::sign(&world.nodes[node].identity.key, vec![event]);
+    LogRecord::Group(group).encode()
 }
 
-pub(crate) fn site_of(world: &World, node: NodeId) -> Option<String> {
+pub(crate) fn site_of(world: &SimWorld, node: NodeId) -> Option<String> {
     match &world.nodes[node].kind {
         PeerKind::Site { site, .. } => Some(site.clone()),
         PeerKind::Hub { .. } => None,
@@ -415,11 +428,11 @@ pub(crate) fn site_of(world: &World, node: NodeId) -> Option<String> {
 }
 
 pub(crate) fn put(kind: DocumentKind, name: &str, resource: Value) -> (Document, ChangeRequest) {
-    (World::document(kind, name), ChangeRequest::Put(whole(kind, name, resource)))
+    (SimWorld::document(kind, name), ChangeRequest::Put(whole(kind, name, resource)))
 }
 
 fn patch(kind: DocumentKind, name: &str, resource: Value) -> (Document, ChangeRequest) {
-    (World::document(kind, name), ChangeRequest::MergePatch(resource))
+    (SimWorld::document(kind, name), ChangeRequest::MergePatch(resource))
 }
 
 fn whole(kind: DocumentKind, name: &str, mut resource: Value) -> Value {

@@ -2,26 +2,26 @@
 
 use driftless_core::event::ChainId;
 use driftless_core::name::Scope;
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
 
-use super::{Happening, World, disks, reported_values, workload};
-use crate::proto::Input;
-use crate::sim::follow::Followed;
-use crate::sim::node::{Acknowledged, Audience, NodeId, Written};
-use crate::sim::report::Broken;
+use super::{SimStep, SimWorld, disks, reported_values, workload};
+use crate::proto::EngineInput;
+use crate::sim::follow::PropagatingChange;
+use crate::sim::node::{Acknowledged, Audience, NodeId, StagedSimWrite};
+use crate::sim::report::PropertyViolation;
 
 /// Duration of a commit.
 pub(super) const COMMIT_MS: std::ops::Range<u64> = 1..6;
 /// Maximum number of sites for which every commit is checked for complete states.
 const SITES_CHECKED_MAX: usize = 16;
 
-impl World {
-    pub(super) fn commit(&mut self, node: NodeId, run: u64) -> Result<(), Broken> {
+impl SimWorld {
+    pub(super) fn commit(&mut self, node: NodeId, run: u64) -> Result<(), PropertyViolation> {
         if self.nodes[node].run != run {
             return Ok(());
         }
         let now = self.now;
-        let away_until = self.nodes[node].away_until;
+        let away_until = self.nodes[node].offline_until;
         let Some(running) = &mut self.nodes[node].running else { return Ok(()) };
         running.commit_due = false;
         let committed = match running.replica.commit() {
@@ -41,13 +41,13 @@ impl World {
             self.acknowledge(node, (scope, chain, seq), written);
         }
         self.check_complete_state(node)?;
-        self.note(2, node, &committed.position.to_le_bytes());
-        self.feed(node, Input::Committed { changed: committed.scopes.into_iter().collect() })
+        self.record_trace(2, node, &committed.position.to_le_bytes());
+        self.feed(node, EngineInput::Committed { changed: committed.scopes.into_iter().collect() })
     }
 
     /// Checks that what a node applies or offers now is a merge of complete states. Large fleets skip this, because it
     /// scans all scopes.
-    pub(super) fn check_complete_state(&mut self, node: NodeId) -> Result<(), Broken> {
+    pub(super) fn check_complete_state(&mut self, node: NodeId) -> Result<(), PropertyViolation> {
         if self.scenario.sites > SITES_CHECKED_MAX {
             return Ok(());
         }
@@ -60,7 +60,12 @@ impl World {
     }
 
     /// Acknowledges a write as durable.
-    fn acknowledge(&mut self, node: NodeId, (scope, chain, seq): (Scope, ChainId, u64), written: Written) {
+    fn acknowledge(
+        &mut self,
+        node: NodeId,
+        (scope, chain, seq): (Scope, ChainId, u64),
+        written: StagedSimWrite,
+    ) {
         let at_ms = self.now;
         self.totals.acknowledged += 1;
         if let Some(audience) = written.follow {
@@ -73,12 +78,12 @@ impl World {
                     }
             };
             let lacking = (0..self.nodes.len()).filter(concerned).collect();
-            let change = Followed { chain, seq, at_ms, audience, lacking };
+            let change = PropagatingChange { chain, seq, at_ms, audience, lacking };
             self.follower.follow(scope.clone(), change);
         }
-        let Written { document, event, number, .. } = written;
+        let StagedSimWrite { document, event, number, .. } = written;
         if let Some(number) = number {
-            let writer = (node, self.nodes[node].forgot);
+            let writer = (node, self.nodes[node].data_losses);
             self.values.note(&document, writer, number, (chain, seq));
         }
         let writes = self.acknowledged.get(&(scope.clone(), chain)).map_or(0, |before| before.writes) + 1;
@@ -86,7 +91,7 @@ impl World {
     }
 
     /// Writes to a node as a client would. Returns false if the node refuses the write or is down.
-    pub(crate) fn write(&mut self, node: NodeId, write: Write) -> Result<bool, Broken> {
+    pub(crate) fn write(&mut self, node: NodeId, write: DocumentWrite) -> Result<bool, PropertyViolation> {
         self.write_followed(node, write, None)
     }
 
@@ -94,9 +99,9 @@ impl World {
     pub(crate) fn write_followed(
         &mut self,
         node: NodeId,
-        write: Write,
+        write: DocumentWrite,
         follow: Option<Audience>,
-    ) -> Result<bool, Broken> {
+    ) -> Result<bool, PropertyViolation> {
         let now = self.now;
         let run = self.nodes[node].run;
         let document = write.document.clone();
@@ -107,7 +112,7 @@ impl World {
         let Some(running) = &mut self.nodes[node].running else { return Ok(false) };
         match running.replica.write(write) {
             Ok(written) => {
-                running.written.extend(written.event.map(|event| Written {
+                running.written.extend(written.event.map(|event| StagedSimWrite {
                     document: document.clone(),
                     event,
                     number,
@@ -115,12 +120,12 @@ impl World {
                 }));
                 self.commit_soon(node, run);
                 self.totals.writes += 1;
-                workload::keep_short(self, node, &document).map(|()| true)
+                workload::checkpoint_if_due(self, node, &document).map(|()| true)
             }
             Err(WriteError::Forbidden(_) | WriteError::NotFound(_)) => Ok(false),
             Err(WriteError::Forked) if self.nodes[node].is_forked => Ok(false),
             Err(WriteError::Store(error)) => disks::fail(self, node, &error).map(|()| false),
-            Err(error) => Err(Broken::new(now, "write", format!("node {node}: {error}"))),
+            Err(error) => Err(PropertyViolation::new(now, "write", format!("node {node}: {error}"))),
         }
     }
 
@@ -128,7 +133,7 @@ impl World {
         let Some(running) = &mut self.nodes[node].running else { return };
         if !std::mem::replace(&mut running.commit_due, true) {
             let at = self.now + self.random.within(COMMIT_MS);
-            self.schedule(at, Happening::Commit { node, run });
+            self.schedule(at, SimStep::Commit { node, run });
         }
     }
 }

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use super::super::layout::pod;
-use super::machine::Machine;
+use super::machine::ClientMachine;
 use super::*;
 
 #[test]
 #[ignore = "second tier: needs skopeo"]
-fn skopeo_and_containerd_get_the_images_of_a_site_that_is_cut_off() {
+fn skopeo_and_containerd_pull_from_a_partitioned_edge() {
     if !has(&["skopeo", "ctr"]) {
         return;
     }
@@ -16,7 +16,7 @@ fn skopeo_and_containerd_get_the_images_of_a_site_that_is_cut_off() {
     let name = "registry.invalid/shop/till";
     let (mut fleet, image, token) = site_with_image(&format!("{name}:1"));
     fleet.node(HUB).stop();
-    let machine = Machine::of(&fleet, SITE, &token);
+    let machine = ClientMachine::of(&fleet, SITE, &token);
 
     machine.set_up(&fleet, "containerd");
     let ctr = |tag: &str, digest: Digest| {
@@ -46,14 +46,14 @@ fn skopeo_and_containerd_get_the_images_of_a_site_that_is_cut_off() {
 
 #[test]
 #[ignore = "second tier: needs skopeo"]
-fn what_skopeo_oras_and_helm_push_to_a_hub_comes_back_from_hub_and_edge() {
+fn pushes_by_skopeo_oras_and_helm_can_be_pulled_from_hub_and_edge() {
     if !has(&["skopeo", "oras", "helm"]) {
         return;
     }
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     fleet.edge(HUB, SITE);
     let [operator, viewer] = ["operator@default", "viewer@default"].map(|role| token(&fleet, role));
-    let builder = Machine::of(&fleet, HUB, &operator);
+    let builder = ClientMachine::of(&fleet, HUB, &operator);
     builder.set_up(&fleet, "docker");
     let at_hub = format!("{}/default", builder.address);
     let image = Layout::write(Path::new(&builder.file("image")), "any:1", 1);
@@ -83,7 +83,7 @@ fn what_skopeo_oras_and_helm_push_to_a_hub_comes_back_from_hub_and_edge() {
     until("the site runs the release", || version_at(&fleet, SITE) == Some(1));
 
     for node in [HUB, SITE] {
-        let machine = Machine::of(&fleet, node, &viewer);
+        let machine = ClientMachine::of(&fleet, node, &viewer);
         machine.set_up(&fleet, "docker");
         let from = format!("{}/default", machine.address);
         machine.run("skopeo", &format!("--insecure-policy copy docker://{from}/till:1 dir:copy")).ok();

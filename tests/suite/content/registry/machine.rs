@@ -3,7 +3,7 @@
 use super::*;
 
 /// A directory that acts as the root and home directory of a machine that pulls from a node.
-pub(super) struct Machine {
+pub(super) struct ClientMachine {
     root: PathBuf,
     node: String,
     pub(super) address: String,
@@ -11,8 +11,8 @@ pub(super) struct Machine {
     authority: PathBuf,
 }
 
-impl Machine {
-    pub(super) fn of(fleet: &Fleet, node: &str, token: &str) -> Self {
+impl ClientMachine {
+    pub(super) fn of(fleet: &TestFleet, node: &str, token: &str) -> Self {
         let root = fleet.path(&format!("machine-{}", Digest::of(format!("{node}{token}").as_bytes()).hex()));
         std::fs::create_dir_all(&root).unwrap();
         let authority = fleet.path(HUB).join("identity/root.pem");
@@ -25,18 +25,18 @@ impl Machine {
         }
     }
 
-    pub(super) fn set_up(&self, fleet: &Fleet, client: &str) {
+    pub(super) fn set_up(&self, fleet: &TestFleet, client: &str) {
         let settings =
             run(fleet, &self.node, &format!("registry settings {client} --token {}", self.token)).ok().stdout;
         if client == "docker" {
             std::fs::write(self.file("config.json"), settings).unwrap();
         } else {
-            Outcome::of_command(&mut self.command("sh"), &settings).ok();
+            CommandResult::of_command(&mut self.command("sh"), &settings).ok();
         }
     }
 
-    pub(super) fn run(&self, program: &str, line: &str) -> Outcome {
-        Outcome::of_command(self.command(program).args(line.split(' ')), "")
+    pub(super) fn run(&self, program: &str, line: &str) -> CommandResult {
+        CommandResult::of_command(self.command(program).args(line.split(' ')), "")
     }
 
     pub(super) fn command(&self, program: &str) -> Command {

@@ -15,7 +15,7 @@ fn a_failing_upstream_harms_neither_what_the_hub_serves_nor_its_disk() {
     if !crate::rig::has_curl() {
         return;
     }
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let upstream = Upstream::start(&fleet);
     let first = upstream.publish(&fleet, "1.0", 1);
     upstream.publish(&fleet, "2.0", 2);
@@ -34,12 +34,12 @@ fn a_failing_upstream_harms_neither_what_the_hub_serves_nor_its_disk() {
     };
     let before = disk();
     for (fault, said) in [
-        (Fault::Errors, "503"),
-        (Fault::WrongManifests, "gave other bytes"),
-        (Fault::WrongBlobs, "have the digest"),
-        (Fault::EndlessBlobs, "have the digest"),
-        (Fault::BrokenBlobs, "cannot read blob"),
-        (Fault::Limited, "wants a pause"),
+        (UpstreamFault::Errors, "503"),
+        (UpstreamFault::WrongManifests, "gave other bytes"),
+        (UpstreamFault::WrongBlobs, "have the digest"),
+        (UpstreamFault::EndlessBlobs, "have the digest"),
+        (UpstreamFault::BrokenBlobs, "cannot read blob"),
+        (UpstreamFault::Limited, "wants a pause"),
     ] {
         upstream.state().fault = fault;
         mirror("").refused(1, &[said]);
@@ -47,14 +47,14 @@ fn a_failing_upstream_harms_neither_what_the_hub_serves_nor_its_disk() {
         assert_eq!(upstream.at_hub(&fleet, "1.0"), Some(first.index), "{fault:?}");
     }
 
-    upstream.state().fault = Fault::StalledBlobs;
-    let stalled = Running::start(&fleet, &upstream);
+    upstream.state().fault = UpstreamFault::StalledBlobs;
+    let stalled = MirrorProcess::start(&fleet, &upstream);
     until("a blob is on its way", || disk() != before);
     assert_eq!(upstream.at_hub(&fleet, "1.0"), Some(first.index));
     drop(stalled);
     until("the hub keeps nothing of it", || disk() == before);
 
-    upstream.state().fault = Fault::None;
+    upstream.state().fault = UpstreamFault::None;
     mirror(" --max-size 10kB").refused(1, &["--max-size"]);
     mirror("").ok();
     assert_eq!(upstream.at_hub(&fleet, "1.0"), Some(second.index));
@@ -62,31 +62,31 @@ fn a_failing_upstream_harms_neither_what_the_hub_serves_nor_its_disk() {
 }
 
 #[test]
-fn a_schedule_waits_out_a_rate_limit_and_brings_new_tags_to_the_catalog() {
-    let fleet = Fleet::new();
+fn scheduled_mirror_honours_rate_limit_and_adds_new_tags_to_the_catalog() {
+    let fleet = TestFleet::new();
     let upstream = Upstream::start(&fleet);
     let app = json!({"apiVersion": "driftless.dev/v1", "kind": "App", "metadata": {"name": "till"},
         "spec": {"releaseFrom": {"image": upstream.repository()}}});
     fleet.apply(HUB, &app.to_string()).ok();
     upstream.publish(&fleet, "1.0", 1);
     upstream.publish(&fleet, "1.1", 2);
-    upstream.state().fault = Fault::Limited;
-    let _mirror = Running::start(&fleet, &upstream);
+    upstream.state().fault = UpstreamFault::Limited;
+    let _mirror = MirrorProcess::start(&fleet, &upstream);
     until("the mirror meets the limit", || upstream.pulls() > 0);
-    upstream.state().fault = Fault::None;
-    holds(&fleet, HUB, "till.1.1");
+    upstream.state().fault = UpstreamFault::None;
+    wait_for_content(&fleet, HUB, "till.1.1");
     let requests = upstream.state().requests.clone();
     let limited = requests.iter().position(|(line, _)| is_pull(line)).unwrap();
     assert!(requests[limited + 1].1 - requests[limited].1 >= PAUSE, "{requests:?}");
     upstream.publish(&fleet, "1.2", 3);
-    holds(&fleet, HUB, "till.1.2");
+    wait_for_content(&fleet, HUB, "till.1.2");
 }
 
 /// Back-off that the upstream requests when rate limiting. It is longer than the mirror's interval.
 const PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-enum Fault {
+enum UpstreamFault {
     #[default]
     None,
     Errors,
@@ -101,26 +101,28 @@ enum Fault {
 /// A mock registry on loopback that serves the repository `shop/till`.
 struct Upstream {
     address: String,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<UpstreamState>>,
 }
 
 #[derive(Default)]
-struct State {
+struct UpstreamState {
     /// The folder with the blobs of all images.
     blobs: PathBuf,
     tags: BTreeMap<String, Digest>,
-    fault: Fault,
+    fault: UpstreamFault,
     requests: Vec<(String, Instant)>,
 }
 
 /// A running `registry mirror --every` process, killed on drop.
-struct Running(Child);
+struct MirrorProcess(Child);
 
 impl Upstream {
-    fn start(fleet: &Fleet) -> Self {
+    fn start(fleet: &TestFleet) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let state =
-            Arc::new(Mutex::new(State { blobs: fleet.path("upstream/blobs/sha256"), ..State::default() }));
+        let state = Arc::new(Mutex::new(UpstreamState {
+            blobs: fleet.path("upstream/blobs/sha256"),
+            ..UpstreamState::default()
+        }));
         let upstream =
             Self { address: listener.local_addr().unwrap().to_string(), state: Arc::clone(&state) };
         std::thread::spawn(move || {
@@ -130,13 +132,13 @@ impl Upstream {
         upstream
     }
 
-    fn publish(&self, fleet: &Fleet, tag: &str, seed: u64) -> Layout {
+    fn publish(&self, fleet: &TestFleet, tag: &str, seed: u64) -> Layout {
         let image = Layout::write(&fleet.path("upstream"), "any:1", seed);
         self.state().tags.insert(tag.to_owned(), image.index);
         image
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
+    fn state(&self) -> std::sync::MutexGuard<'_, UpstreamState> {
         self.state.lock().unwrap()
     }
 
@@ -149,7 +151,7 @@ impl Upstream {
     }
 
     /// Returns the digest of the manifest that the hub serves for a tag.
-    fn at_hub(&self, fleet: &Fleet, tag: &str) -> Option<Digest> {
+    fn at_hub(&self, fleet: &TestFleet, tag: &str) -> Option<Digest> {
         let path = format!("/v2/default/shop/till/manifests/{tag}?ns={}", self.address);
         let (status, body) = fleet.curl(HUB, "GET", &path, "").expect("these tests need curl");
         (status == 200).then(|| Digest::of(body.as_bytes()))
@@ -161,7 +163,7 @@ fn is_pull(line: &str) -> bool {
     line.starts_with("GET /v2/shop/till/manifests/")
 }
 
-fn serve(mut client: TcpStream, state: &Mutex<State>) -> io::Result<()> {
+fn serve(mut client: TcpStream, state: &Mutex<UpstreamState>) -> io::Result<()> {
     let mut first = [0];
     // The command tries TLS first.
     if client.peek(&mut first)? == 0 || !first[0].is_ascii_uppercase() {
@@ -183,11 +185,13 @@ fn serve(mut client: TcpStream, state: &Mutex<State>) -> io::Result<()> {
     drop(state);
     let mut head = format!("200 OK\r\ndocker-content-digest: {}", Digest::of(&body));
     match (fault, what) {
-        (Fault::Errors, _) => head = "503 No".to_owned(),
-        (Fault::Limited, _) if is_pull(&line) => head = format!("429 No\r\nretry-after: {}", PAUSE.as_secs()),
-        (Fault::WrongManifests, "manifests") => body.push(b' '),
-        (Fault::WrongBlobs | Fault::EndlessBlobs, "blobs") => body[0] ^= 1,
-        (Fault::BrokenBlobs | Fault::StalledBlobs, "blobs") => {
+        (UpstreamFault::Errors, _) => head = "503 No".to_owned(),
+        (UpstreamFault::Limited, _) if is_pull(&line) => {
+            head = format!("429 No\r\nretry-after: {}", PAUSE.as_secs())
+        }
+        (UpstreamFault::WrongManifests, "manifests") => body.push(b' '),
+        (UpstreamFault::WrongBlobs | UpstreamFault::EndlessBlobs, "blobs") => body[0] ^= 1,
+        (UpstreamFault::BrokenBlobs | UpstreamFault::StalledBlobs, "blobs") => {
             head += &format!("\r\ncontent-length: {}", body.len());
             body.pop();
         }
@@ -196,14 +200,14 @@ fn serve(mut client: TcpStream, state: &Mutex<State>) -> io::Result<()> {
     write!(client, "HTTP/1.1 {head}\r\nconnection: close\r\n\r\n")?;
     client.write_all(if line.starts_with("HEAD") { &[] } else { &body })?;
     match (fault, what) {
-        (Fault::EndlessBlobs, "blobs") => io::copy(&mut io::repeat(0), &mut client).map(drop),
-        (Fault::StalledBlobs, "blobs") => client.peek(&mut first).map(drop),
+        (UpstreamFault::EndlessBlobs, "blobs") => io::copy(&mut io::repeat(0), &mut client).map(drop),
+        (UpstreamFault::StalledBlobs, "blobs") => client.peek(&mut first).map(drop),
         _ => Ok(()),
     }
 }
 
-impl Running {
-    fn start(fleet: &Fleet, upstream: &Upstream) -> Self {
+impl MirrorProcess {
+    fn start(fleet: &TestFleet, upstream: &Upstream) -> Self {
         let mut command = Command::new(driftless());
         without_settings(&mut command);
         command.arg("--data-dir").arg(fleet.path(HUB));
@@ -212,7 +216,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for MirrorProcess {
     fn drop(&mut self) {
         self.0.kill().and_then(|()| self.0.wait()).unwrap();
     }

@@ -7,17 +7,17 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
 
 use super::*;
-use crate::rig::{answer_of, shake_hands};
+use crate::rig::{handshake, read_response};
 
 /// Blob size, larger than the socket buffers of both ends.
 const BLOB_BYTES: usize = 12 << 20;
 
 #[tokio::test]
-async fn downloads_and_uploads_end_with_their_token() {
+async fn downloads_and_uploads_abort_when_their_token_becomes_invalid() {
     if !crate::rig::has_curl() {
         return;
     }
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let blob = vec![7; BLOB_BYTES];
     let (digest, new) = (Digest::of(&blob), Digest::of(b"first, second"));
     let file = fleet.path("large.bin");
@@ -29,7 +29,7 @@ async fn downloads_and_uploads_end_with_their_token() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(256 << 10).unwrap();
         let identity = fleet.path(HUB).join("identity");
-        let mut stream = shake_hands(&identity, None, socket.connect(api).await.unwrap()).await.unwrap();
+        let mut stream = handshake(&identity, None, socket.connect(api).await.unwrap()).await.unwrap();
         let head = format!(
             "{request} HTTP/1.1\r\nHost: hub\r\nAuthorization: Bearer {token}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
         );
@@ -38,7 +38,9 @@ async fn downloads_and_uploads_end_with_their_token() {
         stream
     };
     let push = format!("POST /v2/default/till/blobs/uploads/?digest={digest}");
-    assert!(answer_of(&mut begin(&kept, &push, BLOB_BYTES, &blob).await).await.starts_with("HTTP/1.1 201"));
+    assert!(
+        read_response(&mut begin(&kept, &push, BLOB_BYTES, &blob).await).await.starts_with("HTTP/1.1 201")
+    );
 
     let mut downloads = vec![];
     for path in [format!("/v2/default/till/blobs/{digest}"), format!("/v1/content/default/{digest}")] {
@@ -59,12 +61,12 @@ async fn downloads_and_uploads_end_with_their_token() {
         files.filter(|file| file.as_ref().unwrap().path().extension().is_some()).count() == 2
     });
     run(&fleet, HUB, "access revoke operator-default").ok();
-    until("the token is refused", || ask(&fleet, HUB, &revoked, "GET", "/v2/", "").0 == 401);
+    until("the token is refused", || registry_request(&fleet, HUB, &revoked, "GET", "/v2/", "").0 == 401);
 
     for mut stream in uploads {
         stream.write_all(b"second").await.unwrap();
         stream.flush().await.unwrap();
-        let answer = answer_of(&mut stream).await;
+        let answer = read_response(&mut stream).await;
         assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
     }
     assert!(!blob_file(&fleet, HUB, new).exists());
@@ -79,7 +81,7 @@ async fn downloads_and_uploads_end_with_their_token() {
     let brief = run(&fleet, HUB, "token create --user brief --role viewer --ttl 5s").ok().stdout;
     let watch = "GET /apis/driftless.dev/v1/namespaces/default/profiles?watch=true";
     let mut stream = begin(brief.trim(), watch, 0, b"").await;
-    assert!(answer_of(&mut stream).await.starts_with("HTTP/1.1 200"));
+    assert!(read_response(&mut stream).await.starts_with("HTTP/1.1 200"));
     let mut rest = vec![];
     let ended = tokio::time::timeout(Duration::from_secs(30), stream.read_to_end(&mut rest)).await;
     assert!(ended.is_ok(), "the watch outlasts its token");

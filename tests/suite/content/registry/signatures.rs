@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::machine::Machine;
+use super::machine::ClientMachine;
 use super::*;
 
 /// cosign options for the tag-based signature format; `BUNDLE` has those for the bundle format. With either, cosign
@@ -12,9 +12,9 @@ const BUNDLE: &str = "--signing-config services.json --trusted-root roots.json";
 
 #[test]
 #[ignore = "second tier: needs cosign"]
-fn a_site_without_a_hub_takes_up_and_serves_only_what_a_key_of_the_app_signed() {
-    let mut fleet = Fleet::new();
-    let Some(builder) = Builder::of(&fleet) else { return };
+fn disconnected_site_activates_and_serves_only_images_signed_by_an_app_key() {
+    let mut fleet = TestFleet::new();
+    let Some(builder) = SigningMachine::of(&fleet) else { return };
     fleet.edge(HUB, SITE);
     let viewer = token(&fleet, "viewer@default");
     let refused = [
@@ -50,15 +50,15 @@ fn a_site_without_a_hub_takes_up_and_serves_only_what_a_key_of_the_app_signed() 
         .refused(1, &["one public key"]);
     builder.set(&fleet, json!({"signedBy": {"release": builder.read("ours.pub")}})).ok();
     profile(&fleet, json!([{"app": "till", "channel": "stable"}]), &[]).ok();
-    let status = |fleet: &Fleet, version: u64| {
-        ask(fleet, SITE, &viewer, "GET", &format!("/v2/default/till/manifests/{version}"), "").0
+    let status = |fleet: &TestFleet, version: u64| {
+        registry_request(fleet, SITE, &viewer, "GET", &format!("/v2/default/till/manifests/{version}"), "").0
     };
     for version in [1, 2] {
         move_channel(&fleet, version);
         until("the site runs a signed image", || version_at(&fleet, SITE) == Some(version));
         assert_eq!(status(&fleet, version), 200);
     }
-    let refuses = |fleet: &Fleet, node: &str, version: u64, why: &str| {
+    let refuses = |fleet: &TestFleet, node: &str, version: u64, why: &str| {
         let why = format!("till:{version} {why}, and needs a signature by the key \"release\"");
         until(&why, || {
             let site = fleet.json(node, &["get", "site/store-01"]);
@@ -87,14 +87,14 @@ fn a_site_without_a_hub_takes_up_and_serves_only_what_a_key_of_the_app_signed() 
 #[test]
 #[ignore = "second tier: needs cosign"]
 fn a_version_that_is_pushed_again_needs_signatures_again() {
-    let mut fleet = Fleet::new();
-    let Some(builder) = Builder::of(&fleet) else { return };
+    let mut fleet = TestFleet::new();
+    let Some(builder) = SigningMachine::of(&fleet) else { return };
     fleet.edge(HUB, SITE);
     let viewer = token(&fleet, "viewer@default");
     let [signed, unsigned] = [1, 2].map(|version| builder.push(version));
     builder.sign(1, "ours", TAG);
     let notes = fleet.file("notes.txt", "the first artifact, which gives the release its spec.digest");
-    let push = |fleet: &Fleet, sources: &str| {
+    let push = |fleet: &TestFleet, sources: &str| {
         let line =
             format!("--data-dir {} catalog push {sources} --app till --version 1", fleet.path(HUB).display());
         builder.machine.run(&crate::rig::driftless().display().to_string(), &line).ok();
@@ -104,11 +104,12 @@ fn a_version_that_is_pushed_again_needs_signatures_again() {
     builder.set(&fleet, json!({"signedBy": {"release": builder.read("ours.pub")}})).ok();
     profile(&fleet, json!([{"app": "till", "channel": "stable"}]), &[]).ok();
     until("the site runs the release", || listed(&fleet, SITE, "till.1", "need") == "Runs");
-    let config = |fleet: &Fleet| std::fs::read_to_string(fleet.rendered(SITE).join("config.json")).unwrap();
+    let config =
+        |fleet: &TestFleet| std::fs::read_to_string(fleet.rendered(SITE).join("config.json")).unwrap();
     let first = config(&fleet);
-    let serves = |fleet: &Fleet, layout: &Layout| {
+    let serves = |fleet: &TestFleet, layout: &Layout| {
         let path = format!("/v2/default/till/blobs/{}", layout.layers[0]);
-        ask(fleet, SITE, &viewer, "GET", &path, "").0 == 200
+        registry_request(fleet, SITE, &viewer, "GET", &path, "").0 == 200
     };
 
     // The first replacement has the same spec.digest, and the second a different one.
@@ -135,15 +136,15 @@ fn a_version_that_is_pushed_again_needs_signatures_again() {
 
 #[test]
 #[ignore = "second tier: needs cosign"]
-fn a_hub_makes_a_release_of_each_chosen_tag_once_it_is_signed() {
-    let mut fleet = Fleet::new();
-    let Some(builder) = Builder::of(&fleet) else { return };
+fn hub_creates_a_release_for_each_selected_tag_once_it_is_signed() {
+    let mut fleet = TestFleet::new();
+    let Some(builder) = SigningMachine::of(&fleet) else { return };
     fleet.edge(HUB, SITE);
     let app = json!({"apiVersion": "driftless.dev/v1", "kind": "App", "metadata": {"name": "till"},
         "spec": {"releaseFrom": {"image": builder.image, "tags": "1*"}}});
     builder.push(10);
     fleet.apply(HUB, &app.to_string()).ok();
-    holds(&fleet, HUB, "till.10");
+    wait_for_content(&fleet, HUB, "till.10");
     builder.set(&fleet, json!({"releaseFrom": {"image": "till:1"}})).refused(1, &["without a tag"]);
     builder.set(&fleet, json!({"signedBy": {"release": builder.read("ours.pub")}})).ok();
     for version in [11, 20, 12, 13] {
@@ -152,7 +153,7 @@ fn a_hub_makes_a_release_of_each_chosen_tag_once_it_is_signed() {
     for (version, form) in [(20, TAG), (12, TAG), (13, BUNDLE)] {
         builder.sign(version, "ours", form);
     }
-    holds(&fleet, HUB, "till.13");
+    wait_for_content(&fleet, HUB, "till.13");
     let names = run(&fleet, HUB, "get releases -o jsonpath={.items[*].spec.version}").ok().stdout;
     assert_eq!(names.trim(), "10 12 13");
     until("the hub says why a tag has no release", || fleet.node(HUB).log().contains("till:11 is unsigned"));
@@ -163,15 +164,15 @@ fn a_hub_makes_a_release_of_each_chosen_tag_once_it_is_signed() {
 }
 
 /// A build machine that pushes to the hub and has two cosign keys.
-struct Builder {
-    machine: Machine,
+struct SigningMachine {
+    machine: ClientMachine,
     image: String,
 }
 
-impl Builder {
-    fn of(fleet: &Fleet) -> Option<Self> {
+impl SigningMachine {
+    fn of(fleet: &TestFleet) -> Option<Self> {
         has(&["cosign", "skopeo", "oras"]).then_some(())?;
-        let machine = Machine::of(fleet, HUB, &token(fleet, "operator@default"));
+        let machine = ClientMachine::of(fleet, HUB, &token(fleet, "operator@default"));
         machine.set_up(fleet, "docker");
         for (file, kind) in
             [("services.json", "signingconfig.v0.2+json"), ("roots.json", "trustedroot+json;version=0.1")]
@@ -201,7 +202,7 @@ impl Builder {
         std::fs::read_to_string(self.machine.file(file)).unwrap()
     }
 
-    fn set(&self, fleet: &Fleet, spec: Value) -> Outcome {
+    fn set(&self, fleet: &TestFleet, spec: Value) -> CommandResult {
         fleet.cli(HUB, &["patch", "app/till", "-p", &json!({"spec": spec}).to_string()])
     }
 }

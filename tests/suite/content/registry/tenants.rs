@@ -3,13 +3,13 @@
 use super::*;
 
 #[test]
-fn a_namespace_fills_only_its_own_quota_which_only_the_fleet_raises() {
+fn namespace_is_limited_by_its_own_quota_which_only_fleet_admins_raise() {
     if !crate::rig::has_curl() {
         return;
     }
-    let mut fleet = Fleet::new();
+    let mut fleet = TestFleet::new();
     restart_with(&mut fleet, HUB, &["--content-limit", "800kB"]);
-    let release = |fleet: &Fleet, namespace: &str, version: u64| {
+    let release = |fleet: &TestFleet, namespace: &str, version: u64| {
         let file = fleet.path("release.bin");
         std::fs::write(&file, noise(version, 120_000)).unwrap();
         run(
@@ -18,15 +18,15 @@ fn a_namespace_fills_only_its_own_quota_which_only_the_fleet_raises() {
             &format!("catalog push {} --app till --version {version} -n {namespace}", file.display()),
         )
     };
-    let stored = |fleet: &Fleet, version: u64| {
+    let stored = |fleet: &TestFleet, version: u64| {
         fleet.path(HUB).join("content/shop").join(Digest::of(&noise(version, 120_000)).hex()).exists()
     };
     [1, 2].into_iter().for_each(|version| drop(release(&fleet, "shop", version).ok()));
     let operator = token(&fleet, "operator@default");
     let layer = |build: u64| format!("{build}").repeat(150_000);
-    let upload = |fleet: &Fleet, build: u64| {
+    let upload = |fleet: &TestFleet, build: u64| {
         let path = format!("/v2/default/till/blobs/uploads/?digest={}", Digest::of(layer(build).as_bytes()));
-        ask(fleet, HUB, &operator, "POST", &path, &layer(build))
+        registry_request(fleet, HUB, &operator, "POST", &path, &layer(build))
     };
     [1, 2]
         .into_iter()
@@ -48,7 +48,7 @@ fn a_namespace_fills_only_its_own_quota_which_only_the_fleet_raises() {
     let kubeconfig = fleet.file("tenant.kubeconfig", &kubeconfig);
     let as_tenant = |line: &str| {
         let mut command = Command::new(crate::rig::driftless());
-        Outcome::of_command(command.args(["--kubeconfig", &kubeconfig]).args(line.split(' ')), "")
+        CommandResult::of_command(command.args(["--kubeconfig", &kubeconfig]).args(line.split(' ')), "")
     };
     assert!(
         as_tenant("catalog quota -n default")
@@ -73,9 +73,9 @@ fn a_namespace_fills_only_its_own_quota_which_only_the_fleet_raises() {
     }
 
     // Deleting an image frees its quota immediately.
-    let manifest = ask(&fleet, HUB, &operator, "GET", "/v2/default/till/manifests/1", "").1;
+    let manifest = registry_request(&fleet, HUB, &operator, "GET", "/v2/default/till/manifests/1", "").1;
     let path = format!("/v2/default/till/manifests/{}", Digest::of(manifest.as_bytes()));
-    assert_eq!(ask(&fleet, HUB, &operator, "DELETE", &path, "").0, 202);
+    assert_eq!(registry_request(&fleet, HUB, &operator, "DELETE", &path, "").0, 202);
     assert_eq!([3, 4].map(|build| upload(&fleet, build).0), [201, 507]);
     assert!(run(&fleet, HUB, "catalog quota 460kB").ok().stdout.contains("of 460.0 kB (assigned)"));
     run(&fleet, HUB, "delete release/till.2 -n shop").ok();
@@ -89,18 +89,18 @@ fn a_namespace_fills_only_its_own_quota_which_only_the_fleet_raises() {
 }
 
 #[test]
-fn a_smaller_hub_that_returns_copies_each_namespace_within_its_share() {
+fn smaller_hub_replicates_each_namespace_within_its_quota_after_reconnecting() {
     if !crate::rig::has_curl() {
         return;
     }
     const SMALL: &str = "hub-us";
-    let mut fleet = Fleet::of_two_regions();
+    let mut fleet = TestFleet::of_two_regions();
     fleet.node(SMALL).stop();
     let operator = token(&fleet, "operator@default");
     let layers = ["1", "2", "3"].map(|tag| put_image(&fleet, HUB, &operator, tag, &tag.repeat(90_000)));
     let file = fleet.file("till.txt", &"t".repeat(100_000));
     run(&fleet, HUB, &format!("catalog push {file} --app till --version 1 -n shop")).ok();
-    fleet.node(SMALL).tell(&["--content-limit", "300kB"]);
+    fleet.node(SMALL).add_arguments(&["--content-limit", "300kB"]);
     fleet.node(SMALL).restart();
     let copied = || layers.iter().filter(|layer| blob_file(&fleet, SMALL, **layer).exists()).count();
     until("the hub has content of both namespaces", || {
@@ -110,8 +110,8 @@ fn a_smaller_hub_that_returns_copies_each_namespace_within_its_share() {
 }
 
 #[test]
-fn a_namespace_whose_resources_are_deleted_gives_its_share_back() {
-    let mut fleet = Fleet::new();
+fn deleting_a_namespaces_resources_releases_its_quota_share() {
+    let mut fleet = TestFleet::new();
     restart_with(&mut fleet, HUB, &["--content-limit", "800kB"]);
     let share = || fleet.json(HUB, &["catalog", "quota"])["quotaBytes"].clone();
     run(&fleet, HUB, "catalog quota 100kB -n typo").ok();
@@ -122,7 +122,7 @@ fn a_namespace_whose_resources_are_deleted_gives_its_share_back() {
 
 #[test]
 fn the_last_of_several_quick_pushes_reaches_the_other_hub() {
-    let fleet = Fleet::of_two_regions();
+    let fleet = TestFleet::of_two_regions();
     // The quota covers the first release, which its channel pins, and one evictable release.
     until("both hubs take quotas", || run(&fleet, HUB, "catalog quota 250kB").code == 0);
     for version in 8..=11 {
@@ -140,18 +140,24 @@ fn manifests_and_pages_of_referrers_have_a_size_limit() {
     if !crate::rig::has_curl() {
         return;
     }
-    let fleet = Fleet::new();
+    let fleet = TestFleet::new();
     let operator = token(&fleet, "operator@default");
     let subject = put_image(&fleet, HUB, &operator, "1", "one");
     let put = |number: usize, padding: usize| {
         let manifest = json!({"mediaType": driftless::content::oci::INDEX, "manifests": [], "artifactType": "a/b+c",
             "subject": {"digest": subject}, "annotations": {"note": number.to_string().repeat(padding)}});
         let path = format!("/v2/default/till/manifests/note-{number}");
-        (ask(&fleet, HUB, &operator, "PUT", &path, &manifest.to_string()).0, path, manifest.to_string())
+        (
+            registry_request(&fleet, HUB, &operator, "PUT", &path, &manifest.to_string()).0,
+            path,
+            manifest.to_string(),
+        )
     };
     assert_eq!(put(0, 4 << 20).0, 413);
     for (status, path, manifest) in [1, 2, 3].map(|number| put(number, 1_500_000)) {
-        assert!(status == 201 && ask(&fleet, HUB, &operator, "GET", &path, "") == (200, manifest));
+        assert!(
+            status == 201 && registry_request(&fleet, HUB, &operator, "GET", &path, "") == (200, manifest)
+        );
     }
     let credentials = ["--include", "--user", &format!("any:{operator}")].map(str::to_owned);
     let mut next = Some(format!("/v2/default/till/referrers/{subject}?artifactType=a/b%2Bc"));

@@ -3,7 +3,7 @@
 use driftless_core::testing::random::{Random, seeds};
 use serde_json::{Value, json};
 
-use super::{differences, import, puppet, question, written};
+use super::{differences, import, puppet, puppet_query, written};
 
 const KEYS: [&str; 6] = ["a", "b", "team::x::users", "team::y::users", "team::y::hosts", "z"];
 const FILES: [&str; 16] = [
@@ -28,11 +28,12 @@ const NODES: &str = "fqdn,site,role\nn1.example,north,shop\nn2.example,south,dep
 const SYSTEMS: [(&str, &str); 4] = [("RedHat", "9"), ("RedHat", "8"), ("Debian", "12"), ("Suse", "9")];
 
 #[test]
-fn each_key_of_a_random_tree_is_what_puppet_gives_or_is_named() {
+fn random_tree_keys_resolve_as_in_puppet_or_are_reported() {
     let trees: Vec<_> = seeds(60).map(|seed| (seed, tree(&mut Random::new(seed)))).collect();
     let nodes: Vec<Value> =
         NODES.lines().skip(1).flat_map(|row| SYSTEMS.map(|system| node(row, system))).collect();
-    let Some(answers) = puppet(&trees.iter().map(|(_, tree)| question(tree.path(), &nodes)).collect()) else {
+    let Some(answers) = puppet(&trees.iter().map(|(_, tree)| puppet_query(tree.path(), &nodes)).collect())
+    else {
         return;
     };
     let (mut keys, mut named) = (0, 0);

@@ -41,13 +41,13 @@ const ENOSYS: i32 = 38;
 /// The number of a block, and its contents.
 pub(super) type Block = (u64, Arc<[u8; BLOCK_BYTES]>);
 
-pub(super) enum Request {
+pub(super) enum DiskRequest {
     Write(Vec<Block>),
     Flush,
 }
 
 pub(super) struct Recorded {
-    pub(super) request: Request,
+    pub(super) request: DiskRequest,
     /// Number of batches that the workload had acknowledged when the request arrived.
     pub(super) acknowledged: u64,
 }
@@ -83,12 +83,12 @@ impl Image {
 }
 
 /// A disk image served through FUSE at a path.
-pub(super) struct Disk {
+pub(super) struct FuseDisk {
     path: PathBuf,
     server: JoinHandle<Vec<Recorded>>,
 }
 
-impl Disk {
+impl FuseDisk {
     /// Mounts `image` over the existing file `path`. Requests are recorded if `acknowledged` is given, a file whose
     /// length is the number of acknowledged batches.
     pub(super) fn attach(path: &Path, image: Image, acknowledged: Option<File>) -> Self {
@@ -103,7 +103,7 @@ impl Disk {
             "disk",
         ]);
         mount.arg(path).stdin(fuse.try_clone().unwrap());
-        let server = thread::spawn(move || Server { image, acknowledged, recording: vec![] }.serve(fuse));
+        let server = thread::spawn(move || FuseServer { image, acknowledged, recording: vec![] }.serve(fuse));
         run(&mut mount);
         Self { path: path.to_owned(), server }
     }
@@ -115,13 +115,13 @@ impl Disk {
     }
 }
 
-struct Server {
+struct FuseServer {
     image: Image,
     acknowledged: Option<File>,
     recording: Vec<Recorded>,
 }
 
-impl Server {
+impl FuseServer {
     fn serve(mut self, mut fuse: File) -> Vec<Recorded> {
         let mut request = vec![0; 2 * WRITE_BYTES_MAX as usize];
         loop {
@@ -183,7 +183,7 @@ impl Server {
                 words(&[size(), 0])
             }
             FSYNC => {
-                self.record(Request::Flush);
+                self.record(DiskRequest::Flush);
                 vec![]
             }
             _ => return None,
@@ -196,10 +196,10 @@ impl Server {
         let blocks = contents.as_chunks().0.iter().map(|block| Arc::new(*block));
         let blocks: Vec<Block> = (offset / BLOCK_BYTES as u64..).zip(blocks).collect();
         self.image.write(blocks.iter().cloned());
-        self.record(Request::Write(blocks));
+        self.record(DiskRequest::Write(blocks));
     }
 
-    fn record(&mut self, request: Request) {
+    fn record(&mut self, request: DiskRequest) {
         if let Some(acknowledged) = &self.acknowledged {
             self.recording.push(Recorded { request, acknowledged: acknowledged.metadata().unwrap().len() });
         }

@@ -7,7 +7,7 @@ use driftless_core::store::{DiskOptions, DiskStore, PowerLossRisk, Store as _, S
 use driftless_core::testing::skipped;
 
 use super::{as_nobody, run, succeeds};
-use crate::rig::{Node, Outcome, Place};
+use crate::rig::{CommandResult, TestHost, TestNode};
 
 #[test]
 fn store_in_tmpfs_is_reported_with_either_engine() {
@@ -18,8 +18,8 @@ fn store_in_tmpfs_is_reported_with_either_engine() {
     for engine in StoreEngine::ALL.map(StoreEngine::name) {
         let data_dir = dir.path().join(engine);
         let arguments = ["hub", "--name", "hub", "--store", engine].map(str::to_owned).to_vec();
-        let mut hub = Node::start("hub", data_dir.clone(), Place::default(), arguments);
-        let status = Outcome::of(&data_dir, &["status"], "").ok().stdout;
+        let mut hub = TestNode::start("hub", data_dir.clone(), TestHost::default(), arguments);
+        let status = CommandResult::of(&data_dir, &["status"], "").ok().stdout;
         hub.stop();
         assert!(status.contains("NotDurable: ") && status.contains("move the data directory"), "{status}");
         assert!(hub.log().contains("is not durable"), "{}", hub.log());

@@ -10,7 +10,9 @@ use std::ops::ControlFlow;
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use driftless_core::store::{Batch, DiskOptions, DiskStore, Order, Rewriting, Store as _, StoreEngine};
+use driftless_core::store::{
+    CompactionStatus, DiskOptions, DiskStore, ScanOrder, Store as _, StoreEngine, WriteBatch,
+};
 use driftless_core::testing::random::Random;
 
 pub(super) const RUNS: u64 = 4;
@@ -40,7 +42,7 @@ pub(super) fn write(engine: StoreEngine, seed: u64, run: u64) {
     let mut compactions = 0;
     for step in 1..=BATCHES_PER_RUN {
         let number = run * BATCHES_PER_RUN + step;
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         batch.put(LAST_BATCH, number.to_be_bytes());
         for (key, bytes) in changes(seed, number) {
             match bytes {
@@ -55,7 +57,7 @@ pub(super) fn write(engine: StoreEngine, seed: u64, run: u64) {
             acknowledged.set_len(number).unwrap();
         }
         if run == 1 {
-            compactions += u64::from(store.rewrite(step == 40).unwrap() == Rewriting::Done);
+            compactions += u64::from(store.rewrite(step == 40).unwrap() == CompactionStatus::Done);
         }
     }
     assert!(run != 1 || compactions > 0);
@@ -87,10 +89,10 @@ pub(super) fn check(seed: u64, acknowledged: u64) {
         assert!(expected.next() == Some((key, found.to_vec())), "key {key} is not as batch {last} left it");
         ControlFlow::Continue(())
     };
-    store.scan(&[], LAST_BATCH, Order::Ascending, visit).unwrap();
+    store.scan(&[], LAST_BATCH, ScanOrder::Ascending, visit).unwrap();
     assert!(expected.next().is_none(), "keys of batch {last} are missing");
 
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     batch.put(LAST_BATCH, "after the power loss");
     store.apply(batch).unwrap();
     store.close().unwrap();

@@ -13,24 +13,24 @@ use tracing_subscriber::registry::LookupSpan;
 use crate::rig::process::thread_cpu_seconds;
 
 /// Wall-clock and CPU seconds, by thread and step.
-pub(super) type Spent = Vec<((ThreadId, &'static str), [f64; 2])>;
+pub(super) type StepTimes = Vec<((ThreadId, &'static str), [f64; 2])>;
 
 /// A `tracing` layer that accumulates the time spent in each write step, across all threads.
 #[derive(Clone, Default)]
-pub(super) struct Steps(Arc<Mutex<Spent>>);
+pub(super) struct StepRecorder(Arc<Mutex<StepTimes>>);
 
 /// A thread's stack of entered spans, and the wall and CPU clocks at its last span entry or exit.
 #[derive(Default)]
-struct Entered {
+struct SpanStack {
     steps: Vec<&'static str>,
     since: Option<(Instant, f64)>,
 }
 
 thread_local! {
-    static ENTERED: RefCell<Entered> = RefCell::default();
+    static ENTERED: RefCell<SpanStack> = RefCell::default();
 }
 
-impl Steps {
+impl StepRecorder {
     /// Installs the recorder as the global subscriber.
     pub(super) fn record() -> anyhow::Result<Self> {
         let steps = Self::default();
@@ -39,12 +39,12 @@ impl Steps {
     }
 
     /// Returns the times accumulated since the last call, and resets them.
-    pub(super) fn take(&self) -> Spent {
+    pub(super) fn take(&self) -> StepTimes {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Charges the time since the last call to the thread's innermost span, then applies `change` to its span stack.
-    fn turn(&self, change: impl FnOnce(&mut Vec<&'static str>)) {
+    fn transition(&self, change: impl FnOnce(&mut Vec<&'static str>)) {
         ENTERED.with_borrow_mut(|entered| {
             let now = (Instant::now(), thread_cpu_seconds());
             if let Some((step, (time, cpu))) = entered.steps.last().zip(entered.since) {
@@ -63,7 +63,7 @@ impl Steps {
     }
 }
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Steps {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for StepRecorder {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> tracing::subscriber::Interest {
         match metadata.is_span() && metadata.target().starts_with("driftless") {
             true => tracing::subscriber::Interest::always(),
@@ -72,10 +72,10 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Steps {
     }
 
     fn on_enter(&self, id: &span::Id, context: Context<'_, S>) {
-        self.turn(|steps| steps.push(context.metadata(id).map_or("", Metadata::name)));
+        self.transition(|steps| steps.push(context.metadata(id).map_or("", Metadata::name)));
     }
 
     fn on_exit(&self, _: &span::Id, _: Context<'_, S>) {
-        self.turn(|steps| steps.truncate(steps.len().saturating_sub(1)));
+        self.transition(|steps| steps.truncate(steps.len().saturating_sub(1)));
     }
 }

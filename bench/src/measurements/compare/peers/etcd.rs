@@ -15,34 +15,34 @@ use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use self::grpc::{Channel, Message, field, fields, number};
-use super::server::{Server, TcpRelay, free_address, once_up};
-use super::system::{Client, Follower, System};
+use self::grpc::{Channel, ProtobufMessage, field, fields, number};
+use super::server::{ServerProcess, TcpRelay, free_address, retry_until_up};
+use super::system::{System, SystemClient, SystemFollower};
 use crate::rig::workload;
 
 /// Key range that covers all documents.
 const KEYS: (&str, &str) = ("documents/", "documents0");
 /// Delay before a watcher reconnects.
-const AGAIN: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) struct Etcd {
     dir: PathBuf,
     clients: SocketAddr,
     members: SocketAddr,
     relay: TcpRelay,
-    server: Option<Server>,
+    server: Option<ServerProcess>,
     /// Each watcher's cache, by follower number. It survives a restart of the watcher.
-    known: BTreeMap<usize, Arc<watch::Sender<Known>>>,
+    caches: BTreeMap<usize, Arc<watch::Sender<EtcdWatchCache>>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct EtcdWatchCache {
     revision: u64,
     values: BTreeMap<Vec<u8>, u64>,
 }
 
-pub(super) struct Watcher {
-    known: watch::Receiver<Known>,
+pub(super) struct EtcdWatcher {
+    cache: watch::Receiver<EtcdWatchCache>,
     task: JoinSet<()>,
 }
 
@@ -50,13 +50,13 @@ impl Etcd {
     pub(super) async fn new(dir: &Path) -> anyhow::Result<Self> {
         let (clients, members) = (free_address()?, free_address()?);
         let relay = TcpRelay::open(clients).await?;
-        Ok(Self { dir: dir.to_owned(), clients, members, relay, server: None, known: BTreeMap::new() })
+        Ok(Self { dir: dir.to_owned(), clients, members, relay, server: None, caches: BTreeMap::new() })
     }
 }
 
 impl System for Etcd {
     type Client = Channel;
-    type Follower = Watcher;
+    type Follower = EtcdWatcher;
 
     async fn start(&mut self) -> anyhow::Result<(u32, Channel)> {
         let [clients, members] = [self.clients, self.members].map(|address| format!("http://{address}"));
@@ -65,27 +65,27 @@ impl System for Etcd {
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
         command.args(["--listen-peer-urls", &members, "--initial-advertise-peer-urls", &members]);
         command.args(["--initial-cluster", &format!("default={members}")]);
-        let pid = self.server.insert(Server::start(&mut command, &self.dir.join("etcd.log"))?).pid;
+        let pid = self.server.insert(ServerProcess::start(&mut command, &self.dir.join("etcd.log"))?).pid;
         let answers = async || {
             let channel = Channel::open(self.clients).await?;
             channel.read(0).await?;
             Ok(channel)
         };
-        Ok((pid, once_up(answers).await?))
+        Ok((pid, retry_until_up(answers).await?))
     }
 
     async fn kill(&mut self) -> anyhow::Result<()> {
         self.server.take().context("a server")?.kill().await
     }
 
-    async fn follow(&mut self, number: usize, is_counted: bool) -> anyhow::Result<Watcher> {
+    async fn follow(&mut self, number: usize, is_counted: bool) -> anyhow::Result<EtcdWatcher> {
         let address = if is_counted { self.relay.address } else { self.clients };
-        let known = Arc::clone(self.known.entry(number).or_default());
-        let mut watcher = Watcher { known: known.subscribe(), task: JoinSet::new() };
+        let cache = Arc::clone(self.caches.entry(number).or_default());
+        let mut watcher = EtcdWatcher { cache: cache.subscribe(), task: JoinSet::new() };
         watcher.task.spawn(async move {
             // Retry forever. A watcher that cannot resume stays behind, which fails the workload.
-            while follow(address, &known).await.is_err() {
-                tokio::time::sleep(AGAIN).await;
+            while follow(address, &cache).await.is_err() {
+                tokio::time::sleep(RECONNECT_DELAY).await;
             }
         });
         Ok(watcher)
@@ -97,64 +97,65 @@ impl System for Etcd {
 }
 
 /// Lists all keys unless the cache already has a revision, and then watches from the next revision.
-async fn follow(address: SocketAddr, known: &watch::Sender<Known>) -> anyhow::Result<()> {
+async fn follow(address: SocketAddr, cache: &watch::Sender<EtcdWatchCache>) -> anyhow::Result<()> {
     let channel = Channel::open(address).await?;
-    let range = || Message::default().bytes(1, KEYS.0.as_bytes()).bytes(2, KEYS.1.as_bytes());
-    if known.borrow().revision == 0 {
+    let range = || ProtobufMessage::default().bytes(1, KEYS.0.as_bytes()).bytes(2, KEYS.1.as_bytes());
+    if cache.borrow().revision == 0 {
         let listed = channel.call("KV/Range", range()).await?;
-        known.send_modify(|known| {
-            fields(&listed, 2).for_each(|pair| known.take(pair));
-            known.revision = field(&listed, 1).and_then(|header| number(header, 3)).unwrap_or_default();
+        cache.send_modify(|cache| {
+            fields(&listed, 2).for_each(|pair| cache.apply(pair));
+            cache.revision = field(&listed, 1).and_then(|header| number(header, 3)).unwrap_or_default();
         });
     }
-    let create = range().number(3, known.borrow().revision + 1);
-    let mut answers = channel.stream("Watch/Watch", Message::default().bytes(1, &create.0)).await?;
+    let create = range().number(3, cache.borrow().revision + 1);
+    let mut answers = channel.stream("Watch/Watch", ProtobufMessage::default().bytes(1, &create.0)).await?;
     loop {
         let answer = answers.next().await?;
         ensure!(number(&answer, 4).is_none(), "etcd cancelled the watch");
-        known.send_modify(|known| {
-            fields(&answer, 11).filter_map(|event| field(event, 2)).for_each(|pair| known.take(pair))
+        cache.send_modify(|cache| {
+            fields(&answer, 11).filter_map(|event| field(event, 2)).for_each(|pair| cache.apply(pair))
         });
     }
 }
 
-impl Known {
+impl EtcdWatchCache {
     /// Applies an encoded etcd `KeyValue` message to the cache.
-    fn take(&mut self, pair: &[u8]) {
+    fn apply(&mut self, pair: &[u8]) {
         self.revision = self.revision.max(number(pair, 3).unwrap_or_default());
         self.values.extend(field(pair, 1).map(<[u8]>::to_vec).zip(value(pair)));
     }
 }
 
-impl Client for Channel {
+impl SystemClient for Channel {
     async fn create(&self, document: usize) -> anyhow::Result<()> {
         self.change(document, 0).await
     }
 
     async fn change(&self, document: usize, value: u64) -> anyhow::Result<()> {
-        let put = Message::default().bytes(1, &key(document)).bytes(2, &workload::whole(document, value));
+        let put =
+            ProtobufMessage::default().bytes(1, &key(document)).bytes(2, &workload::whole(document, value));
         self.call("KV/Put", put).await.map(drop)
     }
 
     async fn read(&self, document: usize) -> anyhow::Result<Option<u64>> {
-        let found = self.call("KV/Range", Message::default().bytes(1, &key(document))).await?;
+        let found = self.call("KV/Range", ProtobufMessage::default().bytes(1, &key(document))).await?;
         Ok(field(&found, 2).and_then(value))
     }
 }
 
-impl Follower for Watcher {
+impl SystemFollower for EtcdWatcher {
     fn pid(&self) -> Option<u32> {
         None
     }
 
     async fn read(&self, document: usize) -> anyhow::Result<Option<u64>> {
-        Ok(self.known.borrow().values.get(&key(document)).copied())
+        Ok(self.cache.borrow().values.get(&key(document)).copied())
     }
 
     async fn watch(&self, seen: impl Fn(u64)) -> anyhow::Result<()> {
-        let mut known = self.known.clone();
+        let mut cache = self.cache.clone();
         loop {
-            known.changed().await?;
+            cache.changed().await?;
             self.read(0).await?.into_iter().for_each(&seen);
         }
     }

@@ -13,9 +13,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use self::connection::Connection;
-use super::server::{Server, TcpRelay, free_address, once_up};
-use super::system::{Client, Follower, System};
+use self::connection::NatsConnection;
+use super::server::{ServerProcess, TcpRelay, free_address, retry_until_up};
+use super::system::{System, SystemClient, SystemFollower};
 use crate::rig::workload;
 
 const STREAM: &str = "KV_documents";
@@ -28,12 +28,12 @@ pub(super) struct Nats {
     clients: SocketAddr,
     leaves: SocketAddr,
     relay: TcpRelay,
-    hub: Option<Server>,
+    hub: Option<ServerProcess>,
 }
 
-pub(super) struct Leaf {
-    server: Server,
-    connection: Connection,
+pub(super) struct NatsLeaf {
+    server: ServerProcess,
+    connection: NatsConnection,
 }
 
 impl Nats {
@@ -57,7 +57,7 @@ impl Nats {
         (name, address): (&str, SocketAddr),
         leafnodes: Value,
         mut stream: Value,
-    ) -> anyhow::Result<(Server, Connection)> {
+    ) -> anyhow::Result<(ServerProcess, NatsConnection)> {
         let dir = self.dir.join(name);
         let mut jetstream = json!({"store_dir": dir, "domain": name});
         if self.is_synced {
@@ -67,9 +67,11 @@ impl Nats {
             json!({"server_name": name, "listen": address, "jetstream": jetstream, "leafnodes": leafnodes});
         let file = dir.with_extension("conf");
         std::fs::write(&file, serde_json::to_string_pretty(&settings)?)?;
-        let server =
-            Server::start(Command::new("nats-server").arg("-c").arg(&file), &dir.with_extension("log"))?;
-        let connection = once_up(async || Connection::open(address).await).await?;
+        let server = ServerProcess::start(
+            Command::new("nats-server").arg("-c").arg(&file),
+            &dir.with_extension("log"),
+        )?;
+        let connection = retry_until_up(async || NatsConnection::open(address).await).await?;
         stream["name"] = json!(STREAM);
         stream["max_msgs_per_subject"] = json!(1);
         // Stream creation is idempotent.
@@ -79,10 +81,10 @@ impl Nats {
 }
 
 impl System for Nats {
-    type Client = Connection;
-    type Follower = Leaf;
+    type Client = NatsConnection;
+    type Follower = NatsLeaf;
 
-    async fn start(&mut self) -> anyhow::Result<(u32, Connection)> {
+    async fn start(&mut self) -> anyhow::Result<(u32, NatsConnection)> {
         let stream = json!({"subjects": [format!("{KEYS}.>")], "discard": "new"});
         let (server, connection) =
             self.server(("hub", self.clients), json!({"listen": self.leaves}), stream).await?;
@@ -93,13 +95,13 @@ impl System for Nats {
         self.hub.take().context("a hub")?.kill().await
     }
 
-    async fn follow(&mut self, number: usize, is_counted: bool) -> anyhow::Result<Leaf> {
+    async fn follow(&mut self, number: usize, is_counted: bool) -> anyhow::Result<NatsLeaf> {
         let hub = if is_counted { self.relay.address } else { self.leaves };
         let remotes = json!({"remotes": [{"url": format!("nats-leaf://{hub}")}]});
         let mirror = json!({"mirror": {"name": STREAM, "external": {"api": "$JS.hub.API"}}});
         let (server, connection) =
             self.server((&format!("leaf{number}"), free_address()?), remotes, mirror).await?;
-        Ok(Leaf { server, connection })
+        Ok(NatsLeaf { server, connection })
     }
 
     fn counted_bytes(&self) -> u64 {
@@ -107,13 +109,13 @@ impl System for Nats {
     }
 }
 
-impl Client for Connection {
+impl SystemClient for NatsConnection {
     async fn create(&self, document: usize) -> anyhow::Result<()> {
         self.change(document, 0).await
     }
 
     async fn change(&self, document: usize, value: u64) -> anyhow::Result<()> {
-        ask(self, &format!("{KEYS}.{document}"), &workload::whole(document, value)).await.map(drop)
+        request_json(self, &format!("{KEYS}.{document}"), &workload::whole(document, value)).await.map(drop)
     }
 
     async fn read(&self, document: usize) -> anyhow::Result<Option<u64>> {
@@ -123,7 +125,7 @@ impl Client for Connection {
     }
 }
 
-impl Follower for Leaf {
+impl SystemFollower for NatsLeaf {
     fn pid(&self) -> Option<u32> {
         Some(self.server.pid)
     }
@@ -150,12 +152,12 @@ impl Follower for Leaf {
 }
 
 /// Sends a JetStream API request about the bucket's stream to the connected server.
-async fn api(connection: &Connection, verb: &str, request: &Value) -> anyhow::Result<Value> {
-    ask(connection, &format!("$JS.API.{verb}.{STREAM}"), request.to_string().as_bytes()).await
+async fn api(connection: &NatsConnection, verb: &str, request: &Value) -> anyhow::Result<Value> {
+    request_json(connection, &format!("$JS.API.{verb}.{STREAM}"), request.to_string().as_bytes()).await
 }
 
-async fn ask(connection: &Connection, subject: &str, payload: &[u8]) -> anyhow::Result<Value> {
-    let answer: Value = serde_json::from_slice(&connection.request(subject, payload).await?)?;
-    ensure!(answer["error"].is_null(), "NATS answered {subject} with {}", answer["error"]);
-    Ok(answer)
+async fn request_json(connection: &NatsConnection, subject: &str, payload: &[u8]) -> anyhow::Result<Value> {
+    let response: Value = serde_json::from_slice(&connection.request(subject, payload).await?)?;
+    ensure!(response["error"].is_null(), "NATS answered {subject} with {}", response["error"]);
+    Ok(response)
 }

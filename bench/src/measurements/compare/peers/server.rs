@@ -17,20 +17,20 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::rig::ask::ANY;
+use crate::rig::common::ANY;
 
 /// Timeout for a server to start serving or to exit.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between attempts to reach a starting server.
-const AGAIN: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The child process of a benchmarked server. Dropping it sends SIGKILL.
-pub(super) struct Server {
+pub(super) struct ServerProcess {
     child: Child,
     pub(super) pid: u32,
 }
 
-impl Server {
+impl ServerProcess {
     /// Spawns a server, appending its output to the file `log`.
     pub(super) fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
         let log = File::options().create(true).append(true).open(log)?;
@@ -47,7 +47,7 @@ impl Server {
     /// Sends SIGTERM and waits for the process to exit.
     pub(super) async fn stop(mut self) -> anyhow::Result<()> {
         kill_process(Pid::from_raw(self.pid.try_into()?).context("a process id")?, Signal::TERM)?;
-        timeout(PATIENCE, self.child.wait()).await.context("a server that does not end")??;
+        timeout(SERVER_TIMEOUT, self.child.wait()).await.context("a server that does not end")??;
         Ok(())
     }
 }
@@ -64,11 +64,11 @@ pub(super) fn free_address() -> anyhow::Result<SocketAddr> {
 }
 
 /// Retries `attempt` until it succeeds or `SERVER_TIMEOUT` passes, for use while a server starts.
-pub(super) async fn once_up<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub(super) async fn retry_until_up<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let started = Instant::now();
     loop {
         match attempt().await {
-            Err(_) if started.elapsed() < PATIENCE => sleep(AGAIN).await,
+            Err(_) if started.elapsed() < SERVER_TIMEOUT => sleep(RETRY_DELAY).await,
             outcome => return outcome.context("a server that does not come up"),
         }
     }
@@ -111,12 +111,12 @@ async fn relay(mut client: TcpStream, server: SocketAddr, bytes: Arc<AtomicU64>)
     let (from_client, to_client) = client.split();
     let (from_server, to_server) = server.split();
     tokio::select! {
-        ended = carry(from_client, to_server, &bytes) => ended,
-        ended = carry(from_server, to_client, &bytes) => ended,
+        ended = forward(from_client, to_server, &bytes) => ended,
+        ended = forward(from_server, to_client, &bytes) => ended,
     }
 }
 
-async fn carry(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, bytes: &AtomicU64) -> std::io::Result<()> {
+async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, bytes: &AtomicU64) -> std::io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
     loop {
         let read = from.read(&mut buffer).await?;

@@ -2,8 +2,8 @@
 
 /// A system under comparison: a hub and its followers. Dropping it kills the hub.
 pub(super) trait System {
-    type Client: Client;
-    type Follower: Follower;
+    type Client: SystemClient;
+    type Follower: SystemFollower;
 
     /// Starts the hub, reusing its data and addresses on a restart. Returns its process id and a client once it serves.
     async fn start(&mut self) -> anyhow::Result<(u32, Self::Client)>;
@@ -20,7 +20,7 @@ pub(super) trait System {
 }
 
 /// A client of the compared system's hub, shared by all concurrent writers.
-pub(super) trait Client {
+pub(super) trait SystemClient {
     /// Creates a document with the value 0.
     async fn create(&self, document: usize) -> anyhow::Result<()>;
 
@@ -32,7 +32,7 @@ pub(super) trait Client {
 }
 
 /// A replica or watcher that follows the compared system's hub.
-pub(super) trait Follower {
+pub(super) trait SystemFollower {
     /// Returns the follower's process id, or `None` if it has no process of its own.
     fn pid(&self) -> Option<u32>;
 

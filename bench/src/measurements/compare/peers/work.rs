@@ -8,22 +8,22 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::system::{Client, Follower, System};
-use crate::options::Options;
+use super::system::{System, SystemClient, SystemFollower};
+use crate::options::BenchOptions;
 use crate::report::samples::Samples;
 use crate::rig::process::{cpu_seconds, resident};
 
 /// Timeout for a follower to receive a change.
-const PATIENCE: Duration = Duration::from_secs(120);
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval at which a lagging follower is polled.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Number of single changes over which the bytes per change are averaged.
 const COUNTED_CHANGES: u64 = 10;
 const KIB: f64 = 1024.0;
 
 /// A metric of the peer comparison, and a row of its table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Row {
+pub(super) enum PeerMetric {
     Acknowledged,
     FollowersSync,
     Everywhere,
@@ -45,33 +45,33 @@ pub(super) enum Row {
     Healed,
 }
 
-pub(super) const ROWS: [(Row, &str); 19] = [
-    (Row::Acknowledged, "one change, acknowledged, ms"),
-    (Row::FollowersSync, "one sync for each follower, all at once, ms"),
-    (Row::Everywhere, "one change, on all followers, ms"),
-    (Row::EverywhereP99, "one change, on all followers, p99, ms"),
-    (Row::ChangeBytes, "one change, bytes for a follower"),
-    (Row::Rate, "burst, updates a second"),
-    (Row::BurstTime, "burst, until all followers have it, s"),
-    (Row::HubCpu, "burst, hub CPU per update, µs"),
-    (Row::FollowerCpu, "burst, CPU of a follower per update, µs"),
-    (Row::HubMemory, "hub after the burst, MiB"),
-    (Row::FollowerMemory, "follower after the burst, MiB"),
-    (Row::CatchUpTime, "catch-up of the burst, s"),
-    (Row::CatchUpBytes, "catch-up of the burst, KiB"),
-    (Row::ReconnectTime, "idle restart of a follower, s"),
-    (Row::ReconnectBytes, "idle restart of a follower, KiB"),
-    (Row::FreshTime, "fresh follower, s"),
-    (Row::FreshBytes, "fresh follower, KiB"),
-    (Row::Lost, "SIGKILL of the hub, documents that lost an acknowledged write"),
-    (Row::Healed, "SIGKILL of the hub, from its start until all followers have a new change, s"),
+pub(super) const ROWS: [(PeerMetric, &str); 19] = [
+    (PeerMetric::Acknowledged, "one change, acknowledged, ms"),
+    (PeerMetric::FollowersSync, "one sync for each follower, all at once, ms"),
+    (PeerMetric::Everywhere, "one change, on all followers, ms"),
+    (PeerMetric::EverywhereP99, "one change, on all followers, p99, ms"),
+    (PeerMetric::ChangeBytes, "one change, bytes for a follower"),
+    (PeerMetric::Rate, "burst, updates a second"),
+    (PeerMetric::BurstTime, "burst, until all followers have it, s"),
+    (PeerMetric::HubCpu, "burst, hub CPU per update, µs"),
+    (PeerMetric::FollowerCpu, "burst, CPU of a follower per update, µs"),
+    (PeerMetric::HubMemory, "hub after the burst, MiB"),
+    (PeerMetric::FollowerMemory, "follower after the burst, MiB"),
+    (PeerMetric::CatchUpTime, "catch-up of the burst, s"),
+    (PeerMetric::CatchUpBytes, "catch-up of the burst, KiB"),
+    (PeerMetric::ReconnectTime, "idle restart of a follower, s"),
+    (PeerMetric::ReconnectBytes, "idle restart of a follower, KiB"),
+    (PeerMetric::FreshTime, "fresh follower, s"),
+    (PeerMetric::FreshBytes, "fresh follower, KiB"),
+    (PeerMetric::Lost, "SIGKILL of the hub, documents that lost an acknowledged write"),
+    (PeerMetric::Healed, "SIGKILL of the hub, from its start until all followers have a new change, s"),
 ];
 
-pub(super) type Figures = Vec<(Row, f64)>;
+pub(super) type PeerResults = Vec<(PeerMetric, f64)>;
 
 /// Size parameters of the peer comparison's workload.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sizes {
+pub(super) struct PeerWorkloadSizes {
     pub(super) followers: usize,
     pub(super) documents: usize,
     pub(super) writers: usize,
@@ -80,11 +80,11 @@ pub(super) struct Sizes {
     pub(super) changes: u64,
     pub(super) pause: Duration,
     /// Wait between phases, for background activity to finish.
-    calm: Duration,
+    cooldown: Duration,
 }
 
-impl Sizes {
-    pub(super) fn of(options: &Options) -> Self {
+impl PeerWorkloadSizes {
+    pub(super) fn of(options: &BenchOptions) -> Self {
         Self {
             followers: options.edges.unwrap_or(options.size(2, 10)).max(1),
             documents: options.size(128, 1_000),
@@ -92,27 +92,35 @@ impl Sizes {
             burst: options.size(500, 10_000),
             changes: options.size(10, 200),
             pause: options.size(Duration::from_millis(5), Duration::from_millis(50)),
-            calm: options.size(Duration::from_millis(100), Duration::from_secs(1)),
+            cooldown: options.size(Duration::from_millis(100), Duration::from_secs(1)),
         }
     }
 }
 
 /// State of one workload run against one system.
-struct Run<S: System> {
+struct PeerWorkloadRun<S: System> {
     system: S,
     pid: u32,
     client: S::Client,
     followers: Vec<S::Follower>,
-    sizes: Sizes,
+    sizes: PeerWorkloadSizes,
     /// The last value written. Values always increase, so that no update is a no-op.
     last: Cell<u64>,
-    figures: Figures,
+    figures: PeerResults,
 }
 
 /// Runs the whole workload once against a system.
-pub(super) async fn run<S: System>(mut system: S, sizes: Sizes) -> anyhow::Result<Figures> {
+pub(super) async fn run<S: System>(mut system: S, sizes: PeerWorkloadSizes) -> anyhow::Result<PeerResults> {
     let (pid, client) = system.start().await?;
-    let mut run = Run { system, pid, client, followers: vec![], sizes, last: Cell::new(0), figures: vec![] };
+    let mut run = PeerWorkloadRun {
+        system,
+        pid,
+        client,
+        followers: vec![],
+        sizes,
+        last: Cell::new(0),
+        figures: vec![],
+    };
     let create = async |writer| {
         for document in (writer..sizes.documents).step_by(sizes.writers) {
             run.client.create(document).await?;
@@ -123,16 +131,20 @@ pub(super) async fn run<S: System>(mut system: S, sizes: Sizes) -> anyhow::Resul
     for number in 0..sizes.followers {
         run.followers.push(run.system.follow(number, false).await?);
     }
-    run.all_have(run.mark().await?).await?;
+    run.wait_for_all_followers(run.mark().await?).await?;
     run.single_changes().await.context("single changes")?;
     run.one_follower().await.context("follower restarts")?;
     run.burst().await.context("a burst")?;
-    run.comes(Row::CatchUpTime, Row::CatchUpBytes).await.context("a catch-up")?.stop().await?;
+    run.measure_follower_start(PeerMetric::CatchUpTime, PeerMetric::CatchUpBytes)
+        .await
+        .context("a catch-up")?
+        .stop()
+        .await?;
     run.kill().await.context("a kill")?;
     Ok(run.figures)
 }
 
-impl<S: System> Run<S> {
+impl<S: System> PeerWorkloadRun<S> {
     /// Times single changes from the request until every follower's watch has delivered them.
     async fn single_changes(&mut self) -> anyhow::Result<()> {
         let seen = watch::Sender::new(vec![0; self.followers.len()]);
@@ -147,7 +159,7 @@ impl<S: System> Run<S> {
         };
         let changes = async {
             // Write until the watches deliver, because they may start after the first changes.
-            while timeout(self.sizes.calm, everywhere(self.mark().await?)).await.is_err() {}
+            while timeout(self.sizes.cooldown, everywhere(self.mark().await?)).await.is_err() {}
             let mut times = vec![];
             for _ in 0..self.sizes.changes {
                 sleep(self.sizes.pause).await;
@@ -162,48 +174,52 @@ impl<S: System> Run<S> {
             anyhow::Ok(times)
         };
         let times = tokio::select! {
-            times = timeout(PATIENCE, changes) => times.context("changes did not reach all followers in time")??,
+            times = timeout(FOLLOWER_TIMEOUT, changes) => times.context("changes did not reach all followers in time")??,
             ended = try_join_all(watches) => bail!("the watches ended: {:?}", ended.err()),
         };
         let [acknowledged, arrived] =
             [0, 1].map(|which| times.iter().map(|times| times[which]).collect::<Samples>());
-        self.figures.extend(acknowledged.median().map(|median| (Row::Acknowledged, median)));
-        self.figures.extend(arrived.median().map(|median| (Row::Everywhere, median)));
-        self.figures.extend(arrived.percentile(99.0).map(|p99| (Row::EverywhereP99, p99)));
+        self.figures.extend(acknowledged.median().map(|median| (PeerMetric::Acknowledged, median)));
+        self.figures.extend(arrived.median().map(|median| (PeerMetric::Everywhere, median)));
+        self.figures.extend(arrived.percentile(99.0).map(|p99| (PeerMetric::EverywhereP99, p99)));
         Ok(())
     }
 
     /// Measures the traffic of one extra follower: its initial sync, single changes, and a restart.
     async fn one_follower(&mut self) -> anyhow::Result<()> {
-        let follower = self.comes(Row::FreshTime, Row::FreshBytes).await?;
+        let follower = self.measure_follower_start(PeerMetric::FreshTime, PeerMetric::FreshBytes).await?;
         let before = self.system.counted_bytes();
         for _ in 0..COUNTED_CHANGES {
-            has(&follower, self.mark().await?).await?;
+            wait_for_mark(&follower, self.mark().await?).await?;
             sleep(self.sizes.pause).await;
         }
         let bytes = self.system.counted_bytes() - before;
-        self.figures.push((Row::ChangeBytes, bytes as f64 / COUNTED_CHANGES as f64));
+        self.figures.push((PeerMetric::ChangeBytes, bytes as f64 / COUNTED_CHANGES as f64));
         follower.stop().await?;
-        self.comes(Row::ReconnectTime, Row::ReconnectBytes).await?.stop().await
+        self.measure_follower_start(PeerMetric::ReconnectTime, PeerMetric::ReconnectBytes).await?.stop().await
     }
 
     /// Starts the follower behind the relay, and records the time and bytes until it has a change made just before its
     /// start.
-    async fn comes(&mut self, time: Row, bytes: Row) -> anyhow::Result<S::Follower> {
-        sleep(self.sizes.calm).await;
+    async fn measure_follower_start(
+        &mut self,
+        time: PeerMetric,
+        bytes: PeerMetric,
+    ) -> anyhow::Result<S::Follower> {
+        sleep(self.sizes.cooldown).await;
         let mark = self.mark().await?;
         let before = self.system.counted_bytes();
         let started = Instant::now();
         let follower = self.system.follow(self.sizes.followers, true).await?;
-        has(&follower, mark).await?;
+        wait_for_mark(&follower, mark).await?;
         self.figures.push((time, started.elapsed().as_secs_f64()));
-        sleep(self.sizes.calm).await;
+        sleep(self.sizes.cooldown).await;
         self.figures.push((bytes, (self.system.counted_bytes() - before) as f64 / KIB));
         Ok(follower)
     }
 
     async fn burst(&mut self) -> anyhow::Result<()> {
-        let pids: Vec<u32> = self.followers.iter().filter_map(Follower::pid).collect();
+        let pids: Vec<u32> = self.followers.iter().filter_map(SystemFollower::pid).collect();
         let cpu = |pids: &[u32]| pids.iter().map(|pid| cpu_seconds(*pid)).sum::<anyhow::Result<f64>>();
         let before = (cpu(&[self.pid])?, cpu(&pids)?);
         let end = self.last.get() + self.sizes.burst;
@@ -217,15 +233,17 @@ impl<S: System> Run<S> {
         };
         try_join_all((0..self.sizes.writers).map(write)).await?;
         let updates = self.sizes.burst as f64;
-        self.figures.push((Row::Rate, updates / started.elapsed().as_secs_f64()));
-        self.all_have(self.mark().await?).await?;
-        self.figures.push((Row::BurstTime, started.elapsed().as_secs_f64()));
-        self.figures.push((Row::HubCpu, (cpu(&[self.pid])? - before.0) * 1e6 / updates));
-        self.figures.push((Row::HubMemory, resident(self.pid)?.total as f64 / KIB / KIB));
+        self.figures.push((PeerMetric::Rate, updates / started.elapsed().as_secs_f64()));
+        self.wait_for_all_followers(self.mark().await?).await?;
+        self.figures.push((PeerMetric::BurstTime, started.elapsed().as_secs_f64()));
+        self.figures.push((PeerMetric::HubCpu, (cpu(&[self.pid])? - before.0) * 1e6 / updates));
+        self.figures.push((PeerMetric::HubMemory, resident(self.pid)?.total as f64 / KIB / KIB));
         if let Some(first) = pids.first() {
-            self.figures
-                .push((Row::FollowerCpu, (cpu(&pids)? - before.1) * 1e6 / updates / pids.len() as f64));
-            self.figures.push((Row::FollowerMemory, resident(*first)?.total as f64 / KIB / KIB));
+            self.figures.push((
+                PeerMetric::FollowerCpu,
+                (cpu(&pids)? - before.1) * 1e6 / updates / pids.len() as f64,
+            ));
+            self.figures.push((PeerMetric::FollowerMemory, resident(*first)?.total as f64 / KIB / KIB));
         }
         Ok(())
     }
@@ -246,12 +264,14 @@ impl<S: System> Run<S> {
         let kill = async {
             // On a busy machine, the first write may take longer than one cooldown.
             let started = Instant::now();
-            while acknowledged.iter().all(|value| value.get() == 0) && started.elapsed() < PATIENCE / 2 {
-                sleep(sizes.calm).await;
+            while acknowledged.iter().all(|value| value.get() == 0)
+                && started.elapsed() < FOLLOWER_TIMEOUT / 2
+            {
+                sleep(sizes.cooldown).await;
             }
             system.kill().await
         };
-        let writers = timeout(PATIENCE, join_all(acknowledged.iter().enumerate().map(write)));
+        let writers = timeout(FOLLOWER_TIMEOUT, join_all(acknowledged.iter().enumerate().map(write)));
         let (killed, written) = tokio::join!(kill, writers);
         killed?;
         written.context("writers kept running after the hub was killed")?;
@@ -265,8 +285,11 @@ impl<S: System> Run<S> {
         for (document, acknowledged) in acknowledged.iter().enumerate() {
             lost += u32::from(self.client.read(document).await? < Some(acknowledged.get()));
         }
-        self.all_have(self.mark().await?).await?;
-        self.figures.extend([(Row::Lost, f64::from(lost)), (Row::Healed, started.elapsed().as_secs_f64())]);
+        self.wait_for_all_followers(self.mark().await?).await?;
+        self.figures.extend([
+            (PeerMetric::Lost, f64::from(lost)),
+            (PeerMetric::Healed, started.elapsed().as_secs_f64()),
+        ]);
         Ok(())
     }
 
@@ -283,9 +306,9 @@ impl<S: System> Run<S> {
         Ok(value)
     }
 
-    async fn all_have(&self, mark: u64) -> anyhow::Result<()> {
+    async fn wait_for_all_followers(&self, mark: u64) -> anyhow::Result<()> {
         for follower in &self.followers {
-            has(follower, mark).await?;
+            wait_for_mark(follower, mark).await?;
         }
         Ok(())
     }
@@ -293,13 +316,15 @@ impl<S: System> Run<S> {
 
 /// Polls a follower until document 0 has at least the value `mark`. Read errors are retried, because the follower may
 /// still be starting.
-async fn has(follower: &impl Follower, mark: u64) -> anyhow::Result<()> {
+async fn wait_for_mark(follower: &impl SystemFollower, mark: u64) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
         match follower.read(0).await {
             Ok(value) if value >= Some(mark) => return Ok(()),
-            last => ensure!(started.elapsed() < PATIENCE, "a follower has {last:?} instead of {mark}"),
+            last => {
+                ensure!(started.elapsed() < FOLLOWER_TIMEOUT, "a follower has {last:?} instead of {mark}")
+            }
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,27 +1,27 @@
 //! The header of an encoded group: its chain link, and the values that its events share.
 
 use super::{GROUP_EVENTS_MAX, ITEM_MISSING};
-use crate::event::codec::{DecodeError, Reader};
+use crate::event::codec::{BinaryReader, DecodeError};
 use crate::event::record::{TYPE_GROUP, decode_link, decode_option};
 use crate::event::{ChainId, NOTE_BYTES_MAX};
-use crate::ids::{Boot, EventId};
+use crate::ids::{EventId, WriterEpoch};
 use crate::name::{Document, Kind, NAME_BYTES_MAX, NAME_LABEL_BYTES_MAX};
 
 /// The fields of an encoded group that precede its item count.
-pub(super) struct Front {
+pub(super) struct GroupHeader {
     pub(super) chain: ChainId,
     pub(super) first_seq: u64,
     pub(super) previous: Option<EventId>,
-    pub(super) succeeds: Option<(Boot, u64)>,
+    pub(super) succeeds: Option<(WriterEpoch, u64)>,
     pub(super) documents: Vec<Document>,
     pub(super) notes: Vec<String>,
 }
 
-impl Front {
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+impl GroupHeader {
+    pub(super) fn decode(reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
         let (chain, first_seq, previous) = decode_link(reader)?;
         let succeeds = decode_option(reader, "succeeds", |reader| {
-            Ok((Boot(reader.fixed("boot before")?), reader.varint("seq of the boot before")?))
+            Ok((WriterEpoch(reader.fixed("boot before")?), reader.varint("seq of the boot before")?))
         })?;
         // Only the first event of a writer epoch refers to the previous epoch, and it must if there is one.
         if succeeds.is_some() != (first_seq == 1 && previous.is_some()) {
@@ -43,25 +43,25 @@ impl Front {
 }
 
 /// Returns whether an encoded record may contain events of a wanted document, judging by its header alone.
-pub(crate) fn may_concern(bytes: &[u8], is_wanted: impl Fn(&Document) -> bool) -> bool {
-    let mut reader = Reader::new(bytes);
+pub(crate) fn may_contain_document(bytes: &[u8], is_wanted: impl Fn(&Document) -> bool) -> bool {
+    let mut reader = BinaryReader::new(bytes);
     match reader.byte("record type") {
         Ok(TYPE_GROUP) => {
-            Front::decode(&mut reader).map_or(true, |front| front.documents.iter().any(is_wanted))
+            GroupHeader::decode(&mut reader).map_or(true, |front| front.documents.iter().any(is_wanted))
         }
         _ => true,
     }
 }
 
 /// Returns whether an encoded record is a group that lacks its first event.
-pub(crate) fn lacks_first(bytes: &[u8]) -> bool {
-    let is_missing = |reader: &mut Reader<'_>| {
+pub(crate) fn lacks_first_event(bytes: &[u8]) -> bool {
+    let is_missing = |reader: &mut BinaryReader<'_>| {
         if reader.byte("record type")? != TYPE_GROUP {
             return Ok(false);
         }
-        Front::decode(reader)?;
+        GroupHeader::decode(reader)?;
         reader.count(GROUP_EVENTS_MAX, "items")?;
         Ok::<_, DecodeError>(reader.byte("item type")? == ITEM_MISSING)
     };
-    is_missing(&mut Reader::new(bytes)).unwrap_or_default()
+    is_missing(&mut BinaryReader::new(bytes)).unwrap_or_default()
 }

@@ -33,13 +33,13 @@ fn chain_of(count: u64) -> Vec<Arc<Event>> {
 }
 
 #[test]
-fn a_group_round_trips_and_its_signature_holds() {
-    let group = Group::sign(&key(), chain_of(9));
-    let record = Record::Group(group.clone());
-    let decoded = Record::decode(FleetId([1; 32]), &record.encode()).unwrap();
+fn group_round_trips_and_verifies() {
+    let group = EventGroup::sign(&key(), chain_of(9));
+    let record = LogRecord::Group(group.clone());
+    let decoded = LogRecord::decode(FleetId([1; 32]), &record.encode()).unwrap();
     assert_eq!(decoded, record);
     group.verify().unwrap();
-    let Ok(Record::Group(foreign)) = Record::decode(FleetId([2; 32]), &record.encode()) else {
+    let Ok(LogRecord::Group(foreign)) = LogRecord::decode(FleetId([2; 32]), &record.encode()) else {
         panic!("the bytes are well-formed in any fleet");
     };
     assert!(foreign.verify().is_err(), "another fleet gives other ids, so no signature");
@@ -47,32 +47,32 @@ fn a_group_round_trips_and_its_signature_holds() {
 
 #[test]
 fn a_burst_costs_tens_of_bytes_per_event() {
-    let bytes = Record::Group(Group::sign(&key(), chain_of(64))).encode().len();
+    let bytes = LogRecord::Group(EventGroup::sign(&key(), chain_of(64))).encode().len();
     assert!(bytes / 64 < 64, "{} bytes per event", bytes / 64);
 }
 
 #[test]
-fn dropped_events_leave_their_ids_and_the_signature() {
-    let group = Group::sign(&key(), chain_of(6));
-    let Record::Group(thinned) = group.retain(|event| event.header().author_seq > 4) else {
+fn pruned_group_keeps_ids_and_valid_signature() {
+    let group = EventGroup::sign(&key(), chain_of(6));
+    let LogRecord::Group(thinned) = group.retain(|event| event.header().author_seq > 4) else {
         panic!("two events are left");
     };
     thinned.verify().unwrap();
     assert_eq!(thinned.events().count(), 2);
-    let bytes = Record::Group(thinned.clone()).encode();
-    assert_eq!(Record::decode(FleetId([1; 32]), &bytes).unwrap(), Record::Group(thinned));
+    let bytes = LogRecord::Group(thinned.clone()).encode();
+    assert_eq!(LogRecord::decode(FleetId([1; 32]), &bytes).unwrap(), LogRecord::Group(thinned));
     let gap = group.retain(|_| false);
-    assert!(matches!(&gap, Record::Gap(gap) if gap.last.seq == 6 && gap.first_seq == 1));
-    assert_eq!(Record::decode(FleetId([1; 32]), &gap.encode()).unwrap(), gap);
+    assert!(matches!(&gap, LogRecord::Gap(gap) if gap.last.seq == 6 && gap.first_seq == 1));
+    assert_eq!(LogRecord::decode(FleetId([1; 32]), &gap.encode()).unwrap(), gap);
 }
 
 #[test]
-fn gaps_that_follow_or_overlap_are_one() {
+fn adjacent_or_overlapping_gaps_merge() {
     let events = chain_of(8);
     let gap = |places: std::ops::RangeInclusive<usize>| {
         let events = events[places.start() - 1..*places.end()].to_vec();
-        match Group::sign(&key(), events).retain(|_| false) {
-            Record::Gap(gap) => gap,
+        match EventGroup::sign(&key(), events).retain(|_| false) {
+            LogRecord::Gap(gap) => gap,
             other => panic!("{other:?}"),
         }
     };
@@ -87,11 +87,11 @@ fn gaps_that_follow_or_overlap_are_one() {
 }
 
 #[test]
-fn a_signature_is_remembered_for_nothing_but_what_it_signs() {
+fn signature_cache_hits_only_for_identical_content() {
     let checked = CheckedSignatures::default();
-    let group = Group::sign(&key(), chain_of(2));
+    let group = EventGroup::sign(&key(), chain_of(2));
     assert!(checked.verify(&group).is_ok() && checked.verify(&group).is_ok());
-    let mut longer = Group::sign(&key(), chain_of(3));
+    let mut longer = EventGroup::sign(&key(), chain_of(3));
     longer.signature = group.signature;
     let mut forged = group;
     forged.signature[0] ^= 1;
@@ -101,13 +101,13 @@ fn a_signature_is_remembered_for_nothing_but_what_it_signs() {
 }
 
 #[test]
-fn no_flipped_bit_survives() {
-    let record = Record::Group(Group::sign(&key(), chain_of(2)));
+fn any_flipped_bit_is_detected() {
+    let record = LogRecord::Group(EventGroup::sign(&key(), chain_of(2)));
     let bytes = record.encode();
     for bit in 0..bytes.len() * 8 {
         let mut mutant = bytes.clone();
         mutant[bit / 8] ^= 1 << (bit % 8);
-        if let Ok(Record::Group(group)) = Record::decode(FleetId([1; 32]), &mutant) {
+        if let Ok(LogRecord::Group(group)) = LogRecord::decode(FleetId([1; 32]), &mutant) {
             assert!(group.verify().is_err(), "bit {bit}");
         }
     }
@@ -118,6 +118,6 @@ proptest! {
     fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), kind in 1u8..3) {
         let mut framed = vec![kind];
         framed.extend(bytes);
-        let _ = Record::decode(FleetId([1; 32]), &framed);
+        let _ = LogRecord::decode(FleetId([1; 32]), &framed);
     }
 }

@@ -4,28 +4,28 @@ use std::collections::HashSet;
 use std::mem;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::Group;
+use super::EventGroup;
 use crate::event::record::BadSignature;
 
 /// Number of signatures per cache generation. The cache keeps two generations.
-const REMEMBERED: usize = 1 << 16;
+const GENERATION_SIZE: usize = 1 << 16;
 
 /// A cache of verified group signatures, shared by replicas in one process that trust one another.
 ///
 /// In a simulation, every hub would otherwise verify each group again. Takes about 8 MB at most.
 #[derive(Debug, Clone, Default)]
-pub struct CheckedSignatures(Arc<Mutex<Generations>>);
+pub struct CheckedSignatures(Arc<Mutex<SignatureGenerations>>);
 
 #[derive(Debug, Default)]
-struct Generations {
+struct SignatureGenerations {
     young: HashSet<[u8; 32]>,
     old: HashSet<[u8; 32]>,
 }
 
 impl CheckedSignatures {
-    /// Checks a group as [`Group::verify`] does, but skips signatures that one of the replicas has already
+    /// Checks a group as [`EventGroup::verify`] does, but skips signatures that one of the replicas has already
     /// checked.
-    pub(crate) fn verify(&self, group: &Group) -> Result<(), BadSignature> {
+    pub(crate) fn verify(&self, group: &EventGroup) -> Result<(), BadSignature> {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&group.chain.author.0).update(&group.signature).update(&group.signed_bytes());
         let what = *hasher.finalize().as_bytes();
@@ -34,7 +34,7 @@ impl CheckedSignatures {
             return Ok(());
         }
         group.verify()?;
-        if known.young.len() >= REMEMBERED {
+        if known.young.len() >= GENERATION_SIZE {
             known.old = mem::take(&mut known.young);
         }
         known.young.insert(what);

@@ -2,73 +2,75 @@
 
 mod properties;
 
-use crate::event::record::boot_retirement::Closing;
-use crate::log::Entry;
-use crate::replica::{ChangeRequest, Want, Write};
+use crate::event::record::boot_retirement::EpochFence;
+use crate::log::LogEntry;
+use crate::replica::{ChangeRequest, DocumentWrite, MissingPrerequisite};
 use serde_json::{Value, json};
 
 use super::*;
 use crate::name::Kind;
 use crate::replica::CheckpointPolicy;
-use crate::replica::integrity::scrub::tests::give_back;
-use crate::replica::tests::{document, fleet, same};
-use crate::store::{FaultCounts, Faults, FaultyStore, MemoryStore, OperationLog, RecordingStore, Store};
+use crate::replica::integrity::scrub::tests::restore_from_peer;
+use crate::replica::tests::{assert_converged, document, fleet};
+use crate::store::{
+    FaultCounts, FaultyStore, MemoryStore, OperationLog, RecordingStore, ScriptedFailures, Store,
+};
 use crate::testing::{author, carry, open_site, put};
 
 const EDGE: u16 = 3;
-const POLICY: ClosingPolicy = ClosingPolicy { boots_max: 4, boots_kept: 2 };
+const POLICY: EpochFencePolicy = EpochFencePolicy { boots_max: 4, boots_kept: 2 };
 
-type Node = Replica<MemoryStore>;
+type FenceTestNode = Replica<MemoryStore>;
 
 fn site() -> Scope {
     Scope::site("acme", "store-17")
 }
 
-fn says(node: &mut Node, name: &str, model: &str) {
+fn report_model(node: &mut FenceTestNode, name: &str, model: &str) {
     put(node, Kind::Machine, "acme", &format!("store-17.{name}"), json!({"spec": {"model": model}}));
     node.commit().unwrap();
 }
 
-fn model(node: &Node, name: &str) -> Value {
+fn model(node: &FenceTestNode, name: &str) -> Value {
     let found = node.get(&document(Kind::Machine, &format!("store-17.{name}"))).unwrap();
     found.map_or(Value::Null, |view| view.resource["spec"]["model"].clone())
 }
 
-fn restart(node: &Node, started_ms: u64) -> Node {
+fn restart(node: &FenceTestNode, started_ms: u64) -> FenceTestNode {
     open_site(node.store().fork(), EDGE, started_ms)
 }
 
-fn close(node: &mut Replica, policy: ClosingPolicy) {
-    while node.close_boots(&site(), policy, 1).unwrap() {
+fn close(node: &mut Replica, policy: EpochFencePolicy) {
+    while node.fence_old_epochs(&site(), policy, 1).unwrap() {
         node.commit().unwrap();
     }
     node.commit().unwrap();
 }
 
-fn starts(node: &mut Node, count: u64, hub: &mut Node) {
+fn restart_repeatedly(node: &mut FenceTestNode, count: u64, hub: &mut FenceTestNode) {
     let first = node.boot().started_ms().unwrap() + 1;
     for started_ms in first..first + count {
         *node = restart(node, started_ms);
-        says(node, "m1", &started_ms.to_string());
+        report_model(node, "m1", &started_ms.to_string());
         carry(node, hub);
     }
 }
 
 /// Returns two hubs, and an edge that runs in a fenceable writer epoch.
-fn fleet_of_boots() -> (Node, Node, Node) {
+fn fleet_with_site_epoch() -> (FenceTestNode, FenceTestNode, FenceTestNode) {
     let (a, b, edge) = fleet();
     (a, b, restart(&edge, 100))
 }
 
 /// Measures the site's footprint in memory and on disk, in the order of the assertions below.
-fn size(node: &mut Node) -> [usize; 5] {
-    node.settle().unwrap();
+fn size(node: &mut FenceTestNode) -> [usize; 5] {
+    node.flush_to_segments().unwrap();
     let bytes = |prefix: &[u8]| {
         let mut bytes = 0;
         let end = crate::store::prefix_end(prefix);
         let end = end.unwrap_or_default();
         node.store()
-            .scan(prefix, &end, crate::store::Order::Ascending, &mut |key, value| {
+            .scan(prefix, &end, crate::store::ScanOrder::Ascending, &mut |key, value| {
                 bytes += key.len() + value.len();
                 std::ops::ControlFlow::Continue(())
             })
@@ -84,31 +86,31 @@ fn size(node: &mut Node) -> [usize; 5] {
 
 #[test]
 #[ignore = "second tier: large"]
-fn two_thousand_starts_leave_no_more_than_a_hundred() {
-    let (mut hub, _, mut edge) = fleet_of_boots();
+fn state_after_2000_restarts_is_no_larger_than_after_100() {
+    let (mut hub, _, mut edge) = fleet_with_site_epoch();
     let mut sizes = vec![];
     for start in 0..2_000_u64 {
         edge = restart(&edge, 200 + start);
         for name in ["m1", "m2"] {
-            says(&mut edge, name, &start.to_string());
+            report_model(&mut edge, name, &start.to_string());
             let machine = document(Kind::Machine, &format!("store-17.{name}"));
             if edge.is_checkpoint_due(&machine, CheckpointPolicy::default()).unwrap() {
                 edge.checkpoint(&machine, 1).unwrap();
             }
         }
         if start == 0 {
-            says(&mut edge, "m3", "never changes");
+            report_model(&mut edge, "m3", "never changes");
         }
-        close(&mut edge, ClosingPolicy::default());
+        close(&mut edge, EpochFencePolicy::default());
         assert_eq!(carry(&edge, &mut hub).wanted, []);
-        edge.settle().unwrap();
+        edge.flush_to_segments().unwrap();
         edge.flush_store().unwrap();
-        hub.settle().unwrap();
+        hub.flush_to_segments().unwrap();
         if start % 100 == 99 {
             sizes.push([size(&mut edge), size(&mut hub)]);
         }
     }
-    same(&edge, &hub);
+    assert_converged(&edge, &hub);
     assert_eq!((model(&hub, "m1"), model(&hub, "m3")), (json!("1999"), json!("never changes")));
     for node in 0..2 {
         for what in 0..5 {
@@ -123,13 +125,13 @@ fn two_thousand_starts_leave_no_more_than_a_hundred() {
 }
 
 #[test]
-fn a_peer_offline_for_a_year_hears_once_of_retired_boots_and_returns_none_of_their_events() {
-    let (mut a, mut dark, mut edge) = fleet_of_boots();
-    starts(&mut edge, 6, &mut dark);
-    says(&mut edge, "m2", "from before");
+fn long_offline_peer_receives_one_fence_and_resends_no_fenced_events() {
+    let (mut a, mut dark, mut edge) = fleet_with_site_epoch();
+    restart_repeatedly(&mut edge, 6, &mut dark);
+    report_model(&mut edge, "m2", "from before");
     carry(&edge, &mut dark);
     for _ in 0..4 {
-        starts(&mut edge, 5, &mut a);
+        restart_repeatedly(&mut edge, 5, &mut a);
         close(&mut edge, POLICY);
         carry(&edge, &mut a);
         a.compact().unwrap();
@@ -139,15 +141,15 @@ fn a_peer_offline_for_a_year_hears_once_of_retired_boots_and_returns_none_of_the
     assert_eq!(carry(&dark, &mut a).accepted, 0);
     assert_eq!(a.vector(&site()), before);
     assert_eq!(carry(&a, &mut dark).wanted, []);
-    same(&a, &dark);
+    assert_converged(&a, &dark);
     assert_eq!((model(&dark, "m1"), model(&dark, "m2")), (model(&edge, "m1"), json!("from before")));
 }
 
 /// An empty replica receives the epoch fence before the checkpoints that refer to it.
 #[test]
-fn a_newcomer_is_served_in_one_pass() {
-    let (mut hub, _, mut edge) = fleet_of_boots();
-    starts(&mut edge, 6, &mut hub);
+fn empty_replica_syncs_in_one_pass() {
+    let (mut hub, _, mut edge) = fleet_with_site_epoch();
+    restart_repeatedly(&mut edge, 6, &mut hub);
     close(&mut edge, POLICY);
     carry(&edge, &mut hub);
     hub.compact().unwrap();
@@ -159,20 +161,20 @@ fn a_newcomer_is_served_in_one_pass() {
         }
     }
     newcomer.commit().unwrap();
-    same(&hub, &newcomer);
+    assert_converged(&hub, &newcomer);
 }
 
 /// The original restarts repeatedly while its clone keeps running, and both write.
 #[test]
-fn a_copy_writes_its_offline_events_again_when_its_boot_is_retired() {
-    let (mut hub, _, mut edge) = fleet_of_boots();
-    says(&mut edge, "m2", "together");
+fn clone_rewrites_offline_events_when_its_epoch_is_fenced() {
+    let (mut hub, _, mut edge) = fleet_with_site_epoch();
+    report_model(&mut edge, "m2", "together");
     carry(&edge, &mut hub);
     // The clone's clock is behind.
     let mut copy = restart(&edge, 99);
-    says(&mut copy, "m2", "by the copy");
-    says(&mut copy, "m3", "by the copy alone");
-    starts(&mut edge, 8, &mut hub);
+    report_model(&mut copy, "m2", "by the copy");
+    report_model(&mut copy, "m3", "by the copy alone");
+    restart_repeatedly(&mut edge, 8, &mut hub);
     close(&mut edge, POLICY);
     carry(&edge, &mut hub);
     carry(&hub, &mut copy);
@@ -181,21 +183,21 @@ fn a_copy_writes_its_offline_events_again_when_its_boot_is_retired() {
     carry(&copy, &mut hub);
     carry(&hub, &mut edge);
     for node in [&copy, &edge] {
-        same(&hub, node);
+        assert_converged(&hub, node);
     }
     assert_eq!((model(&edge, "m2"), model(&edge, "m3")), (json!("by the copy"), json!("by the copy alone")));
 }
 
 #[test]
-fn a_copy_writes_again_only_the_values_that_would_be_lost() {
-    let (mut hub, _, mut edge) = fleet_of_boots();
+fn clone_rewrites_only_values_that_would_be_lost() {
+    let (mut hub, _, mut edge) = fleet_with_site_epoch();
     let machine = |model| json!({"spec": {"os": "linux", "model": model}});
     put(&mut edge, Kind::Machine, "acme", "store-17.m2", machine("old"));
     edge.commit().unwrap();
     let mut copy = restart(&edge, 99);
     put(&mut copy, Kind::Machine, "acme", "store-17.m2", machine("new"));
     copy.commit().unwrap();
-    starts(&mut edge, 8, &mut hub);
+    restart_repeatedly(&mut edge, 8, &mut hub);
     close(&mut edge, POLICY);
     carry(&edge, &mut copy);
     let history = copy.history(&document(Kind::Machine, "store-17.m2")).unwrap();
@@ -206,26 +208,26 @@ fn a_copy_writes_again_only_the_values_that_would_be_lost() {
 }
 
 #[test]
-fn a_disk_that_went_back_loses_nothing_that_a_hub_holds() {
-    let (mut hub, _, mut edge) = fleet_of_boots();
-    starts(&mut edge, 6, &mut hub);
+fn restored_disk_loses_nothing_stored_at_hub() {
+    let (mut hub, _, mut edge) = fleet_with_site_epoch();
+    restart_repeatedly(&mut edge, 6, &mut hub);
     let image = edge.store().fork();
-    says(&mut edge, "m2", "after the backup");
-    starts(&mut edge, 1, &mut hub);
+    report_model(&mut edge, "m2", "after the backup");
+    restart_repeatedly(&mut edge, 1, &mut hub);
     edge = open_site(image, EDGE, 500);
-    says(&mut edge, "m3", "before it met the hub");
+    report_model(&mut edge, "m3", "before it met the hub");
     carry(&hub, &mut edge);
     close(&mut edge, POLICY);
     carry(&edge, &mut hub);
-    same(&hub, &edge);
+    assert_converged(&hub, &edge);
     assert_eq!(model(&edge, "m2"), json!("after the backup"));
     assert_eq!(model(&edge, "m3"), json!("before it met the hub"));
 }
 
 #[test]
-fn a_clock_that_goes_back_does_not_make_an_old_boot() {
-    let (_, _, mut edge) = fleet_of_boots();
-    says(&mut edge, "m1", "first");
+fn clock_rollback_does_not_create_an_older_epoch() {
+    let (_, _, mut edge) = fleet_with_site_epoch();
+    report_model(&mut edge, "m1", "first");
     let again = restart(&edge, 7);
     assert_eq!(
         again.boot().started_ms(),
@@ -237,11 +239,11 @@ fn a_clock_that_goes_back_does_not_make_an_old_boot() {
 
 /// Otherwise all later writer epochs would appear to have started at the same time.
 #[test]
-fn a_boot_after_a_clock_went_back_is_retired_like_any_other() {
-    let (_, _, edge) = fleet_of_boots();
+fn epoch_after_clock_rollback_is_fenced_normally() {
+    let (_, _, edge) = fleet_with_site_epoch();
     let mut edge = restart(&edge, 1_000_000);
     for value in 0..10 {
-        says(&mut edge, "m1", &value.to_string());
+        report_model(&mut edge, "m1", &value.to_string());
         edge = restart(&edge, 200 + value);
     }
     close(&mut edge, POLICY);
@@ -251,10 +253,10 @@ fn a_boot_after_a_clock_went_back_is_retired_like_any_other() {
 
 /// The unreadable events may be ones that a checkpoint should include.
 #[test]
-fn boots_stay_open_while_something_of_the_site_cannot_be_read() {
-    let (mut hub, _, mut edge) = fleet_of_boots();
-    starts(&mut edge, 6, &mut hub);
-    edge.settle().unwrap();
+fn epochs_are_not_fenced_while_site_has_unreadable_events() {
+    let (mut hub, _, mut edge) = fleet_with_site_epoch();
+    restart_repeatedly(&mut edge, 6, &mut hub);
+    edge.flush_to_segments().unwrap();
     edge.flush_store().unwrap();
     let disk = FaultyStore::new(edge.store().fork(), 1, FaultCounts::default());
     let run = disk.keys().iter().position(|key| key.starts_with(format!("r{}", site()).as_bytes()));
@@ -264,23 +266,23 @@ fn boots_stay_open_while_something_of_the_site_cannot_be_read() {
     close(&mut edge, POLICY);
     assert_eq!(edge.closed_before(&site()), 0);
 
-    give_back(&hub, &mut edge, &site());
+    restore_from_peer(&hub, &mut edge, &site());
     close(&mut edge, POLICY);
     assert!(edge.closed_before(&site()) > 0);
 }
 
 #[test]
-fn a_copy_repeats_its_offline_delete_and_create() {
-    let (mut hub, _, mut edge) = fleet_of_boots();
+fn clone_repeats_offline_delete_and_create() {
+    let (mut hub, _, mut edge) = fleet_with_site_epoch();
     let spec = json!({"spec": {"os": "linux", "model": "old"}});
     put(&mut edge, Kind::Machine, "acme", "store-17.m2", spec);
     edge.commit().unwrap();
     carry(&edge, &mut hub);
     let mut copy = restart(&edge, 99);
     let machine = document(Kind::Machine, "store-17.m2");
-    copy.write(Write::new(machine.clone(), ChangeRequest::Delete, "ann", 1)).unwrap();
-    says(&mut copy, "m2", "new");
-    starts(&mut edge, 8, &mut hub);
+    copy.write(DocumentWrite::new(machine.clone(), ChangeRequest::Delete, "ann", 1)).unwrap();
+    report_model(&mut copy, "m2", "new");
+    restart_repeatedly(&mut edge, 8, &mut hub);
     close(&mut edge, POLICY);
     carry(&edge, &mut hub);
     carry(&hub, &mut copy);
@@ -290,9 +292,9 @@ fn a_copy_repeats_its_offline_delete_and_create() {
 
 /// The checkpoint's dependencies are present, but it refers to an epoch fence that has not arrived.
 #[test]
-fn a_checkpoint_with_retired_boots_waits_for_their_retirement() {
-    let (mut hub, _, mut edge) = fleet_of_boots();
-    starts(&mut edge, 6, &mut hub);
+fn checkpoint_with_fenced_epochs_waits_for_fence() {
+    let (mut hub, _, mut edge) = fleet_with_site_epoch();
+    restart_repeatedly(&mut edge, 6, &mut hub);
     close(&mut edge, POLICY);
     edge.checkpoint(&document(Kind::Machine, "store-17.m1"), 1).unwrap();
     edge.commit().unwrap();
@@ -301,15 +303,15 @@ fn a_checkpoint_with_retired_boots_waits_for_their_retirement() {
     let records: Vec<_> = entries.into_iter().map(|entry| entry.bytes).collect();
     let merged = hub.merge(&records).unwrap();
     assert!(
-        matches!(merged.wanted[..], [Want::Chain { chain, .. }] if chain == ChainId::closing(edge.author())),
+        matches!(merged.wanted[..], [MissingPrerequisite::Chain { chain, .. }] if chain == ChainId::closing(edge.author())),
         "{merged:?}"
     );
 }
 
 /// A clone receives two fences at once, rewrites the values that the first one drops, and continues.
 #[test]
-fn records_around_boot_retirements_have_positions_of_their_own() {
-    let (mut hub, _, mut edge) = fleet_of_boots();
+fn records_around_epoch_fences_have_distinct_positions() {
+    let (mut hub, _, mut edge) = fleet_with_site_epoch();
     // Fences are applied in the order of their authors' keys.
     let second = (10..).find(|number| author(*number) > author(EDGE)).unwrap();
     let spec = json!({"key": author(second).to_string(), "role": "edge", "node": "n2"});
@@ -317,38 +319,38 @@ fn records_around_boot_retirements_have_positions_of_their_own() {
     hub.commit().unwrap();
     carry(&hub, &mut edge);
     let mut copy = restart(&edge, 99);
-    says(&mut copy, "m3", "by the copy");
+    report_model(&mut copy, "m3", "by the copy");
     let mut other = open_site(edge.store().fork(), second, 100);
     for started_ms in 101..108 {
         other = open_site(other.store().fork(), second, started_ms);
-        says(&mut other, "m5", &started_ms.to_string());
+        report_model(&mut other, "m5", &started_ms.to_string());
     }
-    starts(&mut edge, 8, &mut hub);
+    restart_repeatedly(&mut edge, 8, &mut hub);
     for node in [&mut edge, &mut other] {
         close(node, POLICY);
         carry(node, &mut hub);
     }
     let entries = hub.log(&site(), 0, usize::MAX).unwrap().entries;
-    let is_later = |entry: &&Entry| entry.chain != ChainId::closing(other.author());
+    let is_later = |entry: &&LogEntry| entry.chain != ChainId::closing(other.author());
     let first: Vec<_> = entries.iter().filter(is_later).map(|entry| entry.bytes.clone()).collect();
     let all: Vec<_> = entries.iter().map(|entry| entry.bytes.clone()).collect();
     copy.merge(&first).unwrap();
     copy.merge(&all).unwrap();
-    says(&mut copy, "m3", "afterwards");
+    report_model(&mut copy, "m3", "afterwards");
     assert!([&edge, &other].iter().all(|node| copy.vector(&site()).closed_before(&node.author()) > 0));
 
-    same(&copy, &restart(&copy, 900));
+    assert_converged(&copy, &restart(&copy, 900));
     carry(&copy, &mut hub);
-    same(&copy, &hub);
+    assert_converged(&copy, &hub);
 }
 
 #[test]
-fn a_fork_is_forgotten_with_its_boot() {
-    let (mut a, mut b, mut edge) = fleet_of_boots();
-    says(&mut edge, "m1", "before");
-    let mut copies: [Node; 2] = std::array::from_fn(|_| restart(&edge, 100));
+fn fork_is_dropped_with_its_fenced_epoch() {
+    let (mut a, mut b, mut edge) = fleet_with_site_epoch();
+    report_model(&mut edge, "m1", "before");
+    let mut copies: [FenceTestNode; 2] = std::array::from_fn(|_| restart(&edge, 100));
     for (copy, hub, word) in [(0, &mut a, "one"), (1, &mut b, "other")] {
-        says(&mut copies[copy], "m1", word);
+        report_model(&mut copies[copy], "m1", word);
         carry(&copies[copy], hub);
     }
     for _ in 0..3 {
@@ -358,66 +360,68 @@ fn a_fork_is_forgotten_with_its_boot() {
     assert_eq!(a.authority().forks().count(), 1);
     let mut again = restart(&copies[0], 300);
     carry(&a, &mut again);
-    starts(&mut again, 6, &mut a);
+    restart_repeatedly(&mut again, 6, &mut a);
     close(&mut again, POLICY);
     carry(&again, &mut a);
     carry(&a, &mut b);
     for node in [&b, &again] {
-        same(&a, node);
+        assert_converged(&a, node);
         assert_eq!(node.authority().forks().count(), 0);
     }
     assert_eq!(model(&b, "m1"), model(&again, "m1"));
 }
 
 #[test]
-fn a_node_retires_neither_boots_of_others_nor_those_of_operators() {
-    let (mut a, mut b, mut edge) = fleet_of_boots();
-    starts(&mut edge, 3, &mut a);
+fn node_cannot_fence_other_authors_or_hub_epochs() {
+    let (mut a, mut b, mut edge) = fleet_with_site_epoch();
+    restart_repeatedly(&mut edge, 3, &mut a);
     let spec = json!({"spec": {"reason": "INC-1", "permanent": true, "values": {"pos": {"n": 1}}}});
     put(&mut a, Kind::Override, "acme", "store-17.ops", spec);
     a.commit().unwrap();
     let before = a.vector(&site());
     // Fences signed by other keys apply only to those keys' own epochs.
     for key in [1, 2] {
-        let closing = Closing::sign(&crate::testing::key(key), a.fleet(), site(), 1 << 40, Vector::default());
-        let merged = b.merge(&[Record::Closing(Box::new(closing)).encode()]).unwrap();
+        let closing =
+            EpochFence::sign(&crate::testing::key(key), a.fleet(), site(), 1 << 40, VersionVector::default());
+        let merged = b.merge(&[LogRecord::Closing(Box::new(closing)).encode()]).unwrap();
         assert_eq!(merged.accepted, 1);
     }
     b.commit().unwrap();
     carry(&b, &mut a);
     carry(&a, &mut b);
-    same(&a, &b);
+    assert_converged(&a, &b);
     assert!(before.iter().all(|(chain, head)| a.vector(&site()).head(&chain) == Some(head)));
     assert!(b.get(&document(Kind::Override, "store-17.ops")).unwrap().is_some());
-    let stranger = Closing::sign(&crate::testing::key(40), a.fleet(), site(), 1 << 40, Vector::default());
-    let merged = a.merge(&[Record::Closing(Box::new(stranger)).encode()]).unwrap();
-    assert!(matches!(merged.wanted[..], [Want::Enrolment { .. }]));
+    let stranger =
+        EpochFence::sign(&crate::testing::key(40), a.fleet(), site(), 1 << 40, VersionVector::default());
+    let merged = a.merge(&[LogRecord::Closing(Box::new(stranger)).encode()]).unwrap();
+    assert!(matches!(merged.wanted[..], [MissingPrerequisite::Enrolment { .. }]));
     // A site's writer epoch may contain only documents that the site writes about itself.
     let profile = document(Kind::Profile, "p");
-    let refused = edge.write(Write::new(profile, ChangeRequest::Delete, "ann", 1));
+    let refused = edge.write(DocumentWrite::new(profile, ChangeRequest::Delete, "ann", 1));
     assert!(matches!(refused, Err(WriteError::Forbidden(_))));
 }
 
 #[test]
-fn a_lost_boot_retirement_is_restored() {
-    let (mut hub, _, mut edge) = fleet_of_boots();
-    starts(&mut edge, 6, &mut hub);
+fn lost_epoch_fence_is_restored() {
+    let (mut hub, _, mut edge) = fleet_with_site_epoch();
+    restart_repeatedly(&mut edge, 6, &mut hub);
     close(&mut edge, POLICY);
     carry(&edge, &mut hub);
     hub.compact().unwrap();
-    let closings = |node: &Node| {
+    let closings = |node: &FenceTestNode| {
         let entries = node.log(&site(), 0, usize::MAX).unwrap().entries;
         entries.iter().filter(|entry| entry.chain.is_closing()).count()
     };
     assert!(closings(&hub) > 0);
     hub.documents
-        .held
+        .storage
         .log
         .rewrite(&site(), |entries| entries.into_iter().filter(|e| !e.chain.is_closing()).collect())
         .unwrap();
     assert_eq!(closings(&hub), 0);
     // The fence is restored between two writes of the same commit.
-    let note = |hub: &mut Node, name| {
+    let note = |hub: &mut FenceTestNode, name| {
         let spec = json!({"reason": "INC-1", "permanent": true, "values": {"note": name}});
         put(hub, Kind::Override, "acme", &format!("store-17.{name}"), json!({"spec": spec}));
     };
@@ -426,33 +430,34 @@ fn a_lost_boot_retirement_is_restored() {
     note(&mut hub, "behind");
     hub.commit().unwrap();
     assert_eq!(closings(&hub), 1);
-    same(&hub, &crate::testing::open(hub.store().fork(), 1, 9));
+    assert_converged(&hub, &crate::testing::open(hub.store().fork(), 1, 9));
 }
 
 /// Injects a store failure at each batch in turn, at which the node crashes.
 #[test]
 fn a_crash_between_any_two_steps_loses_nothing() {
-    let (mut hub, _, mut edge) = fleet_of_boots();
-    starts(&mut edge, 6, &mut hub);
-    says(&mut edge, "m2", "at the site only");
-    edge.settle().unwrap();
+    let (mut hub, _, mut edge) = fleet_with_site_epoch();
+    restart_repeatedly(&mut edge, 6, &mut hub);
+    report_model(&mut edge, "m2", "at the site only");
+    edge.flush_to_segments().unwrap();
     edge.flush_store().unwrap();
     let disk = edge.store().fork();
     let shown = [model(&edge, "m1"), model(&edge, "m2")];
     let mut closed = 0;
     for nth in 1.. {
-        let faults = Faults { apply: Some(nth), ..Faults::default() };
+        let faults = ScriptedFailures { apply: Some(nth), ..ScriptedFailures::default() };
         let store = RecordingStore::with_faults(disk.fork(), OperationLog::default(), faults);
         let mut node = open_site(store, EDGE, 600);
-        let done =
-            node.close_boots(&site(), POLICY, 1).is_ok() && node.commit().is_ok() && node.compact().is_ok();
+        let done = node.fence_old_epochs(&site(), POLICY, 1).is_ok()
+            && node.commit().is_ok()
+            && node.compact().is_ok();
         let mut again = open_site(node.store().inner().fork_applied(), EDGE, 700);
         assert_eq!([model(&again, "m1"), model(&again, "m2")], shown, "batch {nth}");
         closed += usize::from(again.closed_before(&site()) > 0);
         let mut other = open_site(hub.store().fork(), 1, 5);
         carry(&again, &mut other);
         carry(&other, &mut again);
-        same(&again, &other);
+        assert_converged(&again, &other);
         assert_eq!([model(&other, "m1"), model(&other, "m2")], shown, "batch {nth}");
         if done {
             break;

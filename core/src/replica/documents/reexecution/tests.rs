@@ -4,9 +4,9 @@ use crate::replica::Replica;
 use serde_json::json;
 
 use super::*;
-use crate::replica::tests::same;
-use crate::replica::{ChangeRequest, LabelSelector, View, Write, WriteError};
-use crate::store::{Faults, MemoryStore, OperationLog, RecordingStore};
+use crate::replica::tests::assert_converged;
+use crate::replica::{ChangeRequest, DocumentWrite, LabelSelector, View, WriteError};
+use crate::store::{MemoryStore, OperationLog, RecordingStore, ScriptedFailures};
 use crate::testing::{AUTHORITY, author, carry, enrolled, open, put};
 
 const HUB: u16 = 1;
@@ -64,7 +64,7 @@ fn finish(node: &mut Replica) -> usize {
 }
 
 #[test]
-fn a_commit_that_learns_of_a_revocation_costs_the_same_whatever_the_key_wrote() {
+fn revocation_commit_cost_is_independent_of_documents_written() {
     for documents in [200, 1_000] {
         let (mut hub, authority) = revoked(documents);
         let before = hub.position();
@@ -96,7 +96,7 @@ fn a_commit_that_learns_of_a_revocation_costs_the_same_whatever_the_key_wrote() 
             told.iter().filter(|change| change.deleted).map(|change| &change.document).collect();
         assert_eq!((told.len(), deleted.len()), (1 + documents, documents), "each is reported once");
         assert!(told.is_sorted_by_key(|change| change.position));
-        same(&hub, &authority);
+        assert_converged(&hub, &authority);
         let position = hub.position();
         assert_eq!(open(hub.store().fork(), HUB, 3).position(), position, "no position is given out again");
     }
@@ -104,21 +104,21 @@ fn a_commit_that_learns_of_a_revocation_costs_the_same_whatever_the_key_wrote() 
 
 /// A replica that receives the events after the revocation never sees the incarnations that the revoked key created.
 #[test]
-fn events_on_incarnations_that_a_revocation_withdraws_are_taken() {
+fn events_on_revoked_incarnations_are_accepted() {
     let fleet = enrolled(&[("hub-a", HUB), ("hub-b", REVOKED), ("hub-c", OTHER)], &[]);
     let mut writer = open(MemoryStore::new(), REVOKED, 1);
     carry(&fleet, &mut writer);
     let profile = Document::new(Kind::Profile, "acme", "d0001").unwrap();
     for _ in 0..3 {
         write(&mut writer, 1);
-        writer.write(Write::new(profile.clone(), ChangeRequest::Delete, "mia", 1)).unwrap();
+        writer.write(DocumentWrite::new(profile.clone(), ChangeRequest::Delete, "mia", 1)).unwrap();
     }
     write(&mut writer, 1);
     writer.commit().unwrap();
     let mut hub = open(MemoryStore::new(), HUB, 1);
     carry(&writer, &mut hub);
     let change = ChangeRequest::MergePatch(json!({"spec": {"priority": 2}}));
-    hub.write(Write::new(profile, change, "ann", 2)).unwrap();
+    hub.write(DocumentWrite::new(profile, change, "ann", 2)).unwrap();
     hub.commit().unwrap();
     let mut authority = open(MemoryStore::new(), AUTHORITY, 2);
     carry(&fleet, &mut authority);
@@ -136,7 +136,7 @@ fn events_on_incarnations_that_a_revocation_withdraws_are_taken() {
             newcomer.commit().unwrap();
         }
     }
-    same(&newcomer, &hub);
+    assert_converged(&newcomer, &hub);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn an_unchanged_document_is_neither_written_nor_reported() {
     finish(&mut hub);
     assert_eq!(listed(&hub), 200);
     assert_eq!(hub.changes(before, usize::MAX).unwrap().len(), 1, "the revocation");
-    same(&hub, &authority);
+    assert_converged(&hub, &authority);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn a_write_to_an_outdated_document_sees_its_current_state() {
     assert_eq!(hub.outdated(), outdated - 10);
     let gone = Document::new(Kind::Profile, "acme", "d0289").unwrap();
     let change = ChangeRequest::Delete;
-    let refused = hub.write(Write::new(gone.clone(), change, "ann", 1));
+    let refused = hub.write(DocumentWrite::new(gone.clone(), change, "ann", 1));
     assert!(
         matches!(refused, Err(WriteError::NotFound(found)) if found == gone),
         "it does not exist any more"
@@ -183,11 +183,11 @@ fn a_write_to_an_outdated_document_sees_its_current_state() {
     finish(&mut hub);
     carry(&hub, &mut other);
     assert_eq!((listed(&hub), listed(&other)), (10, 10));
-    same(&hub, &other);
+    assert_converged(&hub, &other);
 }
 
 #[test]
-fn outdated_documents_are_read_together_as_one_by_one() {
+fn batch_read_of_outdated_documents_equals_single_reads() {
     let (mut hub, authority) = revoked(300);
     let document = |number: usize| {
         let kind = KINDS[1 - number % 2];
@@ -221,7 +221,7 @@ fn outdated_documents_are_read_together_as_one_by_one() {
 /// batch is tried; later ones are alike.
 #[test]
 #[ignore = "second tier: large"]
-fn a_crash_at_any_time_ends_in_the_same_documents() {
+fn crash_during_replay_converges_to_same_documents() {
     let (hub, authority) = revoked(200);
     let disk = hub.store().fork();
     let mut reference = open(disk.fork(), HUB, 2);
@@ -230,7 +230,7 @@ fn a_crash_at_any_time_ends_in_the_same_documents() {
     let mut nth = 0;
     loop {
         nth += 1 + nth / 8;
-        let faults = Faults { apply: Some(nth), ..Faults::default() };
+        let faults = ScriptedFailures { apply: Some(nth), ..ScriptedFailures::default() };
         let mut node =
             open(RecordingStore::with_faults(disk.fork(), OperationLog::default(), faults), HUB, 2);
         let is_over = work(&mut node, &authority).is_ok();
@@ -239,8 +239,8 @@ fn a_crash_at_any_time_ends_in_the_same_documents() {
             carry(&authority, &mut reopened);
             finish(&mut reopened);
             assert_eq!((reopened.outdated(), listed(&reopened)), (0, 0), "batch {nth}");
-            same(&reopened, &reference);
-            same(&open(reopened.store().fork(), HUB, 4), &reference);
+            assert_converged(&reopened, &reference);
+            assert_converged(&open(reopened.store().fork(), HUB, 4), &reference);
         }
         if is_over {
             assert!(nth > 10, "{nth}");
@@ -259,10 +259,10 @@ fn work(node: &mut Replica, authority: &Replica<MemoryStore>) -> Result<(), Stor
         Err(error) => panic!("{error}"),
     }
     node.commit()?;
-    node.settle()?;
+    node.flush_to_segments()?;
     while node.execute_outdated()? {
         node.commit()?;
     }
     node.commit()?;
-    node.settle()
+    node.flush_to_segments()
 }

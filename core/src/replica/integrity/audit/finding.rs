@@ -3,12 +3,12 @@
 use std::fmt;
 
 use crate::event::{ChainId, Event};
-use crate::log::Entry;
+use crate::log::LogEntry;
 use crate::name::Document;
 
 /// An inconsistency that a verification found, which indicates tampering or corruption.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct VerificationFinding {
     /// What is wrong.
     pub kind: FindingKind,
     /// The affected chain, if any. Its author is the record's claimed author, not whoever tampered with it.
@@ -91,12 +91,12 @@ impl fmt::Display for FindingKind {
     }
 }
 
-impl Finding {
+impl VerificationFinding {
     pub(in crate::replica) fn at(kind: FindingKind, position: Option<u64>) -> Self {
         Self { kind, chain: None, seqs: None, position, document: None }
     }
 
-    pub(super) fn in_entry(kind: FindingKind, entry: &Entry) -> Self {
+    pub(super) fn in_entry(kind: FindingKind, entry: &LogEntry) -> Self {
         let chain = Some(entry.chain);
         let seqs = Some((entry.first_seq, entry.last_seq));
         Self { kind, chain, seqs, position: Some(entry.last), document: None }

@@ -5,14 +5,14 @@ use std::ops::ControlFlow;
 
 use serde_json::json;
 
-use super::{Examined, FindingKind};
-use crate::authority::{Claim, Enrolment};
+use super::{FindingKind, VerificationReport};
+use crate::authority::{Enrolment, KeyClaim};
 use crate::ids::Author;
 use crate::name::{Kind, Scope};
-use crate::replica::held::catalog::scope::{RECORD_VERSION, ScopeState, decode_document, encode_document};
+use crate::replica::storage::catalog::scope::{RECORD_VERSION, ScopeState, decode_document, encode_document};
 use crate::replica::tests::{document, fleet};
 use crate::replica::{Replica, SCRUB_STEP_BYTES};
-use crate::store::{Batch, MemoryStore, Order, Store, keys};
+use crate::store::{MemoryStore, ScanOrder, Store, WriteBatch, keys};
 use crate::testing::{carry, open, put};
 
 const HUB_A: u16 = 1;
@@ -30,7 +30,7 @@ fn disk() -> MemoryStore {
         carry(&a, &mut b);
         carry(&b, &mut a);
     }
-    a.settle().unwrap();
+    a.flush_to_segments().unwrap();
     a.flush_store().unwrap();
     a.store().fork()
 }
@@ -41,7 +41,7 @@ fn write(node: &mut Replica, round: u32) {
     node.commit().unwrap();
 }
 
-fn examined(node: &Replica, scope: &Scope, bytes_max: usize) -> Examined {
+fn examined(node: &Replica, scope: &Scope, bytes_max: usize) -> VerificationReport {
     let mut examination = node.begin_examination(scope).unwrap();
     loop {
         if let Some(found) = node.examine_part(&mut examination, bytes_max).unwrap() {
@@ -52,7 +52,7 @@ fn examined(node: &Replica, scope: &Scope, bytes_max: usize) -> Examined {
 }
 
 /// Asserts that verification finds nothing in a replica that was not tampered with.
-pub(in crate::replica) fn untouched(node: &Replica) {
+pub(in crate::replica) fn assert_verifies_clean(node: &Replica) {
     for scope in node.scopes().filter(|scope| !node.is_faulty(scope)) {
         let found = examined(node, scope, SCRUB_STEP_BYTES);
         assert_eq!(found.findings, [], "{scope}: {found:?}");
@@ -60,7 +60,7 @@ pub(in crate::replica) fn untouched(node: &Replica) {
     }
 }
 
-fn kinds(found: &Examined) -> Vec<FindingKind> {
+fn kinds(found: &VerificationReport) -> Vec<FindingKind> {
     let mut kinds: Vec<_> = found.findings.iter().map(|finding| finding.kind).collect();
     kinds.dedup();
     kinds
@@ -74,7 +74,7 @@ fn after(change: impl FnOnce(&mut MemoryStore)) -> Replica<MemoryStore> {
 }
 
 fn overwrite(store: &mut MemoryStore, key: &[u8], value: Option<Vec<u8>>) {
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     match value {
         Some(value) => batch.put(key, value),
         None => batch.delete(key),
@@ -83,10 +83,10 @@ fn overwrite(store: &mut MemoryStore, key: &[u8], value: Option<Vec<u8>>) {
 }
 
 fn run(store: &MemoryStore, nth: usize) -> (Vec<u8>, Vec<u8>) {
-    let (start, end) = keys::runs_in(&profiles());
+    let (start, end) = keys::segments_in(&profiles());
     let mut runs = vec![];
     store
-        .scan(&start, &end, Order::Ascending, &mut |key, value| {
+        .scan(&start, &end, ScanOrder::Ascending, &mut |key, value| {
             runs.push((key.to_vec(), value.to_vec()));
             ControlFlow::Continue(())
         })
@@ -111,7 +111,7 @@ fn an_untouched_store_has_no_findings_at_any_step_size() {
 }
 
 #[test]
-fn a_changed_value_in_an_event_shows_by_its_signature() {
+fn changed_event_value_fails_signature_check() {
     let node = after(|store| {
         let (key, mut value) = run(store, 1);
         let at = value.windows(3).rposition(|bytes| bytes == b"xxx").unwrap();
@@ -141,7 +141,7 @@ fn the_audit_finds_events_in_the_log_of_another_scope() {
         let (key, value) = run(store, 0);
         let position = key[key.len() - 8..].to_vec();
         let other: Scope = "sites/acme/store-17".parse().unwrap();
-        let (start, _) = keys::runs_in(&other);
+        let (start, _) = keys::segments_in(&other);
         overwrite(store, &[start.as_slice(), &position].concat(), Some(value));
     });
     let found = examined(&node, &"sites/acme/store-17".parse().unwrap(), SCRUB_STEP_BYTES);
@@ -149,7 +149,7 @@ fn the_audit_finds_events_in_the_log_of_another_scope() {
 }
 
 #[test]
-fn a_changed_document_record_is_not_what_its_events_come_to() {
+fn changed_document_record_differs_from_replay() {
     let victim = document(Kind::Profile, "p1");
     let node = after(|store| {
         let key = keys::document(&document(Kind::Profile, "p1"));
@@ -165,35 +165,35 @@ fn a_changed_document_record_is_not_what_its_events_come_to() {
 }
 
 #[test]
-fn an_enrolment_that_no_event_makes_is_named() {
+fn enrolment_without_event_is_reported() {
     let fleet_scope = Scope::fleet();
     let node = after(|store| {
         let key = keys::SCOPE.key(&Scope::fleet());
         let mut state = ScopeState::decode(RECORD_VERSION, &store.get(&key).unwrap().unwrap()).unwrap();
         let mut invented = state.statements[0].clone();
         invented.key = Author([66; 32]);
-        invented.claim = Claim::Enrolled(Enrolment::Hub { name: "mallory".to_owned() });
+        invented.claim = KeyClaim::Enrolled(Enrolment::Hub { name: "mallory".to_owned() });
         state.statements.push(invented);
-        overwrite(store, &key, Some(state.encode(RECORD_VERSION, state.settled, None).unwrap()));
+        overwrite(store, &key, Some(state.encode(RECORD_VERSION, state.flushed, None).unwrap()));
     });
     let found = examined(&node, &fleet_scope, SCRUB_STEP_BYTES);
     assert_eq!(kinds(&found), [FindingKind::KeysInvented], "{found:?}");
 }
 
 #[test]
-fn an_enrolment_that_was_hidden_is_named() {
+fn removed_enrolment_is_reported() {
     let node = after(|store| {
         let key = keys::SCOPE.key(&Scope::fleet());
         let mut state = ScopeState::decode(RECORD_VERSION, &store.get(&key).unwrap().unwrap()).unwrap();
         state.statements.pop().unwrap();
-        overwrite(store, &key, Some(state.encode(RECORD_VERSION, state.settled, None).unwrap()));
+        overwrite(store, &key, Some(state.encode(RECORD_VERSION, state.flushed, None).unwrap()));
     });
     let found = examined(&node, &Scope::fleet(), SCRUB_STEP_BYTES);
     assert_eq!(kinds(&found), [FindingKind::KeysUntold], "{found:?}");
 }
 
 #[test]
-fn a_vector_that_was_cut_short_is_named() {
+fn truncated_version_vector_is_reported() {
     let node = after(|store| {
         let key = keys::SCOPE.key(&profiles());
         let mut state = ScopeState::decode(RECORD_VERSION, &store.get(&key).unwrap().unwrap()).unwrap();
@@ -204,14 +204,14 @@ fn a_vector_that_was_cut_short_is_named() {
             .iter()
             .map(|(known, held)| (known, if known == chain { head } else { held }))
             .collect();
-        overwrite(store, &key, Some(state.encode(RECORD_VERSION, state.settled, None).unwrap()));
+        overwrite(store, &key, Some(state.encode(RECORD_VERSION, state.flushed, None).unwrap()));
     });
     let found = examined(&node, &profiles(), SCRUB_STEP_BYTES);
     assert_eq!(kinds(&found), [FindingKind::Unlisted], "{found:?}");
 }
 
 #[test]
-fn writes_go_on_while_a_scope_is_examined() {
+fn writes_continue_during_verification() {
     let mut node = after(|_| {});
     let mut examination = node.begin_examination(&profiles()).unwrap();
     let mut round = 0;
@@ -230,7 +230,7 @@ fn writes_go_on_while_a_scope_is_examined() {
 }
 
 #[test]
-fn a_document_that_changes_once_during_its_examination_is_examined_again() {
+fn document_changed_during_verification_is_retried() {
     for step in 0..8 {
         let mut node = after(|_| {});
         let mut examination = node.begin_examination(&profiles()).unwrap();

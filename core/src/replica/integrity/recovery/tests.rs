@@ -6,11 +6,13 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use crate::name::{Document, Kind, Scope};
-use crate::replica::held::catalog::scope::RECORD_VERSION;
-use crate::replica::integrity::scrub::tests::give_back;
-use crate::replica::tests::{fleet, same};
-use crate::replica::{ChangeRequest, Config, Replica, Write, WriteError};
-use crate::store::{Batch, FailureRates, FaultCounts, FaultyStore, MemoryStore, Store, StoreError, keys};
+use crate::replica::integrity::scrub::tests::restore_from_peer;
+use crate::replica::storage::catalog::scope::RECORD_VERSION;
+use crate::replica::tests::{assert_converged, fleet};
+use crate::replica::{ChangeRequest, DocumentWrite, Replica, ReplicaConfig, WriteError};
+use crate::store::{
+    FailureRates, FaultCounts, FaultyStore, MemoryStore, Store, StoreError, WriteBatch, keys,
+};
 use crate::testing::{self, carry, open, put};
 
 const HUB_A: u16 = 1;
@@ -36,7 +38,7 @@ fn disk() -> (MemoryStore, Replica<MemoryStore>) {
         write(&mut b, round + 1_000);
         carry(&b, &mut a);
         if round == 16 {
-            a.settle().unwrap();
+            a.flush_to_segments().unwrap();
         }
     }
     let app = app().scope();
@@ -54,13 +56,13 @@ fn heal(node: &mut Replica<FaultyStore>, peer: &Replica<MemoryStore>) {
     carry(peer, node);
     for scope in node.scopes().cloned().collect::<Vec<_>>() {
         node.scrub_scope(&scope).unwrap();
-        give_back(peer, node, &scope);
+        restore_from_peer(peer, node, &scope);
         assert_eq!(node.scrub_scope(&scope).unwrap().unwrap().missing, 0, "{scope}");
     }
 }
 
 #[test]
-fn whatever_record_rots_the_store_opens_and_is_healed() {
+fn store_opens_and_is_repaired_after_any_record_is_corrupted() {
     let (disk, peer) = disk();
     let tag = open(disk.fork(), HUB_A, 8).tag();
     let records = disk.records().count() as u64;
@@ -78,23 +80,23 @@ fn whatever_record_rots_the_store_opens_and_is_healed() {
         heal(&mut node, &peer);
         let mut peer = open(peer.store().fork(), HUB_B, 9);
         carry(&node, &mut peer);
-        same(&node, &peer);
-        node.settle().unwrap();
+        assert_converged(&node, &peer);
+        node.flush_to_segments().unwrap();
         node.flush_store().unwrap();
         let again = open(node.store().image(), HUB_A, 10);
-        same(&again, &peer);
+        assert_converged(&again, &peer);
         assert_eq!(again.damaged_records(), Vec::<Vec<u8>>::new(), "{}", key.escape_ascii());
     }
     assert_eq!(kinds, "dmprst".chars().collect());
 }
 
 #[test]
-fn unfinished_work_is_concluded_though_its_mark_rots() {
+fn interrupted_operation_completes_despite_corrupt_marker() {
     let (disk, peer) = disk();
     let profiles: Scope = "profiles/acme".parse().unwrap();
     for mark in ["f", "w"] {
         let mut store = FaultyStore::new(disk.fork(), 1, FaultCounts::default());
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         let key = format!("{mark}{profiles}").into_bytes();
         batch.put(key.clone(), "unreadable");
         store.apply(batch).unwrap();
@@ -102,20 +104,20 @@ fn unfinished_work_is_concluded_though_its_mark_rots() {
         let number = store.image().keys().iter().position(|found| *found == key).unwrap();
         store.rot(number as u64, |_| true).unwrap();
         let mut node = open(store, HUB_A, 9);
-        let (start, end) = keys::runs_in(&profiles);
+        let (start, end) = keys::segments_in(&profiles);
         let keys = node.store().keys();
         let has_runs = keys.iter().any(|key| start <= *key && *key < end);
         assert_eq!(has_runs, mark == "w", "the forgotten records are gone, and the rewritten ones are there");
         assert!(!keys.contains(&key));
         heal(&mut node, &peer);
-        same(&node, &peer);
+        assert_converged(&node, &peer);
     }
 }
 
 /// Returns a copy of the store whose scope and document records have another version and undecodable content.
 fn versioned(disk: &MemoryStore, version: u8) -> MemoryStore {
     let mut store = disk.fork();
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     for (key, _) in disk.records().filter(|(key, _)| matches!(key[0], b's' | b'd')) {
         batch.put(key.to_vec(), [version, 0xff, 0xff]);
     }
@@ -131,9 +133,9 @@ fn records_of_an_older_version_are_rebuilt_and_are_no_damage() {
     let node = open(versioned(&disk, RECORD_VERSION - 1), HUB_A, 9);
 
     assert_eq!(node.damaged_records(), Vec::<Vec<u8>>::new());
-    same(&node, &peer);
+    assert_converged(&node, &peer);
     let again = open(node.store().fork_applied(), HUB_A, 10);
-    same(&again, &peer);
+    assert_converged(&again, &peer);
     assert!(
         node.store()
             .records()
@@ -150,25 +152,25 @@ fn concurrent_values_are_rebuilt_with_the_rest() {
     write(&mut a, 4);
     write(&mut b, 7);
     carry(&b, &mut a);
-    a.settle().unwrap();
+    a.flush_to_segments().unwrap();
     a.flush_store().unwrap();
 
     let node = open(versioned(a.store(), RECORD_VERSION - 1), HUB_A, 9);
 
     let again = open(node.store().fork_applied(), HUB_A, 10);
     for node in [&node, &again] {
-        same(node, &a);
+        assert_converged(node, &a);
         assert_eq!(node.conflicted().len(), 1);
     }
 }
 
 #[test]
-fn events_of_an_unknown_author_count_once_its_enrolment_is_back() {
+fn events_of_unknown_author_take_effect_once_enrolment_is_restored() {
     let (disk, peer) = disk();
     let fleet = Scope::fleet();
     let mut store = versioned(&disk, RECORD_VERSION - 1);
-    let (start, end) = keys::runs_in(&fleet);
-    let mut batch = Batch::default();
+    let (start, end) = keys::segments_in(&fleet);
+    let mut batch = WriteBatch::default();
     let keys = store.records().map(|(key, _)| key.to_vec());
     let lost = keys.filter(|key| start <= *key && *key < end || *key == keys::SCOPE.key(&fleet));
     lost.for_each(|key| batch.delete(key));
@@ -184,13 +186,13 @@ fn events_of_an_unknown_author_count_once_its_enrolment_is_back() {
     while node.execute_outdated().unwrap() {
         node.commit().unwrap();
     }
-    same(&node, &peer);
+    assert_converged(&node, &peer);
 }
 
 #[test]
 fn records_of_a_newer_version_are_refused_with_both_versions() {
     let (disk, _) = disk();
-    let config = Config { fleet: testing::fleet(), key: testing::key(HUB_A), boot: testing::boot(9) };
+    let config = ReplicaConfig { fleet: testing::fleet(), key: testing::key(HUB_A), boot: testing::boot(9) };
     let refused = Replica::open(versioned(&disk, RECORD_VERSION + 1), config).unwrap_err().to_string();
     assert!(
         refused.contains(&format!("version {}", RECORD_VERSION + 1))
@@ -211,7 +213,7 @@ fn a_write_that_a_read_error_interrupts_is_not_committed_later() {
         node.store().set_rates(FailureRates { reads: 400_000, ..FailureRates::default() });
         let document = Document::new(Kind::Profile, "acme", "p1").unwrap();
         let patch = ChangeRequest::MergePatch(json!({"spec": {"priority": 7}}));
-        let written = node.write(Write::new(document.clone(), patch, "ann", 1));
+        let written = node.write(DocumentWrite::new(document.clone(), patch, "ann", 1));
         node.store().set_rates(FailureRates::default());
         let committed = node.commit();
         match written {

@@ -7,13 +7,14 @@ use std::ops::ControlFlow;
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::Scrubbed;
-use crate::event::record::Record;
+use super::ScopeScrubReport;
+use crate::event::record::LogRecord;
 use crate::name::{Document, Kind, Scope};
-use crate::replica::tests::{document, fleet, same};
-use crate::replica::{Fault, Replica};
+use crate::replica::tests::{assert_converged, document, fleet};
+use crate::replica::{MissingRange, Replica};
 use crate::store::{
-    Batch, DiskOptions, DiskStore, Faults, MemoryStore, OperationLog, Order, RecordingStore, Store, keys,
+    DiskOptions, DiskStore, MemoryStore, OperationLog, RecordingStore, ScanOrder, ScriptedFailures, Store,
+    WriteBatch, keys,
 };
 use crate::testing::{carry, open, put};
 
@@ -29,7 +30,7 @@ fn alike(rounds: u32) -> (Replica<MemoryStore>, Replica<MemoryStore>) {
         write(&mut b, round + 1_000);
         carry(&b, &mut a);
     }
-    a.settle().unwrap();
+    a.flush_to_segments().unwrap();
     a.flush_store().unwrap();
     (a, b)
 }
@@ -45,10 +46,10 @@ fn profiles() -> Scope {
 }
 
 fn runs(node: &Replica, scope: &Scope) -> Vec<Vec<u8>> {
-    let (start, end) = keys::runs_in(scope);
+    let (start, end) = keys::segments_in(scope);
     let mut keys = vec![];
     node.store()
-        .scan(&start, &end, Order::Ascending, &mut |key, _| {
+        .scan(&start, &end, ScanOrder::Ascending, &mut |key, _| {
             keys.push(key.to_vec());
             ControlFlow::Continue(())
         })
@@ -57,20 +58,20 @@ fn runs(node: &Replica, scope: &Scope) -> Vec<Vec<u8>> {
 }
 
 fn lose(node: &mut Replica, keys: &[Vec<u8>]) {
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     keys.iter().for_each(|key| batch.delete(key.clone()));
-    node.documents.held.log.store_mut().apply(batch).unwrap();
-    node.documents.held.log.store_mut().flush().unwrap();
+    node.documents.storage.log.store_mut().apply(batch).unwrap();
+    node.documents.storage.log.store_mut().flush().unwrap();
 }
 
 fn overwrite(node: &mut Replica, key: &[u8], value: Vec<u8>) {
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     batch.put(key, value);
-    node.documents.held.log.store_mut().apply(batch).unwrap();
+    node.documents.storage.log.store_mut().apply(batch).unwrap();
 }
 
 /// Transfers what `to` is missing from a peer, repeating the request as a session does if dependencies were missing.
-pub(in crate::replica) fn give_back(from: &Replica, to: &mut Replica, scope: &Scope) {
+pub(in crate::replica) fn restore_from_peer(from: &Replica, to: &mut Replica, scope: &Scope) {
     for _ in 0..3 {
         let after = from.start_for(scope, &to.asking(scope)).unwrap();
         let read = from.log(scope, after, usize::MAX).unwrap();
@@ -85,7 +86,7 @@ pub(in crate::replica) fn give_back(from: &Replica, to: &mut Replica, scope: &Sc
     panic!("the missing events did not help");
 }
 
-fn scrubbed(node: &mut Replica, scope: &Scope) -> Scrubbed {
+fn scrubbed(node: &mut Replica, scope: &Scope) -> ScopeScrubReport {
     node.scrub_scope(scope).unwrap().unwrap()
 }
 
@@ -95,11 +96,11 @@ fn serves_all(node: &Replica) {
     let merged = carry(node, &mut newcomer);
     assert!(merged.wanted.is_empty() && merged.refused.is_empty(), "{merged:?}");
     assert_eq!(merged.duplicates, 0);
-    same(node, &newcomer);
+    assert_converged(node, &newcomer);
 }
 
 #[test]
-fn a_whole_store_has_nothing_missing_and_equal_replicas_have_equal_hashes() {
+fn intact_store_has_nothing_missing_and_equal_set_hashes() {
     let (mut a, mut b) = alike(8);
     let ours = scrubbed(&mut a, &profiles());
     let theirs = scrubbed(&mut b, &profiles());
@@ -112,14 +113,14 @@ fn a_whole_store_has_nothing_missing_and_equal_replicas_have_equal_hashes() {
 }
 
 #[test]
-fn a_lost_run_is_found_exactly_and_a_peer_gives_it_back() {
+fn lost_segment_is_located_exactly_and_restored_by_peer() {
     let (mut a, mut b) = alike(12);
     let before = scrubbed(&mut a, &profiles());
     let keys = runs(&a, &profiles());
     assert!(keys.len() > 3, "{}", keys.len());
-    let held: u64 = a.documents.held.log.inspect(&profiles(), 0, usize::MAX).unwrap().entries.len() as u64;
+    let held: u64 = a.documents.storage.log.inspect(&profiles(), 0, usize::MAX).unwrap().entries.len() as u64;
     lose(&mut a, &keys[1..2]);
-    let left = a.documents.held.log.inspect(&profiles(), 0, usize::MAX).unwrap().entries.len() as u64;
+    let left = a.documents.storage.log.inspect(&profiles(), 0, usize::MAX).unwrap().entries.len() as u64;
 
     let found = scrubbed(&mut a, &profiles());
     assert_eq!(found.missing, held - left, "each entry is one event here");
@@ -127,22 +128,22 @@ fn a_lost_run_is_found_exactly_and_a_peer_gives_it_back() {
     assert_ne!(found.held, before.held);
     // Reads and writes go on while something is missing.
     write(&mut a, 500);
-    give_back(&b, &mut a, &profiles());
+    restore_from_peer(&b, &mut a, &profiles());
 
     assert_eq!(a.faults().count(), 0);
     assert_eq!(a.scrub_counts().places_mended, held - left);
     carry(&a, &mut b);
-    same(&a, &b);
+    assert_converged(&a, &b);
     assert_eq!(scrubbed(&mut a, &profiles()).missing, 0);
     assert_eq!(scrubbed(&mut a, &profiles()).held, scrubbed(&mut b, &profiles()).held);
     serves_all(&a);
     let reopened = open(a.store().fork(), HUB_A, 77);
-    same(&a, &reopened);
+    assert_converged(&a, &reopened);
     serves_all(&reopened);
 }
 
 #[test]
-fn a_damaged_run_stops_no_peer_and_is_replaced() {
+fn damaged_segment_does_not_block_peers_and_is_replaced() {
     let (mut a, b) = alike(12);
     let keys = runs(&a, &profiles());
     // One segment is undecodable, and another decodes but has a flipped bit in an event.
@@ -156,15 +157,15 @@ fn a_damaged_run_stops_no_peer_and_is_replaced() {
     let found = scrubbed(&mut a, &profiles());
     assert_eq!(found.runs_dropped, 1);
     assert!(found.missing > 1, "{found:?}");
-    give_back(&b, &mut a, &profiles());
+    restore_from_peer(&b, &mut a, &profiles());
     assert_eq!(scrubbed(&mut a, &profiles()).missing, 0);
     assert_eq!(runs(&a, &profiles()).iter().filter(|key| keys[1..].contains(key)).count(), 0);
-    same(&a, &b);
+    assert_converged(&a, &b);
     serves_all(&a);
 }
 
 #[test]
-fn a_step_of_a_scrub_is_small_and_all_scopes_have_their_turn() {
+fn scrub_steps_are_bounded_and_cover_all_scopes() {
     let (mut a, _) = alike(12);
     let mut found = BTreeMap::new();
     for _ in 0..60 {
@@ -181,36 +182,36 @@ fn a_step_of_a_scrub_is_small_and_all_scopes_have_their_turn() {
 }
 
 #[test]
-fn a_document_with_a_lost_or_stale_record_is_executed_again() {
+fn document_with_lost_or_stale_record_is_rebuilt() {
     let (mut a, b) = alike(6);
     let keys =
         [keys::document(&document(Kind::Profile, "p1")), keys::document(&document(Kind::Profile, "p2"))];
     let stale = a.store().get(&keys[1]).unwrap().unwrap();
     write(&mut a, 2);
-    a.settle().unwrap();
+    a.flush_to_segments().unwrap();
     a.flush_store().unwrap();
     let mut reopened = open(a.store().fork(), HUB_A, 77);
     overwrite(&mut reopened, &keys[1], stale);
     lose(&mut reopened, &keys[..1]);
-    same(&a, &reopened);
+    assert_converged(&a, &reopened);
 
     assert_eq!(scrubbed(&mut reopened, &profiles()).documents_mended, 2);
-    reopened.settle().unwrap();
+    reopened.flush_to_segments().unwrap();
     reopened.flush_store().unwrap();
     assert_eq!(scrubbed(&mut reopened, &profiles()).documents_mended, 0);
     drop(b);
-    same(&a, &open(reopened.store().fork(), HUB_A, 78));
+    assert_converged(&a, &open(reopened.store().fork(), HUB_A, 78));
 }
 
 #[test]
-fn watchers_hear_of_documents_that_a_scrub_restores() {
+fn watches_see_documents_restored_by_scrub() {
     let (mut a, _) = alike(6);
     put(&mut a, Kind::App, "acme", "pos", json!({"spec": {"description": "later"}}));
     a.commit().unwrap();
-    a.settle().unwrap();
+    a.flush_to_segments().unwrap();
     a.flush_store().unwrap();
     let mut disk = a.store().fork();
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     batch.delete(keys::SCOPE.key(&profiles()));
     disk.apply(batch).unwrap();
     disk.flush().unwrap();
@@ -223,7 +224,7 @@ fn watchers_hear_of_documents_that_a_scrub_restores() {
     reopened.commit().unwrap();
     let changed: BTreeSet<_> = reopened.changed(before).unwrap().map(Document::name).collect();
     assert_eq!(changed.into_iter().collect::<Vec<_>>(), ["p0", "p1", "p2", "p3", "p4"]);
-    same(&a, &reopened);
+    assert_converged(&a, &reopened);
 }
 
 #[test]
@@ -233,7 +234,7 @@ fn events_without_another_copy_stay_listed() {
     lose(&mut a, &keys[..1]);
     let missing = scrubbed(&mut a, &profiles()).missing;
     assert_eq!(scrubbed(&mut a, &profiles()).missing, missing);
-    assert_eq!(a.faults().flat_map(|(_, faults)| faults).map(Fault::places).sum::<u64>(), missing);
+    assert_eq!(a.faults().flat_map(|(_, faults)| faults).map(MissingRange::places).sum::<u64>(), missing);
     assert_eq!(a.scrub_counts().places_missing, missing, "counted once, however often it is found");
 }
 
@@ -264,23 +265,23 @@ fn new_events_can_build_on_restored_ones_while_others_are_missing() {
     second.commit().unwrap();
     second.compact().unwrap();
 
-    hub.settle().unwrap();
+    hub.flush_to_segments().unwrap();
     let scope = document(Kind::Machine, "store-17.m1").scope();
     let keys = runs(&hub, &scope);
     lose(&mut hub, &keys);
     assert_eq!(scrubbed(&mut hub, &scope).missing, hub.vector(&scope).events());
-    give_back(&second, &mut hub, &scope);
+    restore_from_peer(&second, &mut hub, &scope);
     assert!(hub.is_faulty(&scope), "the dropped events had no proof here before the checkpoint");
-    give_back(&second, &mut hub, &scope);
+    restore_from_peer(&second, &mut hub, &scope);
     assert_eq!(hub.faults().count(), 0);
     assert_eq!(scrubbed(&mut hub, &scope).missing, 0);
-    same(&hub, &second);
-    same(&hub, &open(hub.store().fork(), HUB_A, 78));
+    assert_converged(&hub, &second);
+    assert_converged(&hub, &open(hub.store().fork(), HUB_A, 78));
 }
 
 /// A checkpoint compacts the lost events, so no peer restores them, and no other event arrives for the document.
 #[test]
-fn the_next_scrub_executes_documents_that_had_missing_events() {
+fn next_scrub_rebuilds_documents_that_had_missing_events() {
     let (mut hub, _, mut first) = fleet();
     let mut second = open(MemoryStore::new(), EDGE, 77);
     carry(&hub, &mut second);
@@ -292,11 +293,11 @@ fn the_next_scrub_executes_documents_that_had_missing_events() {
     says(&mut first, 0);
     carry(&first, &mut second);
     carry(&first, &mut hub);
-    hub.settle().unwrap();
+    hub.flush_to_segments().unwrap();
     let before = runs(&hub, &machine.scope());
     says(&mut first, 1);
     carry(&first, &mut hub);
-    hub.settle().unwrap();
+    hub.flush_to_segments().unwrap();
     let mut keys = runs(&hub, &machine.scope());
     keys.retain(|key| !before.contains(key));
     lose(&mut hub, &keys);
@@ -310,7 +311,7 @@ fn the_next_scrub_executes_documents_that_had_missing_events() {
     first.compact().unwrap();
     carry(&first, &mut hub);
     assert!(scrubbed(&mut hub, &machine.scope()).missing > 0);
-    give_back(&first, &mut hub, &machine.scope());
+    restore_from_peer(&first, &mut hub, &machine.scope());
     let before = hub.position();
     let version = hub.get(&machine).unwrap().unwrap().version;
     let found = scrubbed(&mut hub, &machine.scope());
@@ -320,11 +321,11 @@ fn the_next_scrub_executes_documents_that_had_missing_events() {
     assert_eq!(told, std::slice::from_ref(&machine), "it differs from the last state that watches got");
     assert!(hub.get(&machine).unwrap().unwrap().version > version);
     carry(&second, &mut first);
-    same(&hub, &first);
+    assert_converged(&hub, &first);
 }
 
 #[test]
-fn a_withheld_event_shows_and_another_peer_gives_it() {
+fn withheld_event_is_detected_and_restored_by_another_peer() {
     let (mut a, mut b, mut edge) = fleet();
     for name in ["p1", "p2"] {
         put(
@@ -339,7 +340,7 @@ fn a_withheld_event_shows_and_another_peer_gives_it() {
     carry(&a, &mut b);
     // A hub omits an event from a group, which is allowed only for compacted events.
     let entries = a.log(&profiles(), 0, usize::MAX).unwrap().entries;
-    let Record::Group(first) = Record::decode(a.fleet(), &entries[0].bytes).unwrap() else {
+    let LogRecord::Group(first) = LogRecord::decode(a.fleet(), &entries[0].bytes).unwrap() else {
         panic!("a group")
     };
     let withheld = first.retain(|event| event.header().document.name() != "p1").encode();
@@ -351,13 +352,13 @@ fn a_withheld_event_shows_and_another_peer_gives_it() {
     assert_eq!(found.missing, 1);
     assert_ne!(found.held, scrubbed(&mut b, &profiles()).held);
     assert!(edge.get(&document(Kind::Profile, "p1")).unwrap().is_none());
-    give_back(&b, &mut edge, &profiles());
+    restore_from_peer(&b, &mut edge, &profiles());
     assert_eq!(scrubbed(&mut edge, &profiles()).held, scrubbed(&mut b, &profiles()).held);
-    same(&edge, &b);
+    assert_converged(&edge, &b);
 }
 
 #[test]
-fn a_crash_while_the_log_is_rewritten_leaves_it_whole() {
+fn crash_during_log_rewrite_leaves_log_intact() {
     let (mut a, b) = alike(12);
     let keys = runs(&a, &profiles());
     lose(&mut a, &keys[1..2]);
@@ -371,14 +372,14 @@ fn a_crash_while_the_log_is_rewritten_leaves_it_whole() {
         .map(|entry| entry.bytes.clone())
         .collect();
     for applies in 1..16 {
-        let faults = Faults { apply: Some(applies), ..Faults::default() };
+        let faults = ScriptedFailures { apply: Some(applies), ..ScriptedFailures::default() };
         let store = RecordingStore::with_faults(a.store().fork(), OperationLog::default(), faults);
         let mut torn = open(store, HUB_A, 100 + applies);
         scrubbed(&mut torn, &profiles());
         torn.merge(&records).unwrap();
         let _ = torn.commit();
         let nothing = RecordingStore::new(MemoryStore::new(), OperationLog::default());
-        let mut disk = std::mem::replace(torn.documents.held.log.store_mut(), nothing).into_inner();
+        let mut disk = std::mem::replace(torn.documents.storage.log.store_mut(), nothing).into_inner();
         disk.crash_keeping(usize::MAX);
         let mut reopened = open(disk, HUB_A, 200 + applies);
         let found = scrubbed(&mut reopened, &profiles());
@@ -387,29 +388,29 @@ fn a_crash_while_the_log_is_rewritten_leaves_it_whole() {
             reopened.commit().unwrap();
         }
         assert_eq!(scrubbed(&mut reopened, &profiles()).missing, 0);
-        same(&reopened, &b);
+        assert_converged(&reopened, &b);
         serves_all(&reopened);
     }
 }
 
 #[test]
-fn sled_with_a_run_gone_is_repaired_by_a_peer_and_reopens_whole() {
+fn sled_store_with_lost_segment_is_repaired_and_reopens_intact() {
     let dir = tempfile::tempdir().unwrap();
     let (a, b) = alike(12);
     let store = DiskStore::open(dir.path(), DiskOptions::default()).unwrap();
     let mut disk = open(store, HUB_A, 60);
     carry(&a, &mut disk);
-    disk.settle().unwrap();
+    disk.flush_to_segments().unwrap();
     let keys = runs(&disk, &profiles());
     lose(&mut disk, &keys[1..2]);
     drop(disk);
     let mut disk = open(DiskStore::open(dir.path(), DiskOptions::default()).unwrap(), HUB_A, 61);
     assert!(scrubbed(&mut disk, &profiles()).missing > 0);
-    give_back(&b, &mut disk, &profiles());
+    restore_from_peer(&b, &mut disk, &profiles());
     drop(disk);
     let mut disk = open(DiskStore::open(dir.path(), DiskOptions::default()).unwrap(), HUB_A, 62);
     assert_eq!(scrubbed(&mut disk, &profiles()).missing, 0);
-    same(&disk, &b);
+    assert_converged(&disk, &b);
     serves_all(&disk);
 }
 
@@ -417,7 +418,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(48)))]
 
     #[test]
-    fn whatever_runs_and_documents_are_lost_a_whole_peer_gives_them_back(
+    fn any_lost_segments_and_documents_are_restored_by_intact_peer(
         rounds in 1..14u32,
         lost in prop::collection::vec(any::<prop::sample::Index>(), 1..6),
         documents in prop::collection::vec(0..5u8, 0..3),
@@ -437,15 +438,15 @@ proptest! {
             // Pick a document whose record survives: it can be changed without its lost history.
             let known = (0..5).find(|name| !documents.contains(name)).unwrap();
             write(&mut a, 700 + u32::from(known));
-            a.settle().unwrap();
+            a.flush_to_segments().unwrap();
         }
         write(&mut b, 800);
-        give_back(&b, &mut a, &profiles());
+        restore_from_peer(&b, &mut a, &profiles());
         carry(&a, &mut b);
         prop_assert_eq!(scrubbed(&mut a, &profiles()).missing, 0);
         prop_assert_eq!(scrubbed(&mut a, &profiles()).held, scrubbed(&mut b, &profiles()).held);
-        same(&a, &b);
+        assert_converged(&a, &b);
         serves_all(&a);
-        same(&b, &open(a.store().fork(), HUB_A, 301));
+        assert_converged(&b, &open(a.store().fork(), HUB_A, 301));
     }
 }

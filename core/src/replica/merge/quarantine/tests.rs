@@ -8,9 +8,9 @@ use serde_json::json;
 
 use super::*;
 use crate::name::Kind;
-use crate::replica::tests::{document, fleet, same};
-use crate::replica::{ChangeRequest, ClosingPolicy, Config, Write};
-use crate::store::{FaultCounts, FaultyStore, MemoryStore, Space, Visit};
+use crate::replica::tests::{assert_converged, document, fleet};
+use crate::replica::{ChangeRequest, DocumentWrite, EpochFencePolicy, ReplicaConfig};
+use crate::store::{FaultCounts, FaultyStore, MemoryStore, StoreUsage, Visit};
 use crate::testing::{self, carry, open};
 
 const HUB_A: u16 = 1;
@@ -26,7 +26,7 @@ fn set(node: &mut Replica, name: &str, key: &str) {
             "spec": {"priority": 1, "selector": {"matchAll": true}, "values": {key: filler()}},
         })),
     };
-    node.write(Write::new(document, change, "mia", 1)).unwrap();
+    node.write(DocumentWrite::new(document, change, "mia", 1)).unwrap();
     node.commit().unwrap();
 }
 
@@ -48,7 +48,7 @@ fn profiles() -> Scope {
 
 /// Returns a copy of `disk` with one corrupt record: among the keys that start with the byte `kind`, the one selected
 /// by `from_last`, counted from the end.
-fn rotten(disk: &MemoryStore, kind: u8, from_last: usize) -> FaultyStore {
+fn with_corrupt_record(disk: &MemoryStore, kind: u8, from_last: usize) -> FaultyStore {
     let store = FaultyStore::new(disk.fork(), 1, FaultCounts::default());
     let keys = store.keys();
     let of_kind = keys.iter().enumerate().filter(|(_, key)| key[0] == kind).map(|(number, _)| number);
@@ -58,7 +58,7 @@ fn rotten(disk: &MemoryStore, kind: u8, from_last: usize) -> FaultyStore {
 }
 
 #[test]
-fn only_events_after_a_lost_record_of_the_tail_wait_for_it() {
+fn lost_shared_log_record_quarantines_only_its_dependents() {
     let (mut a, mut b, _) = fleet();
     set(&mut a, "base", "one");
     carry(&a, &mut b);
@@ -72,7 +72,7 @@ fn only_events_after_a_lost_record_of_the_tail_wait_for_it() {
     let disk = a.store().fork();
 
     // The record that is lost holds what "three" depends on.
-    let mut node = open(rotten(&disk, b't', 2), HUB_A, 6);
+    let mut node = open(with_corrupt_record(&disk, b't', 2), HUB_A, 6);
     assert_eq!(node.damaged_records().len(), 1);
     assert_eq!((values(&node, "base"), values(&node, "other")), (vec!["one".to_owned()], vec![]));
     assert_eq!(node.set_aside(), [(profiles(), 2)].into(), "b's chain goes on from what is lost");
@@ -92,13 +92,13 @@ fn only_events_after_a_lost_record_of_the_tail_wait_for_it() {
     assert_eq!((node.set_aside().len(), node.lost()), (0, vec![]));
     assert_eq!(values(&node, "base"), ["one", "three", "two"]);
     carry(&node, &mut b);
-    same(&node, &b);
+    assert_converged(&node, &b);
     assert_eq!(values(&open(node.store().image(), HUB_A, 8), "base"), ["one", "three", "two"]);
 }
 
 /// The checkpoint lists fenced writer epochs of which this node stores no events.
 #[test]
-fn events_that_wait_for_a_boot_retirement_arrive_with_it() {
+fn events_waiting_for_an_epoch_fence_are_applied_with_it() {
     let (_, mut hub, edge) = fleet();
     let site = Scope::site("acme", "store-17");
     let machine = document(Kind::Machine, "store-17.m1");
@@ -114,12 +114,12 @@ fn events_that_wait_for_a_boot_retirement_arrive_with_it() {
         );
         edge.commit().unwrap();
     }
-    assert!(!edge.close_boots(&site, ClosingPolicy { boots_max: 1, boots_kept: 1 }, 1).unwrap());
+    assert!(!edge.fence_old_epochs(&site, EpochFencePolicy { boots_max: 1, boots_kept: 1 }, 1).unwrap());
     edge.commit().unwrap();
     edge.checkpoint(&machine, 1).unwrap();
     edge.commit().unwrap();
     edge.compact().unwrap();
-    hub.settle().unwrap();
+    hub.flush_to_segments().unwrap();
     for entry in edge.log(&site, 0, usize::MAX).unwrap().entries {
         assert_eq!(hub.merge(&[entry.bytes]).unwrap().wanted, []);
         hub.commit().unwrap();
@@ -136,11 +136,11 @@ fn events_that_wait_for_a_boot_retirement_arrive_with_it() {
     node.merge(&[closing.bytes]).unwrap();
     node.commit().unwrap();
     assert_eq!(node.set_aside(), BTreeMap::new());
-    same(&node, &hub);
+    assert_converged(&node, &hub);
 }
 
 #[test]
-fn a_lost_event_without_another_copy_is_named_and_stops_no_peer() {
+fn lost_event_without_a_copy_is_reported_and_blocks_no_peer() {
     let (mut a, mut b, _) = fleet();
     set(&mut a, "base", "one");
     carry(&a, &mut b);
@@ -148,11 +148,11 @@ fn a_lost_event_without_another_copy_is_named_and_stops_no_peer() {
         set(&mut a, "base", key);
     }
     let lost_boot = a.boot();
-    let mut node = open(rotten(&a.store().fork(), b't', 1), HUB_A, 6);
+    let mut node = open(with_corrupt_record(&a.store().fork(), b't', 1), HUB_A, 6);
     let lost = node.lost();
     assert_eq!(
         lost,
-        [Lost {
+        [LostRange {
             scope: profiles(),
             chain: ChainId { author: node.author(), boot: lost_boot },
             from_seq: 3,
@@ -170,7 +170,7 @@ fn a_lost_event_without_another_copy_is_named_and_stops_no_peer() {
 }
 
 #[test]
-fn lost_events_without_a_copy_are_given_up_with_their_dependents() {
+fn lost_events_without_a_copy_are_abandoned_with_their_dependents() {
     let (mut a, mut b, _) = fleet();
     carry(&a, &mut b);
     for key in ["one", "two", "three", "four"] {
@@ -178,9 +178,9 @@ fn lost_events_without_a_copy_are_given_up_with_their_dependents() {
     }
     set(&mut b, "other", "five");
     carry(&b, &mut a);
-    a.settle().unwrap();
+    a.flush_to_segments().unwrap();
     a.flush_store().unwrap();
-    let mut node = open(rotten(&a.store().fork(), b'r', 3), HUB_A, 6);
+    let mut node = open(with_corrupt_record(&a.store().fork(), b'r', 3), HUB_A, 6);
     let found = node.scrub_scope(&profiles()).unwrap().unwrap();
     assert!(found.missing > 0);
     set(&mut node, "after", "six");
@@ -194,14 +194,14 @@ fn lost_events_without_a_copy_are_given_up_with_their_dependents() {
     assert_eq!(node.lost().iter().map(|lost| lost.to_seq + 1 - lost.from_seq).sum::<u64>(), found.missing);
     assert!(carry(&node, &mut b).wanted.is_empty());
     assert_eq!(values(&b, "after"), ["six"]);
-    same(&node, &b);
+    assert_converged(&node, &b);
     assert_eq!(node.scrub_scope(&profiles()).unwrap().unwrap().missing, 0);
 }
 
 /// Scope records rebuilt from the log do not reveal that a segment is lost too, so the events after it are merged
 /// again.
 #[test]
-fn a_lost_run_is_noticed_when_scope_records_are_rebuilt() {
+fn lost_segment_is_detected_when_scope_records_are_rebuilt() {
     let (mut a, mut b, _) = fleet();
     carry(&a, &mut b);
     for key in ["one", "two", "three", "four"] {
@@ -210,25 +210,25 @@ fn a_lost_run_is_noticed_when_scope_records_are_rebuilt() {
     carry(&a, &mut b);
     set(&mut b, "base", "five");
     carry(&b, &mut a);
-    a.settle().unwrap();
+    a.flush_to_segments().unwrap();
     set(&mut a, "other", "six");
     carry(&a, &mut b);
     let disk = a.store().fork();
     for kind in [b't', b's'] {
-        let store = rotten(&disk, b'r', 2);
+        let store = with_corrupt_record(&disk, b'r', 2);
         let number = store.keys().iter().rposition(|key| key[0] == kind).unwrap();
         store.rot(number as u64, |_| true).unwrap();
         let mut node = open(store, HUB_A, 6);
         assert!(values(&node, "base").len() < 5 && !node.lost().is_empty());
         carry(&b, &mut node);
-        same(&node, &b);
+        assert_converged(&node, &b);
         assert_eq!(node.log_flaws(&profiles()).unwrap(), []);
     }
 }
 
 /// Shared log records stay until their oldest entry is flushed, so some duplicate events that are already in segments.
 #[test]
-fn events_after_a_lost_run_are_quarantined_with_those_of_the_tail() {
+fn events_after_a_lost_segment_are_quarantined_with_those_of_the_shared_log() {
     let (mut a, mut b, _) = fleet();
     for key in ["one", "two", "three"] {
         set(&mut a, "base", key);
@@ -241,23 +241,23 @@ fn events_after_a_lost_run_are_quarantined_with_those_of_the_tail() {
         node.commit().unwrap();
     };
     small(&mut a, Kind::Profile, "only-here", "four");
-    a.settle().unwrap();
+    a.flush_to_segments().unwrap();
     small(&mut a, Kind::Profile, "other", "five");
     small(&mut a, Kind::App, "pos", "six");
     small(&mut a, Kind::Profile, "last", "seven");
     let replica: &mut Replica = &mut a;
-    replica.documents.settle_part(crate::log::Size { events: 2, bytes: usize::MAX }).unwrap();
+    replica.documents.flush_oldest(crate::log::LogSize { events: 2, bytes: usize::MAX }).unwrap();
     a.flush_store().unwrap();
 
     // Corrupt this scope's second-to-last segment. The site's segment sorts after it.
-    let store = rotten(&a.store().fork(), b'r', 2);
+    let store = with_corrupt_record(&a.store().fork(), b'r', 2);
     let number = store.keys().iter().rposition(|key| key[0] == b's').unwrap();
     store.rot(number as u64, |_| true).unwrap();
     let mut node = open(store, HUB_A, 6);
     assert!(!node.lost().is_empty());
     carry(&b, &mut node);
     assert_eq!((node.lost(), node.set_aside()), (vec![], BTreeMap::new()));
-    same(&node, &a);
+    assert_converged(&node, &a);
 }
 
 /// Simulates a power failure at each batch in turn while a store with a lost record is opened.
@@ -273,15 +273,17 @@ fn a_crash_during_a_quarantine_loses_no_entry() {
     }
     let mut batches = 0;
     for batches_left in 0.. {
-        let disk = Arc::new(Mutex::new(rotten(&a.store().fork(), b't', 6)));
-        let config = Config { fleet: testing::fleet(), key: testing::key(HUB_A), boot: testing::boot(9) };
-        let has_failed = Replica::open(Dying { disk: Arc::clone(&disk), batches_left }, config).is_err();
+        let disk = Arc::new(Mutex::new(with_corrupt_record(&a.store().fork(), b't', 6)));
+        let config =
+            ReplicaConfig { fleet: testing::fleet(), key: testing::key(HUB_A), boot: testing::boot(9) };
+        let has_failed =
+            Replica::open(CrashingStore { disk: Arc::clone(&disk), batches_left }, config).is_err();
         let after = disk.lock().unwrap().after_power_loss();
         let mut node = open(after, HUB_A, 10);
         let mut b = open(b.store().fork(), HUB_B, 10);
         carry(&b, &mut node);
         carry(&node, &mut b);
-        same(&node, &b);
+        assert_converged(&node, &b);
         assert_eq!((values(&node, "p5").as_slice(), node.lost()), (&["more".to_owned()][..], vec![]));
         if !has_failed {
             break;
@@ -292,21 +294,27 @@ fn a_crash_during_a_quarantine_loses_no_entry() {
 }
 
 /// A store that fails after accepting `batches_left` more batches.
-struct Dying {
+struct CrashingStore {
     disk: Arc<Mutex<FaultyStore>>,
     batches_left: u64,
 }
 
-impl Store for Dying {
+impl Store for CrashingStore {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.disk.lock().unwrap().get(key)
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
         self.disk.lock().unwrap().scan(start, end, order, visit)
     }
 
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
         self.batches_left = self.batches_left.checked_sub(1).ok_or(StoreError::Poisoned)?;
         self.disk.lock().unwrap().apply(batch)
     }
@@ -315,7 +323,7 @@ impl Store for Dying {
         self.disk.lock().unwrap().flush()
     }
 
-    fn space(&self) -> Space {
-        Space::default()
+    fn space(&self) -> StoreUsage {
+        StoreUsage::default()
     }
 }

@@ -7,18 +7,18 @@ use serde_json::json;
 use std::sync::Arc;
 
 use super::*;
-use crate::event::record::group::Group;
+use crate::event::record::group::EventGroup;
 use crate::name::Kind;
-use crate::replica::tests::{document, fleet, same};
+use crate::replica::tests::{assert_converged, document, fleet};
 use crate::replica::{ChangeRequest, LabelSelector};
-use crate::store::{Faults, MemoryStore, OperationLog, RecordingStore};
+use crate::store::{MemoryStore, OperationLog, RecordingStore, ScriptedFailures};
 use crate::testing::{AUTHORITY, author, boot, carry, key, open, put};
 
 const HUB_A: u16 = 1;
 const HUB_B: u16 = 2;
 const NEW_TILL: u16 = 9;
 
-fn store() -> Scope {
+fn site_scope() -> Scope {
     "sites/acme/store-17".parse().unwrap()
 }
 
@@ -29,9 +29,9 @@ fn with_authority<S: Store>(store: S, run: u64) -> Replica<S> {
     hub
 }
 
-fn close(hub: &mut Replica) -> Result<u64, WriteError> {
-    let write =
-        Write::new(document(Kind::Site, "store-17"), ChangeRequest::Delete, "mia", 5).because("lease ended");
+fn decommission(hub: &mut Replica) -> Result<u64, WriteError> {
+    let write = DocumentWrite::new(document(Kind::Site, "store-17"), ChangeRequest::Delete, "mia", 5)
+        .because("lease ended");
     let dropped = hub.decommission(&write)?;
     hub.commit().unwrap();
     Ok(dropped)
@@ -49,7 +49,7 @@ fn machine(till: &mut Replica, name: &str) {
 }
 
 /// Recreates the site, with a node that has a new key.
-fn open_again(hub: &mut Replica) {
+fn recreate_site(hub: &mut Replica) {
     put(hub, Kind::Site, "acme", "store-17", json!({"spec": {"region": "eu"}}));
     let spec = json!({"key": author(NEW_TILL).to_string(), "role": "edge", "node": "n1"});
     put(hub, Kind::Member, "acme", "store-17.n1", json!({"spec": spec}));
@@ -70,16 +70,16 @@ fn a_decommissioned_site_leaves_every_hub_and_no_peer_brings_it_back() {
     machine(&mut till, "m1");
     carry(&till, &mut a);
     carry(&a, &mut b);
-    let held = a.vector(&store()).events();
-    assert_eq!(close(&mut a).unwrap(), held);
-    assert_eq!((names(&a), a.vector(&store()).events(), a.era(&store())), (vec![], 1, 1));
+    let held = a.vector(&site_scope()).events();
+    assert_eq!(decommission(&mut a).unwrap(), held);
+    assert_eq!((names(&a), a.vector(&site_scope()).events(), a.era(&site_scope())), (vec![], 1, 1));
     assert!(a.authority().is_revoked(&till.author()));
     assert!(
-        b.vector(&store())
+        b.vector(&site_scope())
             .iter()
-            .all(|(chain, _)| a.is_past(&store(), &chain) && !b.is_past(&store(), &chain))
+            .all(|(chain, _)| a.is_past(&site_scope(), &chain) && !b.is_past(&site_scope(), &chain))
     );
-    assert!(a.vector(&store()).iter().all(|(chain, _)| !a.is_past(&store(), &chain)));
+    assert!(a.vector(&site_scope()).iter().all(|(chain, _)| !a.is_past(&site_scope(), &chain)));
 
     machine(&mut till, "m2");
     let from_dark = carry(&till, &mut a);
@@ -89,49 +89,49 @@ fn a_decommissioned_site_leaves_every_hub_and_no_peer_brings_it_back() {
     assert!(from_dark.past > 0 && from_hub.past > 0);
     assert_eq!(names(&a), Vec::<String>::new());
     carry(&a, &mut b);
-    same(&a, &b);
+    assert_converged(&a, &b);
     assert_eq!(b.unknown_when_decommissioned().unwrap(), [], "all of it was known");
-    same(&a, &open(a.store().fork(), HUB_A, 6));
+    assert_converged(&a, &open(a.store().fork(), HUB_A, 6));
 
     let history = a.history(&document(Kind::Site, "store-17")).unwrap();
     let header = history[0].event.header();
     assert_eq!((history.len(), header.by.as_str(), header.reason.as_str()), (1, "mia", "lease ended"));
-    assert!(matches!(close(&mut a), Err(WriteError::NotFound(_))), "there is nothing more to drop");
+    assert!(matches!(decommission(&mut a), Err(WriteError::NotFound(_))), "there is nothing more to drop");
     let reason = "x".repeat(2_000);
-    let write =
-        Write::new(document(Kind::Site, "store-17"), ChangeRequest::Delete, "mia", 5).because(&reason);
+    let write = DocumentWrite::new(document(Kind::Site, "store-17"), ChangeRequest::Delete, "mia", 5)
+        .because(&reason);
     assert!(matches!(a.decommission(&write), Err(WriteError::TooLarge { .. })));
 }
 
 #[test]
 fn only_the_authority_decommissions_a_site() {
     let (mut a, mut b, _) = fleet();
-    assert!(matches!(close(&mut a), Err(WriteError::UnknownAuthor(_))));
+    assert!(matches!(decommission(&mut a), Err(WriteError::UnknownAuthor(_))));
     // A tombstone forged by a hub is not accepted: the receiver requests data that the forger cannot have.
     let mut forger = with_authority(b.store().fork(), 5);
-    close(&mut forger).unwrap();
-    let record = forger.log(&store(), 0, usize::MAX).unwrap().entries.remove(0);
-    let Record::Group(group) = Record::decode(forger.fleet(), &record.bytes).unwrap() else { panic!() };
+    decommission(&mut forger).unwrap();
+    let record = forger.log(&site_scope(), 0, usize::MAX).unwrap().entries.remove(0);
+    let LogRecord::Group(group) = LogRecord::decode(forger.fleet(), &record.bytes).unwrap() else { panic!() };
     let event = group.events().next().unwrap();
     let mut header = event.header().clone();
     header.chain.author = author(HUB_A);
     let forged = Arc::new(Event::new(header, event.operations().to_vec()));
-    let forged = Record::Group(Group::sign(&key(HUB_A), vec![forged])).encode();
+    let forged = LogRecord::Group(EventGroup::sign(&key(HUB_A), vec![forged])).encode();
     let merged = b.merge(&[forged]).unwrap();
     assert_eq!((merged.accepted, merged.wanted.len()), (0, 1));
-    assert_eq!(b.era(&store()), 0);
+    assert_eq!(b.era(&site_scope()), 0);
     assert!(!names(&b).is_empty());
 }
 
 #[test]
-fn a_store_opens_again_under_its_old_name() {
+fn site_can_be_recreated_under_its_old_name() {
     let (a, mut b, mut old_till) = fleet();
     let mut a = with_authority(a.store().fork(), 5);
     note(&mut a, "old");
     carry(&a, &mut b);
-    close(&mut a).unwrap();
+    decommission(&mut a).unwrap();
     // Recreate it in the writer epoch that wrote to the old site.
-    open_again(&mut a);
+    recreate_site(&mut a);
     note(&mut a, "new");
     let mut till = open(MemoryStore::new(), NEW_TILL, 1);
     assert!(carry(&a, &mut till).wanted.is_empty());
@@ -139,7 +139,7 @@ fn a_store_opens_again_under_its_old_name() {
     carry(&till, &mut b);
     carry(&till, &mut a);
     carry(&a, &mut b);
-    same(&a, &b);
+    assert_converged(&a, &b);
     let expected = [
         "Site/acme/store-17",
         "Member/acme/store-17.n1",
@@ -151,18 +151,18 @@ fn a_store_opens_again_under_its_old_name() {
     assert_eq!(carry(&old_till, &mut b).accepted, 0);
 
     // Decommission it again: only one tombstone remains.
-    close(&mut a).unwrap();
+    decommission(&mut a).unwrap();
     carry(&a, &mut b);
-    same(&a, &b);
-    assert_eq!((b.era(&store()), b.vector(&store()).events()), (2, 1));
+    assert_converged(&a, &b);
+    assert_eq!((b.era(&site_scope()), b.vector(&site_scope()).events()), (2, 1));
     assert!([&old_till, &till].iter().all(|till| b.authority().is_revoked(&till.author())));
-    let record = b.log(&store(), 0, usize::MAX).unwrap().entries.remove(0);
+    let record = b.log(&site_scope(), 0, usize::MAX).unwrap().entries.remove(0);
     assert!(record.bytes.len() < 1_000, "{} bytes", record.bytes.len());
 }
 
 /// An enrolment may name any key.
 #[test]
-fn keys_of_hubs_and_of_other_stores_go_on_when_a_store_closes() {
+fn decommission_does_not_revoke_keys_of_hubs_or_other_sites() {
     const NEIGHBOUR: u16 = 8;
     let (a, _, till) = fleet();
     let mut a = with_authority(a.store().fork(), 5);
@@ -174,7 +174,7 @@ fn keys_of_hubs_and_of_other_stores_go_on_when_a_store_closes() {
         put(&mut a, Kind::Member, "acme", name, json!({"spec": spec}));
     }
     a.commit().unwrap();
-    close(&mut a).unwrap();
+    decommission(&mut a).unwrap();
     assert!(a.authority().is_revoked(&till.author()));
     assert!([NEIGHBOUR, HUB_B].iter().all(|number| !a.authority().is_revoked(&author(*number))));
 }
@@ -182,7 +182,7 @@ fn keys_of_hubs_and_of_other_stores_go_on_when_a_store_closes() {
 /// Replayed documents consume positions that have no event. A later event that reused one would count as already
 /// applied.
 #[test]
-fn no_position_is_given_out_again_after_a_crash_while_a_store_closes() {
+fn positions_are_not_reused_after_a_crash_during_decommission() {
     const OUTDATED: usize = 20;
     let (a, mut b, _) = fleet();
     let profile = |number: usize| document(Kind::Profile, &format!("p{number:03}"));
@@ -195,8 +195,8 @@ fn no_position_is_given_out_again_after_a_crash_while_a_store_closes() {
     let mut a = with_authority(a.store().fork(), 5);
     carry(&b, &mut a);
     let mut closed = with_authority(a.store().fork(), 6);
-    close(&mut closed).unwrap();
-    let record = closed.log(&store(), 0, usize::MAX).unwrap().entries.remove(0).bytes;
+    decommission(&mut closed).unwrap();
+    let record = closed.log(&site_scope(), 0, usize::MAX).unwrap().entries.remove(0).bytes;
     let mut authority = open(a.store().fork(), AUTHORITY, 7);
     put(&mut authority, Kind::Revocation, "", "r1", json!({"spec": {"key": author(HUB_B).to_string()}}));
     authority.commit().unwrap();
@@ -207,7 +207,7 @@ fn no_position_is_given_out_again_after_a_crash_while_a_store_closes() {
     let repeated = repeated.into_iter().rev().take(OUTDATED).rev().map(|entry| entry.bytes);
     let records: Vec<_> = repeated.chain([record]).collect();
     for nth in 1.. {
-        let faults = Faults { apply: Some(nth), ..Faults::default() };
+        let faults = ScriptedFailures { apply: Some(nth), ..ScriptedFailures::default() };
         let disk = RecordingStore::with_faults(a.store().fork(), OperationLog::default(), faults);
         let mut hub = open(disk, HUB_A, 8);
         let has_failed = records.iter().any(|record| hub.merge(&[record]).is_err()) || hub.commit().is_err();
@@ -227,59 +227,63 @@ fn no_position_is_given_out_again_after_a_crash_while_a_store_closes() {
 }
 
 #[test]
-fn unknown_changes_of_people_are_named() {
+fn user_changes_unseen_by_the_authority_are_reported() {
     let (a, mut b, _) = fleet();
     let mut a = with_authority(a.store().fork(), 5);
     note(&mut a, "known");
     carry(&a, &mut b);
     note(&mut b, "unknown");
-    close(&mut a).unwrap();
+    decommission(&mut a).unwrap();
     carry(&a, &mut b);
-    same(&a, &b);
+    assert_converged(&a, &b);
     let b = open(b.store().fork(), HUB_B, 6);
     let unknown = b.unknown_when_decommissioned().unwrap();
-    assert_eq!((unknown.len(), &unknown[0].0, unknown[0].1.count, unknown[0].1.time_ms), (1, &store(), 1, 5));
+    assert_eq!(
+        (unknown.len(), &unknown[0].0, unknown[0].1.count, unknown[0].1.time_ms),
+        (1, &site_scope(), 1, 5)
+    );
     assert_eq!(unknown[0].1.changes[0].document, "Override/acme/store-17.unknown");
     assert_eq!(a.unknown_when_decommissioned().unwrap(), []);
 }
 
 /// The store fails at each batch in turn, both at the decommissioning hub and at one that receives the tombstone.
 #[test]
-fn a_crash_while_a_store_closes_leaves_all_of_it_or_the_record() {
+fn crash_during_decommission_leaves_the_whole_site_or_the_tombstone() {
     let (a, b, _) = fleet();
     let mut a = with_authority(a.store().fork(), 5);
     (0..300).for_each(|number| note(&mut a, &format!("n{number}")));
     let mut closed = with_authority(a.store().fork(), 6);
-    close(&mut closed).unwrap();
+    decommission(&mut closed).unwrap();
     for is_first in [true, false] {
         let mut whole = 0;
         let mut gone = 0;
         for nth in 1.. {
-            let faults = Faults { apply: Some(nth), ..Faults::default() };
+            let faults = ScriptedFailures { apply: Some(nth), ..ScriptedFailures::default() };
             let disk = RecordingStore::with_faults(a.store().fork(), OperationLog::default(), faults);
             let mut hub = with_authority(disk, 7);
             let has_failed = if is_first {
-                let write = Write::new(document(Kind::Site, "store-17"), ChangeRequest::Delete, "mia", 5);
+                let write =
+                    DocumentWrite::new(document(Kind::Site, "store-17"), ChangeRequest::Delete, "mia", 5);
                 hub.decommission(&write).is_err() || hub.commit().is_err()
             } else {
-                let record = closed.log(&store(), 0, usize::MAX).unwrap().entries.remove(0);
+                let record = closed.log(&site_scope(), 0, usize::MAX).unwrap().entries.remove(0);
                 hub.merge(&[record.bytes]).is_err() || hub.commit().is_err()
             };
             let mut hub = open(hub.store().inner().fork_applied(), HUB_A, 8);
-            match hub.era(&store()) {
+            match hub.era(&site_scope()) {
                 0 => {
                     assert!(names(&hub).len() > 300, "batch {nth}");
                     whole += 1;
                 }
                 _ => {
-                    assert_eq!((names(&hub), hub.vector(&store()).events()), (vec![], 1), "batch {nth}");
+                    assert_eq!((names(&hub), hub.vector(&site_scope()).events()), (vec![], 1), "batch {nth}");
                     gone += 1;
                 }
             }
             let mut other = open(b.store().fork(), HUB_B, 8);
             carry(&hub, &mut other);
             carry(&other, &mut hub);
-            same(&hub, &other);
+            assert_converged(&hub, &other);
             if !has_failed {
                 break;
             }
@@ -293,31 +297,31 @@ proptest! {
 
     /// Syncs with snapshots of hubs from several times, and with edges, in any order and any number of times.
     #[test]
-    fn replicas_end_equal_in_any_order_of_meeting(met in proptest::collection::vec(0usize..6, 0..12)) {
+    fn replicas_converge_in_any_sync_order(met in proptest::collection::vec(0usize..6, 0..12)) {
         let (a, b, mut old_till) = fleet();
         let mut a = with_authority(a.store().fork(), 5);
         note(&mut a, "first");
         machine(&mut old_till, "m1");
         carry(&old_till, &mut a);
         let first = a.store().fork();
-        close(&mut a).unwrap();
+        decommission(&mut a).unwrap();
         let closed = a.store().fork();
-        open_again(&mut a);
+        recreate_site(&mut a);
         note(&mut a, "second");
         let mut till = open(MemoryStore::new(), NEW_TILL, 1);
         carry(&a, &mut till);
         machine(&mut till, "m2");
         carry(&till, &mut a);
         let second = a.store().fork();
-        close(&mut a).unwrap();
-        open_again(&mut a);
+        decommission(&mut a).unwrap();
+        recreate_site(&mut a);
         note(&mut a, "third");
         let others = [first, closed, second, a.store().fork(), old_till.store().fork(), till.store().fork()];
         let mut node = open(b.store().fork(), HUB_B, 3);
         for who in met.into_iter().chain([3]) {
             carry(&open(others[who].fork(), HUB_A, 9), &mut node);
         }
-        same(&a, &node);
-        prop_assert_eq!(node.era(&store()), 2);
+        assert_converged(&a, &node);
+        prop_assert_eq!(node.era(&site_scope()), 2);
     }
 }

@@ -2,15 +2,15 @@
 
 use serde_json::{Value, json};
 
-use super::{Case, Edit, Outcome};
+use super::{MergeCase, MergeOutcome, UserEdit};
 use crate::name::Kind;
 
-pub(super) fn all() -> Vec<Case> {
+pub(super) fn all() -> Vec<MergeCase> {
     [values(), shapes(), lists(), labels(), objects(), joins()].into_iter().flatten().collect()
 }
 
 /// Cases that set and remove single values.
-fn values() -> Vec<Case> {
+fn values() -> Vec<MergeCase> {
     let base = || json!({"a": 1, "b": 1});
     vec![
         case("different keys are set", base(), [set("a", 2)], [set("b", 3)]).shows(json!({"a": 2, "b": 3})),
@@ -45,9 +45,9 @@ fn values() -> Vec<Case> {
 }
 
 /// Cases that edit a map and its parents or children.
-fn shapes() -> Vec<Case> {
+fn shapes() -> Vec<MergeCase> {
     let tree = || json!({"pos": {"x": 1, "y": 1}});
-    let pos = |patch: Value| Edit::Patch(json!({"spec": {"values": {"pos": patch}}}));
+    let pos = |patch: Value| UserEdit::Patch(json!({"spec": {"values": {"pos": patch}}}));
     vec![
         case("a map is removed and a key in it set", tree(), [remove("pos")], [pos(json!({"x": 2}))])
             .shows(json!({"pos": {"x": 2}}))
@@ -114,7 +114,7 @@ fn shapes() -> Vec<Case> {
 }
 
 /// Cases for lists. A list is one register, even where `listKeys` merges it by element during resolution.
-fn lists() -> Vec<Case> {
+fn lists() -> Vec<MergeCase> {
     let base = || json!({"dns": [1, 2]});
     let keyed = || json!({"users": [{"name": "ops"}]});
     let users = |name: &str| set("users", json!([{"name": "ops"}, {"name": name}]));
@@ -139,15 +139,15 @@ fn lists() -> Vec<Case> {
                 json!({"users": [{"name": "ops"}, {"name": "ann"}]}),
                 [r#"/spec/values/users: [{"name":"ops"},{"name":"ann"}] by ada over [{"name":"ops"},{"name":"bob"}] by ben"#],
             ),
-        case("a list is turned into a map", base(), [set("dns", json!([9]))], [Edit::Patch(json!({"spec": {"values": {"dns": {"first": 1}}}}))])
+        case("a list is turned into a map", base(), [set("dns", json!([9]))], [UserEdit::Patch(json!({"spec": {"values": {"dns": {"first": 1}}}}))])
             .shows(json!({"dns": {"first": 1}}))
             .lists(["/spec/values/dns below: 1 by ben over [9] by ada"]),
     ]
 }
 
-fn labels() -> Vec<Case> {
-    let label = |key: &str, value: Value| Edit::Patch(json!({"metadata": {"labels": {key: value}}}));
-    let labelled = |name, left, right| Case {
+fn labels() -> Vec<MergeCase> {
+    let label = |key: &str, value: Value| UserEdit::Patch(json!({"metadata": {"labels": {key: value}}}));
+    let labelled = |name, left, right| MergeCase {
         base: Some(json!({
             "metadata": {"labels": {"tier": "edge"}},
             "spec": {"priority": 100, "selector": {"matchAll": true}, "values": {"a": 1}},
@@ -174,24 +174,24 @@ fn labels() -> Vec<Case> {
 }
 
 /// Cases that create or delete the whole document.
-fn objects() -> Vec<Case> {
+fn objects() -> Vec<MergeCase> {
     let base = || json!({"a": 1, "b": 1});
-    let none = |name, left, right| Case { base: None, ..case(name, json!({}), [left], [right]) };
+    let none = |name, left, right| MergeCase { base: None, ..case(name, json!({}), [left], [right]) };
     vec![
-        case("the document is deleted and a key set", base(), [Edit::Delete], [set("a", 2)])
+        case("the document is deleted and a key set", base(), [UserEdit::Delete], [set("a", 2)])
             .shows_whole(Value::Null)
             .lists(["/spec/values/a deleted: true by ada over 2 by ben"]),
-        case("the document is deleted and a key removed", base(), [Edit::Delete], [remove("a")])
+        case("the document is deleted and a key removed", base(), [UserEdit::Delete], [remove("a")])
             .shows_whole(Value::Null),
-        case("the document is deleted on both sides", base(), [Edit::Delete], [Edit::Delete])
+        case("the document is deleted on both sides", base(), [UserEdit::Delete], [UserEdit::Delete])
             .shows_whole(Value::Null),
-        case("the document is deleted after an edit", base(), [set("a", 2), Edit::Delete], [set("b", 3)])
+        case("the document is deleted after an edit", base(), [set("a", 2), UserEdit::Delete], [set("b", 3)])
             .shows_whole(Value::Null)
             .lists(["/spec/values/b deleted: true by ada over 3 by ben"]),
         case(
             "the document is deleted and created again, and a key set",
             base(),
-            [Edit::Delete, create(json!({"c": 5}))],
+            [UserEdit::Delete, create(json!({"c": 5}))],
             [set("a", 2)],
         )
         .shows(json!({"c": 5}))
@@ -199,15 +199,15 @@ fn objects() -> Vec<Case> {
         case(
             "the document is deleted and created again, and deleted",
             base(),
-            [Edit::Delete, create(json!({"c": 5}))],
-            [Edit::Delete],
+            [UserEdit::Delete, create(json!({"c": 5}))],
+            [UserEdit::Delete],
         )
         .shows(json!({"c": 5})),
         case(
             "the document is deleted and created again on both sides",
             base(),
-            [Edit::Delete, create(json!({"c": 5, "d": 5}))],
-            [Edit::Delete, create(json!({"c": 6, "e": 6}))],
+            [UserEdit::Delete, create(json!({"c": 5, "d": 5}))],
+            [UserEdit::Delete, create(json!({"c": 6, "e": 6}))],
         )
         .shows(json!({"c": 6, "d": 5, "e": 6}))
         .lists(["/spec/values/c: 6 by ben over 5 by ada"])
@@ -224,10 +224,10 @@ fn objects() -> Vec<Case> {
 }
 
 /// Cases for lattice fields, where the order of the values decides instead of the stamps.
-fn joins() -> Vec<Case> {
-    let state = |state: &str| Edit::Patch(json!({"spec": {"state": state}}));
+fn joins() -> Vec<MergeCase> {
+    let state = |state: &str| UserEdit::Patch(json!({"spec": {"state": state}}));
     let subject = json!({"kind": "App", "name": "pos", "channel": "stable", "to": "2.4.0"});
-    let rollout = |name, left, right, joined: &str| Case {
+    let rollout = |name, left, right, joined: &str| MergeCase {
         kind: Kind::Rollout,
         base: Some(
             json!({"spec": {"subject": subject, "coordinator": "hub-a", "state": "Run", "onFailure": "Pause"}}),
@@ -241,7 +241,7 @@ fn joins() -> Vec<Case> {
             .in_history_alone([r#"/spec/state = "Pause" by ada"#]),
         rollout("a rollout is aborted and its state removed", state("Abort"), state_removed(), "Abort")
             .in_history_alone(["removal of /spec/state by ben"]),
-        Case {
+        MergeCase {
             left: vec![state("Pause"), state("Run")],
             ..rollout(
                 "a rollout is paused and run again, and paused",
@@ -254,20 +254,20 @@ fn joins() -> Vec<Case> {
     ]
 }
 
-fn state_removed() -> Edit {
-    Edit::Patch(json!({"spec": {"state": null}}))
+fn state_removed() -> UserEdit {
+    UserEdit::Patch(json!({"spec": {"state": null}}))
 }
 
-fn set(key: &str, value: impl Into<Value>) -> Edit {
-    Edit::Patch(json!({"spec": {"values": {key: value.into()}}}))
+fn set(key: &str, value: impl Into<Value>) -> UserEdit {
+    UserEdit::Patch(json!({"spec": {"values": {key: value.into()}}}))
 }
 
-fn remove(key: &str) -> Edit {
+fn remove(key: &str) -> UserEdit {
     set(key, Value::Null)
 }
 
-fn create(values: Value) -> Edit {
-    Edit::Create(profile(values))
+fn create(values: Value) -> UserEdit {
+    UserEdit::Create(profile(values))
 }
 
 fn profile(values: Value) -> Value {
@@ -275,19 +275,24 @@ fn profile(values: Value) -> Value {
 }
 
 /// Builds a case in which two users edit a profile whose values are `base`.
-fn case(name: &'static str, base: Value, left: impl Into<Vec<Edit>>, right: impl Into<Vec<Edit>>) -> Case {
-    Case {
+fn case(
+    name: &'static str,
+    base: Value,
+    left: impl Into<Vec<UserEdit>>,
+    right: impl Into<Vec<UserEdit>>,
+) -> MergeCase {
+    MergeCase {
         name,
         kind: Kind::Profile,
         base: Some(profile(base)),
         left: left.into(),
         right: right.into(),
-        outcome: Outcome { shown: Value::Null, conflicts: vec![], history_alone: vec![] },
+        outcome: MergeOutcome { shown: Value::Null, conflicts: vec![], history_alone: vec![] },
         if_left_is_later: None,
     }
 }
 
-impl Case {
+impl MergeCase {
     fn shows(self, values: Value) -> Self {
         self.shows_whole(json!({"values": values}))
     }
@@ -313,7 +318,7 @@ impl Case {
 
     fn if_left_is_later_whole(mut self, shown: Value, conflicts: impl Into<Vec<&'static str>>) -> Self {
         let conflicts = conflicts.into();
-        self.if_left_is_later = Some(Outcome { shown, conflicts, ..self.outcome.clone() });
+        self.if_left_is_later = Some(MergeOutcome { shown, conflicts, ..self.outcome.clone() });
         self
     }
 }

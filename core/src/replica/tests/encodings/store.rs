@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex};
 use serde_json::json;
 
 use super::{TABLE, author, boot, site, story, vector};
-use crate::authority::{Claim, Enrolment, Part, Revoked, Standing, Statement};
+use crate::authority::{Enrolment, KeyClaim, KeyStatement, RevocationCutoffs, RevocationPart, Revoked};
 use crate::name::{Kind, Scope};
-use crate::replica::held::catalog::scope::{
-    DocumentEntry, RECORD_VERSION, ScopeState, Weight, encode_document,
+use crate::replica::storage::catalog::scope::{
+    DocumentEntry, RECORD_VERSION, ScopeLogUsage, ScopeState, encode_document,
 };
 use crate::replica::tests::document;
-use crate::replica::{ChangeRequest, Replica, Write};
-use crate::store::{Batch, MemoryStore, Order, Space, Store, StoreError, Visit, keys};
+use crate::replica::{ChangeRequest, DocumentWrite, Replica};
+use crate::store::{MemoryStore, ScanOrder, Store, StoreError, StoreUsage, Visit, WriteBatch, keys};
 use crate::testing::EncodingUse::{Rebuilt, Stored};
 use crate::testing::{carry, enrolled, open, put};
 
@@ -30,15 +30,15 @@ fn keys_keep_their_encodings() {
         ("key/position", keys::POSITION.to_vec()),
         ("key/scope", keys::SCOPE.key(&site())),
         ("key/document", keys::document(&document(Kind::Machine, "store-17.m1"))),
-        ("key/tail", keys::tail(258)),
-        ("key/run", keys::run(&site(), 258)),
+        ("key/tail", keys::shared_log_record(258)),
+        ("key/run", keys::segment(&site(), 258)),
         ("key/re-execution", keys::REEXECUTION.to_vec()),
         ("key/local", keys::local("token")),
         ("key/decommissioned", keys::DECOMMISSIONED.key(&site())),
         ("key/eviction", keys::EVICTION.key(&site())),
         ("key/rewrite", keys::REWRITE.key(&site())),
         ("key/quarantined", keys::quarantined(258)),
-        ("key/held before", keys::HELD_BEFORE.key(&site())),
+        ("key/held before", keys::VECTOR_BEFORE_QUARANTINE.key(&site())),
         ("key/quarantine", keys::QUARANTINE.key(&site())),
         ("key/rebuild", keys::REBUILD.to_vec()),
     ];
@@ -64,8 +64,8 @@ fn values_keep_their_encodings() {
         ("value/document", Rebuilt, encode_document(300, &story().rebuild())),
         ("value/store", Stored, hub.of(keys::STORE)),
         ("value/local", Stored, hub.of(&keys::local("token"))),
-        ("value/tail", Stored, hub.last(keys::whole_tail())),
-        ("value/run", Stored, hub.last(keys::runs_in(&profiles()))),
+        ("value/tail", Stored, hub.last(keys::shared_log())),
+        ("value/run", Stored, hub.last(keys::segments_in(&profiles()))),
     ];
     rewrite(&mut log);
     rows.push(("value/rewrite", Stored, hub.of(&keys::REWRITE.key(&profiles()))));
@@ -76,7 +76,7 @@ fn values_keep_their_encodings() {
     rows.push(("value/position", Stored, hub.of(keys::POSITION)));
     let damaged = damaged();
     rows.push(("value/quarantined", Stored, damaged.last(keys::all_quarantined())));
-    rows.push(("value/held before", Stored, damaged.of(&keys::HELD_BEFORE.key(&profiles()))));
+    rows.push(("value/held before", Stored, damaged.of(&keys::VECTOR_BEFORE_QUARANTINE.key(&profiles()))));
     rows.push(("value/quarantine", Stored, damaged.of(&keys::QUARANTINE.key(&profiles()))));
     rows.push(("value/rebuild", Stored, damaged.of(keys::REBUILD)));
     TABLE.check(rows);
@@ -87,13 +87,13 @@ fn scope() -> ScopeState {
     let (chain, head) = vector().iter().next().unwrap();
     let names = || ("acme".to_owned(), "store-17".to_owned(), "n1".to_owned());
     let (namespace, site, node) = names();
-    let mut stands = Standing::default();
+    let mut stands = RevocationCutoffs::default();
     stands.let_stand(&profiles(), boot(7), 12);
-    let part = Some(Part { list: "ab".to_owned(), number: 1, of: 2 });
+    let part = Some(RevocationPart { list: "ab".to_owned(), number: 1, of: 2 });
     let claims = [
-        Claim::Enrolled(Enrolment::Hub { name: "hub-a".to_owned() }),
-        Claim::Enrolled(Enrolment::Site { namespace, site, node }),
-        Claim::Revoked(Revoked { stands, part }),
+        KeyClaim::Enrolled(Enrolment::Hub { name: "hub-a".to_owned() }),
+        KeyClaim::Enrolled(Enrolment::Site { namespace, site, node }),
+        KeyClaim::Revoked(Revoked { stands, part }),
     ];
     let labels = BTreeMap::from([("tier".to_owned(), "gold".to_owned())]);
     let entry = DocumentEntry { version: 258, deleted: false, conflicts: 1, labels: Arc::new(labels) };
@@ -101,19 +101,19 @@ fn scope() -> ScopeState {
     ScopeState {
         vector: vector(),
         documents: [(machine.clone(), entry)].into(),
-        statements: claims.map(|claim| Statement { key: author(EDGE), claim, chain, seq: 2 }).into(),
-        covered: [(machine, [(chain, head.seq)].into_iter().collect())].into(),
-        closings: [(author(EDGE), vec![4, 5].into())].into(),
-        weight: Weight { log_bytes: 4_000, covered_bytes: 300 },
+        statements: claims.map(|claim| KeyStatement { key: author(EDGE), claim, chain, seq: 2 }).into(),
+        compacted: [(machine, [(chain, head.seq)].into_iter().collect())].into(),
+        fences: [(author(EDGE), vec![4, 5].into())].into(),
+        weight: ScopeLogUsage { log_bytes: 4_000, covered_bytes: 300 },
         ..ScopeState::default()
     }
 }
 
 /// Returns a hub that has written a profile and a local record, flushed to segments, and then written another profile.
-fn daily() -> (Written, Replica<Written>) {
+fn daily() -> (ValueCapturingStore, Replica<ValueCapturingStore>) {
     let (written, mut hub) = hub(&fleet());
     write(&mut hub, "pos");
-    hub.settle().unwrap();
+    hub.flush_to_segments().unwrap();
     hub.set_local("token", Some(b"kept".to_vec())).unwrap();
     write(&mut hub, "dns");
     (written, hub)
@@ -121,17 +121,17 @@ fn daily() -> (Written, Replica<Written>) {
 
 /// A hub inserts a record into the log of a scope.
 fn rewrite(hub: &mut Replica) {
-    hub.settle().unwrap();
+    hub.flush_to_segments().unwrap();
     let key = keys::SCOPE.key(&profiles());
     let record = |settled| scope().encode(RECORD_VERSION, settled, None);
-    let mut same = |entry: Option<crate::log::Entry>| {
+    let mut same = |entry: Option<crate::log::LogEntry>| {
         entry.map(|entry| (entry.bytes.clone(), entry.last - entry.first + 1)).into_iter().collect()
     };
-    hub.documents.held.log.write_anew(&profiles(), 0, &mut same, (&key, &record)).unwrap();
+    hub.documents.storage.log.rewrite_from(&profiles(), 0, &mut same, (&key, &record)).unwrap();
 }
 
 /// Returns the store of a hub that has received another hub's revocation and replays that hub's documents.
-fn revoked() -> Written {
+fn revoked() -> ValueCapturingStore {
     let mut authority = fleet();
     let mut other = open(MemoryStore::new(), OTHER_HUB, 6);
     carry(&authority, &mut other);
@@ -141,18 +141,18 @@ fn revoked() -> Written {
     put(&mut authority, Kind::Revocation, "", "r1", spec);
     authority.commit().unwrap();
     carry(&authority, &mut hub);
-    hub.settle().unwrap();
+    hub.flush_to_segments().unwrap();
     written
 }
 
 /// Returns the store of a hub that has received a site's tombstone while it had a change unseen by the authority.
-fn decommissioned() -> Written {
+fn decommissioned() -> ValueCapturingStore {
     let mut authority = fleet();
     let (written, mut hub) = hub(&authority);
     let spec = json!({"reason": "INC-1", "permanent": true, "values": {"door": "open"}});
     put(&mut hub, Kind::Override, "acme", "store-17.door", json!({"spec": spec}));
     hub.commit().unwrap();
-    let gone = Write::new(document(Kind::Site, "store-17"), ChangeRequest::Delete, "mia", 5);
+    let gone = DocumentWrite::new(document(Kind::Site, "store-17"), ChangeRequest::Delete, "mia", 5);
     authority.decommission(&gone.because("lease ended")).unwrap();
     authority.commit().unwrap();
     carry(&authority, &mut hub);
@@ -160,7 +160,7 @@ fn decommissioned() -> Written {
 }
 
 /// Returns the store of a hub that reopened after losing a segment and a record in the middle of the shared log.
-fn damaged() -> Written {
+fn damaged() -> ValueCapturingStore {
     let (_, mut hub) = daily();
     write(&mut hub, "net");
     write(&mut hub, "vpn");
@@ -169,14 +169,14 @@ fn damaged() -> Written {
         let records = disk.records().map(|(key, _)| key.to_vec());
         records.filter(|key| range.0 <= *key && *key < range.1).collect()
     };
-    let tail = keys_of(keys::whole_tail());
-    let runs = keys_of(keys::runs_in(&profiles()));
-    let mut batch = Batch::default();
+    let tail = keys_of(keys::shared_log());
+    let runs = keys_of(keys::segments_in(&profiles()));
+    let mut batch = WriteBatch::default();
     batch.delete(tail[tail.len() - 2].clone());
     batch.put(runs[0].clone(), b"lost");
     disk.apply(batch).unwrap();
     disk.flush().unwrap();
-    let written = Written { disk, ..Written::default() };
+    let written = ValueCapturingStore { disk, ..ValueCapturingStore::default() };
     drop(open(written.with_same_values(), HUB, 6));
     written
 }
@@ -185,8 +185,8 @@ fn fleet() -> Replica<MemoryStore> {
     enrolled(&[("hub-a", HUB), ("hub-b", OTHER_HUB)], &[("acme", "store-17", EDGE)])
 }
 
-fn hub(from: &Replica) -> (Written, Replica<Written>) {
-    let written = Written::default();
+fn hub(from: &Replica) -> (ValueCapturingStore, Replica<ValueCapturingStore>) {
+    let written = ValueCapturingStore::default();
     let mut hub = open(written.with_same_values(), HUB, 5);
     carry(from, &mut hub);
     (written, hub)
@@ -204,12 +204,12 @@ fn profiles() -> Scope {
 
 /// A store in memory that also keeps the last value of each key after its deletion.
 #[derive(Debug, Default)]
-struct Written {
+struct ValueCapturingStore {
     disk: MemoryStore,
     values: Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>,
 }
 
-impl Written {
+impl ValueCapturingStore {
     fn with_same_values(&self) -> Self {
         Self { disk: self.disk.fork(), values: self.values.clone() }
     }
@@ -224,16 +224,22 @@ impl Written {
     }
 }
 
-impl Store for Written {
+impl Store for ValueCapturingStore {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.disk.get(key)
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
         self.disk.scan(start, end, order, visit)
     }
 
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
         let put = batch.changes().filter_map(|(key, value)| Some((key.to_vec(), value?.to_vec())));
         self.values.lock().unwrap().extend(put);
         self.disk.apply(batch)
@@ -243,7 +249,7 @@ impl Store for Written {
         self.disk.flush()
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> StoreUsage {
         self.disk.space()
     }
 }

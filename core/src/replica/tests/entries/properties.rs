@@ -25,7 +25,7 @@ fn incremental_states_equal_a_rebuild() {
                 nodes[at] = reopen(crashed(random, &nodes[at]), at as u16 + 1, 10 + step);
             } else if random.chance(100) {
                 nodes[at].commit().unwrap();
-                nodes[at].settle().unwrap();
+                nodes[at].flush_to_segments().unwrap();
             } else if random.chance(8) {
                 revoke(&mut nodes[0], 4);
             } else {
@@ -68,7 +68,7 @@ pub(super) fn edit(random: &mut Random, node: &mut Replica, keys: u64, value: u6
         ));
     }
     if random.chance(300) {
-        writes.push(("log", vec![Operation::append(0, &value.to_string())]));
+        writes.push(("log", vec![RegisterOperation::append(0, &value.to_string())]));
     }
     stage(node, writes);
 }
@@ -94,11 +94,11 @@ pub(super) fn deliver_some(random: &mut Random, from: &mut Replica, to: &mut Rep
 }
 
 /// Returns the disk of a store after a power loss that keeps some of the unflushed batches.
-pub(super) fn crashed(random: &mut Random, node: &Node) -> MemoryStore {
+pub(super) fn crashed(random: &mut Random, node: &EntryReplica) -> MemoryStore {
     node.store().fork_keeping(random.below(node.store().unflushed() as u64 + 1) as usize)
 }
 
-pub(super) fn converge(nodes: &mut [Node]) {
+pub(super) fn converge(nodes: &mut [EntryReplica]) {
     nodes.iter_mut().for_each(|node| finish(node));
     for (from, to) in (1..nodes.len()).map(|from| (from, 0)).chain((1..nodes.len()).map(|to| (0, to))) {
         let [from, to] = nodes.get_disjoint_mut([from, to]).unwrap();
@@ -111,12 +111,12 @@ pub(super) fn converge(nodes: &mut [Node]) {
 pub(super) fn assert_rebuilt(node: &Replica, seed: u64) {
     let documents = KEYS.map(entry);
     let mut scanned =
-        node.held().scan_histories(&shop(), &documents.iter().collect::<BTreeSet<_>>()).unwrap();
+        node.storage().scan_histories(&shop(), &documents.iter().collect::<BTreeSet<_>>()).unwrap();
     for (key, document) in KEYS.iter().zip(&documents) {
         let history = scanned.remove(document).unwrap_or_default();
-        let rebuilt = node.held().executed_anew(document, &history).unwrap();
+        let rebuilt = node.storage().replay_history(document, &history).unwrap();
         assert_eq!(state(node, key), *rebuilt, "seed {seed}, entry {key}");
-        let indexed = node.held().indexed_history(document).unwrap().expect("the index is complete");
+        let indexed = node.storage().indexed_history(document).unwrap().expect("the index is complete");
         assert!(
             indexed.iter().map(|row| row.position).eq(history.iter().map(|row| row.position)),
             "seed {seed}"

@@ -7,7 +7,7 @@ use super::properties::{KEYS, assert_rebuilt, converge, crashed, deliver_some, e
 use super::*;
 use crate::document::Effect;
 use crate::event::Event;
-use crate::event::record::Record;
+use crate::event::record::LogRecord;
 use crate::ids::EventId;
 use crate::replica::{PastError, Trim, WriteError, as_of, before, state_from};
 use crate::store::keys as store_keys;
@@ -19,14 +19,14 @@ fn a_trim_drops_history_deleted_entries_and_appends_everywhere() {
     let [first, second, newcomer] = nodes.get_disjoint_mut([0, 1, 2]).unwrap();
     for sale in 0..600 {
         write(second, "milk", vec![set("/spec/x", sale)]);
-        write(second, "log", vec![Operation::append(0, &format!("\"{sale:0400}\""))]);
+        write(second, "log", vec![RegisterOperation::append(0, &format!("\"{sale:0400}\""))]);
     }
     write(second, "gone", vec![set("/spec/x", 1), set("/metadata/labels/tier", "\"gold\"")]);
     delete(second, "gone");
     write(first, "milk", vec![set("/spec/x", "\"other\"")]);
     carry(second, first);
     let horizon = first.position();
-    write(first, "log", vec![Operation::append(0, "1")]);
+    write(first, "log", vec![RegisterOperation::append(0, "1")]);
     let (milk, version) = (state(first, "milk"), first.version(&entry("milk")));
     assert_eq!(first.trimmed_through(&shop()), 0);
 
@@ -60,13 +60,13 @@ fn an_offline_store_keeps_its_writes_and_resurrects_nothing() {
         write(first, key, vec![set("/spec/x", 1), set("/spec/y", 1), set("/spec/z", 1)]);
     }
     delete(first, "again");
-    write(first, "log", vec![Operation::append(0, "1")]);
+    write(first, "log", vec![RegisterOperation::append(0, "1")]);
     sync(first, away);
     write(away, "edited", vec![set("/spec/x", 2), remove("/spec/y")]);
     write(away, "zombie", vec![set("/spec/x", 2)]);
     write(away, "again", vec![set("/spec/away", 1)]);
     write(away, "new", vec![set("/spec/x", 2)]);
-    write(away, "log", vec![Operation::append(0, "2")]);
+    write(away, "log", vec![RegisterOperation::append(0, "2")]);
     write(first, "edited", vec![set("/spec/z", 3)]);
     ["zombie", "dropped"].into_iter().for_each(|key| delete(first, key));
     trim(first, u64::MAX);
@@ -76,7 +76,7 @@ fn an_offline_store_keeps_its_writes_and_resurrects_nothing() {
     sync(away, first);
 
     for node in [&*first, &*away] {
-        assert_eq!(keys(node, Bound::Unbounded, Order::Ascending, 9), ["again", "edited", "new"]);
+        assert_eq!(keys(node, Bound::Unbounded, ScanOrder::Ascending, 9), ["again", "edited", "new"]);
         assert_eq!(shown(node, "edited"), ["/spec/x=2", "/spec/z=3"]);
         assert_eq!(shown(node, "again"), ["/spec/away=1", "/spec/first=1"]);
         assert_eq!((node.conflicted(), node.history(&entry("log")).unwrap().len()), (vec![], 1));
@@ -88,7 +88,7 @@ fn an_offline_store_keeps_its_writes_and_resurrects_nothing() {
 }
 
 #[test]
-fn a_write_beside_a_snapshot_gives_one_state_in_any_order_of_arrival() {
+fn write_concurrent_with_a_snapshot_converges_in_any_arrival_order() {
     let mut nodes = stores(2);
     let [first, away] = nodes.get_disjoint_mut([0, 1]).unwrap();
     write(first, "milk", vec![set("/spec/x", 1)]);
@@ -142,8 +142,8 @@ fn a_catch_up_across_a_trim_reads_each_event_a_bounded_number_of_times() {
         trim(office, u64::MAX);
         let mut reads = 0;
         for record in till.log(&shop(), after, usize::MAX).unwrap().entries {
-            office.settle().unwrap();
-            office.settle_idle().unwrap();
+            office.flush_to_segments().unwrap();
+            office.flush_when_idle().unwrap();
             let before = office.store().reads().records;
             assert_eq!(office.merge(&[&record.bytes]).unwrap().accepted, 1);
             reads += office.store().reads().records - before;
@@ -157,7 +157,7 @@ fn a_catch_up_across_a_trim_reads_each_event_a_bounded_number_of_times() {
 }
 
 #[test]
-fn trims_that_have_not_seen_each_other_merge() {
+fn concurrent_trims_merge() {
     let mut nodes = stores(3);
     let [first, till, newcomer] = nodes.get_disjoint_mut([0, 1, 2]).unwrap();
     write(first, "milk", ["a", "b", "c", "d"].map(|field| set(&format!("/spec/{field}"), 0)).into());
@@ -187,7 +187,7 @@ fn trims_that_have_not_seen_each_other_merge() {
 }
 
 #[test]
-fn a_large_entry_takes_a_snapshot_of_several_events() {
+fn large_entry_snapshot_spans_several_events() {
     let mut nodes = stores(2);
     let [first, newcomer] = nodes.get_disjoint_mut([0, 1]).unwrap();
     let value = format!("\"{}\"", "x".repeat(30_000));
@@ -202,7 +202,7 @@ fn a_large_entry_takes_a_snapshot_of_several_events() {
 }
 
 #[test]
-fn the_past_before_a_snapshot_is_forgotten() {
+fn states_before_a_snapshot_are_unavailable() {
     let mut first = stores(1).remove(0);
     write(&mut first, "milk", vec![set("/spec/x", 1)]);
     let horizon = first.position();
@@ -231,7 +231,7 @@ fn only_the_authority_trims() {
 }
 
 #[test]
-fn a_gap_without_a_statement_is_not_taken() {
+fn gap_without_a_trim_statement_is_rejected() {
     let mut nodes = stores(2);
     write(&mut nodes[0], "milk", vec![set("/spec/x", 1)]);
     trim(&mut nodes[0], u64::MAX);
@@ -254,7 +254,7 @@ fn a_crash_at_any_step_of_a_trim_loses_nothing() {
     }
     for disk in disks {
         let mut again = reopen(disk, 1, 3);
-        assert_eq!(keys(&again, Bound::Unbounded, Order::Ascending, 99).len(), 89);
+        assert_eq!(keys(&again, Bound::Unbounded, ScanOrder::Ascending, 99).len(), 89);
         trim(&mut again, u64::MAX);
         assert_eq!((again.documents_in(&shop()), shown(&again, "89")), (89, vec!["/spec/x=89".to_owned()]));
     }
@@ -267,10 +267,10 @@ fn a_trimmed_scope_survives_the_loss_of_its_records() {
     (0..300).for_each(|key| stage(first, vec![(&format!("{key:03}"), vec![set("/spec/x", key)])]));
     trim(first, u64::MAX);
     sync(first, second);
-    second.settle().unwrap();
-    let run = stored_keys(second, store_keys::runs_in(&shop())).remove(2);
+    second.flush_to_segments().unwrap();
+    let run = stored_keys(second, store_keys::segments_in(&shop())).remove(2);
     for lost in [store_keys::SCOPE.key(&shop()), store_keys::EntryIndex::Trim.key(&shop(), &[]), run] {
-        let mut batch = crate::store::Batch::default();
+        let mut batch = crate::store::WriteBatch::default();
         batch.put(lost, [0]);
         let mut damaged = reopen(records::changed(second, batch), 2, 3);
         finish(&mut damaged);
@@ -375,7 +375,7 @@ fn compare_with_twin(
                 event.operations().iter().any(|op| op.path() == path)
                     && named.is_some_and(|ids| ids.chunks(4).any(|id| *id == extra.stamp.id.0[..4]))
             };
-            let is_unread = node.held().trims.drops(&shop(), &twin[&extra.stamp.id])
+            let is_unread = node.storage().trims.drops(&shop(), &twin[&extra.stamp.id])
                 && events.iter().any(|event| partial.contains(&event.id()));
             assert!(is_unread && !events.iter().any(overwrites), "seed {seed}: {key}{path} is resurrected");
         }
@@ -409,10 +409,10 @@ fn delete(node: &mut Replica, key: &str) {
 }
 
 /// Returns a reopened copy of a store that has redone the work lost since its last fsync.
-fn finished(node: &Node) -> Node {
+fn finished(node: &EntryReplica) -> EntryReplica {
     let mut node = reopen(node.store().fork(), 7, 10);
     finish(&mut node);
-    node.settle().unwrap();
+    node.flush_to_segments().unwrap();
     node
 }
 
@@ -422,5 +422,5 @@ fn shown(node: &Replica, key: &str) -> Vec<String> {
 
 fn gaps(node: &Replica) -> usize {
     let log = node.log(&shop(), 0, usize::MAX).unwrap().entries;
-    log.iter().filter(|entry| matches!(node.held().decode(&entry.bytes), Ok(Record::Gap(_)))).count()
+    log.iter().filter(|entry| matches!(node.storage().decode(&entry.bytes), Ok(LogRecord::Gap(_)))).count()
 }

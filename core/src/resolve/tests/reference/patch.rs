@@ -108,13 +108,13 @@ pub(super) fn literal(value: &Value, depth: usize) -> Result<(), &'static str> {
 pub(super) enum Out {
     Map(BTreeMap<String, Out>),
     /// A removed element keeps its position, without content.
-    List(String, Vec<(String, Key, Option<Out>)>),
+    List(String, Vec<(String, ElementKey, Option<Out>)>),
     /// A value, and whether a profile wrote it.
     Leaf(Value, bool),
 }
 
 /// The key of an element, and whether a profile wrote it.
-pub(super) type Key = (Value, bool);
+pub(super) type ElementKey = (Value, bool);
 
 pub(super) fn merge(base: Option<Out>, patch: Patch, profile: bool) -> Result<Option<Out>, &'static str> {
     Ok(Some(match (patch, base) {

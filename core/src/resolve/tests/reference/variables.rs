@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value, json};
 
 use super::patch::Out;
-use super::{Fleet, Layer, Text, canonical, keys_of};
+use super::{ReferenceLayer, ResolutionFixture, StringMap, canonical, keys_of};
 
-pub(super) type Values = BTreeMap<String, Option<Value>>;
+pub(super) type VariableValues = BTreeMap<String, Option<Value>>;
 
 /// One variable with the merged declarations of all profiles.
 #[derive(Default)]
@@ -20,11 +20,11 @@ pub(super) struct Declared {
 }
 
 pub(super) fn variables(
-    fleet: &Fleet,
-    labels: &Text,
-    profiles: &[&Layer],
+    fleet: &ResolutionFixture,
+    labels: &StringMap,
+    profiles: &[&ReferenceLayer],
     given: &BTreeMap<String, Value>,
-) -> Result<Values, &'static str> {
+) -> Result<VariableValues, &'static str> {
     let mut declared: BTreeMap<String, Declared> = BTreeMap::new();
     for declaration in profiles.iter().flat_map(|p| p.spec["variables"].as_array().into_iter().flatten()) {
         let variable = declared.entry(declaration["name"].as_str().unwrap().to_owned()).or_default();
@@ -39,7 +39,7 @@ pub(super) fn variables(
         variable.required |= declaration["required"] == true;
         variable.from = declaration["from"].as_str().map(str::to_owned).or(variable.from.take());
     }
-    let mut out = Values::new();
+    let mut out = VariableValues::new();
     for (name, variable) in declared {
         if variable.types.len() > 1 {
             return Err("Variable");
@@ -118,7 +118,7 @@ pub(super) fn pieces(text: &str) -> Result<Vec<(String, bool)>, &'static str> {
     Ok(out)
 }
 
-pub(super) fn print(out: Out, variables: &Values) -> Result<Value, &'static str> {
+pub(super) fn print(out: Out, variables: &VariableValues) -> Result<Value, &'static str> {
     match out {
         Out::Map(map) => {
             let entries = map.into_iter().map(|(key, out)| Ok((key, print(out, variables)?)));
@@ -148,7 +148,11 @@ pub(super) fn print(out: Out, variables: &Values) -> Result<Value, &'static str>
     }
 }
 
-pub(super) fn substitute(value: Value, profile: bool, variables: &Values) -> Result<Value, &'static str> {
+pub(super) fn substitute(
+    value: Value,
+    profile: bool,
+    variables: &VariableValues,
+) -> Result<Value, &'static str> {
     match value {
         Value::Object(map) if map.contains_key("$null") => Ok(Value::Null),
         Value::Object(map) => {

@@ -18,10 +18,10 @@ use redb::{
 };
 
 use self::dry_run::DryRun;
-use super::{Change, Entry, Failure, guarded};
+use super::{EngineChange, EngineEntry, EngineFailure, guarded};
 use crate::store::disk::DiskOptions;
 use crate::store::disk::files::io_error;
-use crate::store::{Order, StoreError};
+use crate::store::{ScanOrder, StoreError};
 
 /// The file with all of redb's data.
 pub(super) const FILE: &str = "records.redb";
@@ -37,13 +37,13 @@ const UNFLUSHED_BYTES_MAX: usize = 128 << 10;
 const RECORDS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("records");
 const COUNTS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("counts");
 
-type Table = ReadOnlyTable<&'static [u8], &'static [u8]>;
+type RedbTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 /// An open redb database.
 pub(in super::super) struct Redb {
     /// Read snapshot of the records after the last change. `None` during a change, because redb cannot reuse pages
     /// while a reader is open.
-    records: Option<Table>,
+    records: Option<RedbTable>,
     /// Bytes of the changes since the last durable commit.
     unflushed_bytes: usize,
     /// `None` only after [`Drop`] has taken it.
@@ -85,17 +85,21 @@ impl Redb {
         })
     }
 
-    pub(super) fn entries(&self, range: Range<Vec<u8>>) -> Result<Entries<'_>, StoreError> {
+    pub(super) fn entries(&self, range: Range<Vec<u8>>) -> Result<RedbIter<'_>, StoreError> {
         let range = range.start.as_slice()..range.end.as_slice();
         let iter = guarded(&self.dir, "scanning", None, || {
             self.records().range_owned(range).map_err(redb::Error::from)
         })?;
-        Ok(Entries { iter, dir: &self.dir })
+        Ok(RedbIter { iter, dir: &self.dir })
     }
 
-    pub(super) fn apply(&mut self, changes: &[Change], (name, count): &Entry) -> Result<(), StoreError> {
+    pub(super) fn apply(
+        &mut self,
+        changes: &[EngineChange],
+        (name, count): &EngineEntry,
+    ) -> Result<(), StoreError> {
         self.records = None;
-        let bytes = |(key, value): &Change| key.len() + value.as_ref().map_or(0, Vec::len);
+        let bytes = |(key, value): &EngineChange| key.len() + value.as_ref().map_or(0, Vec::len);
         let bytes = self.unflushed_bytes + changes.iter().map(bytes).sum::<usize>();
         let is_durable = bytes >= UNFLUSHED_BYTES_MAX;
         self.unflushed_bytes = if is_durable { 0 } else { bytes };
@@ -136,11 +140,14 @@ impl Redb {
         Ok(())
     }
 
-    fn table(&self, name: TableDefinition<'_, &'static [u8], &'static [u8]>) -> Result<Table, redb::Error> {
+    fn table(
+        &self,
+        name: TableDefinition<'_, &'static [u8], &'static [u8]>,
+    ) -> Result<RedbTable, redb::Error> {
         Ok(self.db().begin_read()?.open_table(name)?)
     }
 
-    fn records(&self) -> &Table {
+    fn records(&self) -> &RedbTable {
         self.records.as_ref().expect("the store is poisoned after a failed write")
     }
 
@@ -192,17 +199,17 @@ impl fmt::Debug for Redb {
 }
 
 /// A double-ended iterator over a range of redb's records.
-pub(in super::super) struct Entries<'a> {
+pub(in super::super) struct RedbIter<'a> {
     iter: OwnedRange<&'static [u8], &'static [u8]>,
     dir: &'a Path,
 }
 
-impl Entries<'_> {
-    pub(super) fn next(&mut self, order: Order) -> Result<Option<Entry>, StoreError> {
+impl RedbIter<'_> {
+    pub(super) fn next(&mut self, order: ScanOrder) -> Result<Option<EngineEntry>, StoreError> {
         guarded(self.dir, "scanning", None, || {
             let next = match order {
-                Order::Ascending => self.iter.next().transpose(),
-                Order::Descending => self.iter.next_back().transpose(),
+                ScanOrder::Ascending => self.iter.next().transpose(),
+                ScanOrder::Descending => self.iter.next_back().transpose(),
             };
             let entry = next?.map(|(entry, value)| (entry.value().to_vec(), value.value().to_vec()));
             Ok::<_, redb::Error>(entry)
@@ -210,18 +217,18 @@ impl Entries<'_> {
     }
 }
 
-impl From<redb::Error> for Failure {
-    fn from(error: redb::Error) -> Failure {
+impl From<redb::Error> for EngineFailure {
+    fn from(error: redb::Error) -> EngineFailure {
         match error {
             // Redb reports these errors for a foreign file and for a truncated one.
             redb::Error::Io(source)
                 if matches!(source.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) =>
             {
-                Failure::Damage(source.to_string())
+                EngineFailure::Damage(source.to_string())
             }
-            redb::Error::Io(source) => Failure::Io(source),
-            error @ redb::Error::PreviousIo => Failure::Io(io::Error::other(error)),
-            error => Failure::Damage(error.to_string()),
+            redb::Error::Io(source) => EngineFailure::Io(source),
+            error @ redb::Error::PreviousIo => EngineFailure::Io(io::Error::other(error)),
+            error => EngineFailure::Damage(error.to_string()),
         }
     }
 }

@@ -31,11 +31,11 @@ use std::{io, thread};
 use rustix::fs::Dir;
 
 use self::files::{BLOBS_DIR, CONF_FILE, repair_interrupted_start};
-use super::{Change, Entry, Failure, guarded};
+use super::{EngineChange, EngineEntry, EngineFailure, guarded};
 use crate::store::disk::file_system::make_synchronous;
 use crate::store::disk::files::io_error;
 use crate::store::disk::{DiskOptions, record};
-use crate::store::{Order, PowerLossRisk, StoreError};
+use crate::store::{PowerLossRisk, ScanOrder, StoreError};
 
 pub(super) use self::log::inspect;
 
@@ -126,11 +126,15 @@ impl Sled {
         })
     }
 
-    pub(super) fn entries(&self, range: Range<Vec<u8>>) -> Entries<'_> {
-        Entries { iter: self.db().range(range), sled: self }
+    pub(super) fn entries(&self, range: Range<Vec<u8>>) -> SledIter<'_> {
+        SledIter { iter: self.db().range(range), sled: self }
     }
 
-    pub(super) fn apply(&mut self, changes: &[Change], (name, count): &Entry) -> Result<(), StoreError> {
+    pub(super) fn apply(
+        &mut self,
+        changes: &[EngineChange],
+        (name, count): &EngineEntry,
+    ) -> Result<(), StoreError> {
         for (entry, value) in changes {
             self.write(|| match value {
                 Some(value) => self.db().insert(entry, value.as_slice()),
@@ -259,30 +263,32 @@ impl Drop for Sled {
 }
 
 /// A double-ended iterator over a range of sled's records.
-pub(in super::super) struct Entries<'a> {
+pub(in super::super) struct SledIter<'a> {
     iter: sled::Iter,
     sled: &'a Sled,
 }
 
-impl Entries<'_> {
-    pub(super) fn next(&mut self, order: Order) -> Result<Option<Entry>, StoreError> {
+impl SledIter<'_> {
+    pub(super) fn next(&mut self, order: ScanOrder) -> Result<Option<EngineEntry>, StoreError> {
         let next = guarded(&self.sled.dir, "scanning", None, || {
             self.sled.before_read()?;
             match order {
-                Order::Ascending => self.iter.next().transpose(),
-                Order::Descending => self.iter.next_back().transpose(),
+                ScanOrder::Ascending => self.iter.next().transpose(),
+                ScanOrder::Descending => self.iter.next_back().transpose(),
             }
         });
         Ok(next?.map(|(entry, value)| (entry.to_vec(), value.to_vec())))
     }
 }
 
-impl From<sled::Error> for Failure {
-    fn from(error: sled::Error) -> Failure {
+impl From<sled::Error> for EngineFailure {
+    fn from(error: sled::Error) -> EngineFailure {
         match error {
-            sled::Error::Io(source) => Failure::Io(source),
-            sled::Error::Corruption { at, .. } => Failure::Damage(format!("corrupted entries at {at:?}")),
-            error => Failure::Damage(error.to_string()),
+            sled::Error::Io(source) => EngineFailure::Io(source),
+            sled::Error::Corruption { at, .. } => {
+                EngineFailure::Damage(format!("corrupted entries at {at:?}"))
+            }
+            error => EngineFailure::Damage(error.to_string()),
         }
     }
 }

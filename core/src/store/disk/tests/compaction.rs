@@ -3,7 +3,7 @@
 
 use super::*;
 
-type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+type CompactionModel = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Number of records, and number of changes between two steps.
 const RECORDS: u64 = 400;
@@ -13,16 +13,16 @@ const CHANGES: u64 = 24;
 fn writes_during_compaction_are_in_the_new_store() {
     with_each(|engine| {
         let (dir, mut store) = new(engine);
-        let mut model = Model::new();
+        let mut model = CompactionModel::new();
         (0..40).for_each(|round| change(&mut store, &mut model, round));
         store.flush().unwrap();
         let before = store.space();
         assert_eq!(before.live_bytes, live_bytes(&model));
-        assert_eq!(store.rewrite(false).unwrap(), Rewriting::Idle, "there is little garbage");
+        assert_eq!(store.rewrite(false).unwrap(), CompactionStatus::Idle, "there is little garbage");
 
         let mut steps = 0;
         let mut outcome = store.rewrite(true).unwrap();
-        while outcome == Rewriting::UnderWay {
+        while outcome == CompactionStatus::UnderWay {
             change(&mut store, &mut model, 1_000 + steps);
             assert_holds(&store, &model);
             if steps % 3 == 0 {
@@ -37,7 +37,7 @@ fn writes_during_compaction_are_in_the_new_store() {
         }
 
         assert!(steps > 3, "{steps}");
-        assert_eq!(outcome, Rewriting::Done);
+        assert_eq!(outcome, CompactionStatus::Done);
         assert_holds(&store, &model);
         assert_eq!(store.space().live_bytes, live_bytes(&model));
         let after = store.space();
@@ -52,14 +52,14 @@ fn writes_during_compaction_are_in_the_new_store() {
 
 /// Interrupts the last step before and after it replaces the format record, and checks the next start.
 #[test]
-fn a_switch_that_is_cut_short_leaves_one_of_two_whole_stores() {
+fn interrupted_switch_leaves_the_old_or_new_store_intact() {
     with_each(|engine| {
         let (dir, mut store) = new(engine);
-        let mut model = Model::new();
+        let mut model = CompactionModel::new();
         (0..10).for_each(|round| change(&mut store, &mut model, round));
         store.flush().unwrap();
-        let mut rewrite = Rewrite::begin(&store.directory, engine, &store.options).unwrap();
-        while !rewrite.copy(&store.held).unwrap() {}
+        let mut rewrite = GenerationCopy::begin(&store.directory, engine, &store.options).unwrap();
+        while !rewrite.copy(&store.current).unwrap() {}
         let _anew = rewrite.finish().unwrap();
 
         let before = copy(dir.path());
@@ -77,7 +77,7 @@ fn a_switch_that_is_cut_short_leaves_one_of_two_whole_stores() {
 
 #[test]
 #[ignore = "second tier: large"]
-fn garbage_beyond_the_limit_is_written_off_by_itself() {
+fn compaction_starts_automatically_above_the_garbage_limit() {
     with_each(|engine| {
         let (_dir, mut store) = new(engine);
         let till = |number: u32| format!("till-{number}").into_bytes();
@@ -85,9 +85,9 @@ fn garbage_beyond_the_limit_is_written_off_by_itself() {
             put(&mut store, &format!("till-{number}"), &[7; 4_000]);
         }
         store.flush().unwrap();
-        assert_eq!(store.rewrite(false).unwrap(), Rewriting::Idle);
+        assert_eq!(store.rewrite(false).unwrap(), CompactionStatus::Idle);
         for numbers in (1..8_000).collect::<Vec<_>>().chunks(crate::store::BATCH_KEYS_MAX) {
-            let mut batch = Batch::default();
+            let mut batch = WriteBatch::default();
             numbers.iter().for_each(|number| batch.delete(till(*number)));
             store.apply(batch).unwrap();
         }
@@ -96,7 +96,7 @@ fn garbage_beyond_the_limit_is_written_off_by_itself() {
 
         let outcomes: Vec<_> = (0..3).map(|_| store.rewrite(false).unwrap()).collect();
 
-        assert_eq!(outcomes, [Rewriting::Done, Rewriting::Idle, Rewriting::Idle]);
+        assert_eq!(outcomes, [CompactionStatus::Done, CompactionStatus::Idle, CompactionStatus::Idle]);
         let after = store.space();
         assert_eq!(after.live_bytes, before.live_bytes);
         assert!(after.disk_bytes < before.disk_bytes / 8, "{before:?} {after:?}");
@@ -109,24 +109,24 @@ fn garbage_beyond_the_limit_is_written_off_by_itself() {
 fn a_failure_of_the_new_store_leaves_the_old_one_in_use() {
     with_each(|engine| {
         let (dir, mut store) = new(engine);
-        let mut model = Model::new();
+        let mut model = CompactionModel::new();
         (0..40).for_each(|round| change(&mut store, &mut model, round));
-        assert_eq!(store.rewrite(true).unwrap(), Rewriting::UnderWay);
-        store.rewrite.as_mut().unwrap().fail();
+        assert_eq!(store.rewrite(true).unwrap(), CompactionStatus::UnderWay);
+        store.compaction.as_mut().unwrap().fail();
 
         assert!(matches!(store.rewrite(false), Err(StoreError::Io { .. })));
 
         assert_eq!(generations(dir.path()), ["generation.1"]);
         change(&mut store, &mut model, 1_000);
         store.flush().unwrap();
-        while store.rewrite(true).unwrap() != Rewriting::Done {}
+        while store.rewrite(true).unwrap() != CompactionStatus::Done {}
         assert_holds(&store, &model);
     });
 }
 
 /// Puts and deletes records, some of them large enough to be split.
-fn change(store: &mut DiskStore, model: &mut Model, round: u64) {
-    let mut batch = Batch::default();
+fn change(store: &mut DiskStore, model: &mut CompactionModel, round: u64) {
+    let mut batch = WriteBatch::default();
     for number in 0..CHANGES {
         let hash = *blake3::hash(&[round.to_be_bytes(), number.to_be_bytes()].concat()).as_bytes();
         let draw = |at: usize| u64::from(u16::from_be_bytes([hash[at], hash[at + 1]]));
@@ -144,13 +144,13 @@ fn change(store: &mut DiskStore, model: &mut Model, round: u64) {
     store.apply(batch).unwrap();
 }
 
-fn assert_holds(store: &DiskStore, model: &Model) {
-    let mut found = Model::new();
+fn assert_holds(store: &DiskStore, model: &CompactionModel) {
+    let mut found = CompactionModel::new();
     let all = &mut |key: &[u8], value: &[u8]| {
         found.insert(key.to_vec(), value.to_vec());
         std::ops::ControlFlow::Continue(())
     };
-    store.scan(b"", &[u8::MAX], Order::Ascending, all).unwrap();
+    store.scan(b"", &[u8::MAX], ScanOrder::Ascending, all).unwrap();
     assert!(found == *model, "{} records, not {}", found.len(), model.len());
     assert_eq!(entries(store), {
         let pieces = model.iter().map(|(key, value)| record::encode(key, value).1.len());
@@ -158,7 +158,7 @@ fn assert_holds(store: &DiskStore, model: &Model) {
     });
 }
 
-fn live_bytes(model: &Model) -> u64 {
+fn live_bytes(model: &CompactionModel) -> u64 {
     model.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
 }
 

@@ -6,10 +6,13 @@ use super::*;
 fn truncation_is_noticed() {
     with_each(|engine| {
         let intact = filled_store(engine, 60);
-        let length = fs::metadata(held(intact.path()).join(engine.file())).unwrap().len();
+        let length = fs::metadata(current_generation_dir(intact.path()).join(engine.file())).unwrap().len();
         for part in 0..10 {
             let dir = copy(intact.path());
-            let file = File::options().write(true).open(held(dir.path()).join(engine.file())).unwrap();
+            let file = File::options()
+                .write(true)
+                .open(current_generation_dir(dir.path()).join(engine.file()))
+                .unwrap();
             file.set_len(length * part / 10).unwrap();
             drop(file);
 
@@ -25,11 +28,11 @@ fn truncation_is_noticed() {
 fn a_missing_file_is_noticed_and_not_replaced() {
     with_each(|engine| {
         let dir = filled_store(engine, 3);
-        fs::remove_file(held(dir.path()).join(engine.file())).unwrap();
+        fs::remove_file(current_generation_dir(dir.path()).join(engine.file())).unwrap();
 
         assert!(matches!(open(dir.path()), Err(StoreError::Damaged { .. })));
 
-        assert!(!held(dir.path()).join(engine.file()).exists());
+        assert!(!current_generation_dir(dir.path()).join(engine.file()).exists());
     });
 }
 
@@ -41,7 +44,11 @@ fn lost_flushes_are_noticed_and_accepted_once() {
         fill(&mut store, 0..20);
         let earlier = copy(dir.path());
         fill(&mut store, 20..60);
-        fs::copy(held(dir.path()).join(MARK_FILE), held(earlier.path()).join(MARK_FILE)).unwrap();
+        fs::copy(
+            current_generation_dir(dir.path()).join(MARK_FILE),
+            current_generation_dir(earlier.path()).join(MARK_FILE),
+        )
+        .unwrap();
         drop(store);
         let refused = open(earlier.path()).unwrap_err().to_string();
         // With sled, each move of the journal into the engine counts as a flush too.
@@ -64,7 +71,7 @@ fn lost_flushes_are_noticed_and_accepted_once() {
 fn a_lost_mark_is_noticed_and_replaced_on_request() {
     with_each(|engine| {
         let dir = filled_store(engine, 3);
-        fs::remove_file(held(dir.path()).join(MARK_FILE)).unwrap();
+        fs::remove_file(current_generation_dir(dir.path()).join(MARK_FILE)).unwrap();
         assert!(matches!(open(dir.path()), Err(StoreError::Damaged { .. })));
 
         let accepting = DiskOptions { accept_loss: true, ..DiskOptions::default() };
@@ -83,7 +90,7 @@ fn damage_below_an_open_store_does_not_poison_it() {
         let cache_bytes = if engine == StoreEngine::Sled { 1 << 18 } else { 0 };
         let options = DiskOptions { cache_bytes, ..DiskOptions::default() };
         let mut store = DiskStore::open(dir.path(), options).unwrap();
-        let path = held(dir.path()).join(engine.file());
+        let path = current_generation_dir(dir.path()).join(engine.file());
         let bytes = fs::read(&path).unwrap();
         let needle = value(30);
         let copies = bytes.windows(needle.len()).enumerate().filter(|(_, window)| **window == needle);
@@ -97,7 +104,7 @@ fn damage_below_an_open_store_does_not_poison_it() {
             matches!(&failure, StoreError::Damaged { key: Some(key), .. } if key == b"till-30"),
             "{failure:?}"
         );
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         batch.put("till-30", "fetched from a peer");
         match (engine, store.apply(batch)) {
             // Sled lost the whole page.
@@ -118,7 +125,7 @@ fn damage_below_an_open_store_does_not_poison_it() {
 fn flipped_bits_never_read_as_wrong_values() {
     with_each(|engine| {
         let intact = filled_store(engine, 120);
-        let sound = fs::read(held(intact.path()).join(engine.file())).unwrap();
+        let sound = fs::read(current_generation_dir(intact.path()).join(engine.file())).unwrap();
         let used = sound.iter().rposition(|byte| *byte != 0).unwrap();
         let mut refused = 0;
         let mut unreadable = 0;
@@ -134,7 +141,7 @@ fn flipped_bits_never_read_as_wrong_values() {
             let mut bytes = sound.clone();
             let at = (case * 7_919 + case * case * 104_729) % used;
             bytes[at] ^= 1 << (case % 8);
-            fs::write(held(dir.path()).join(engine.file()), bytes).unwrap();
+            fs::write(current_generation_dir(dir.path()).join(engine.file()), bytes).unwrap();
 
             let Ok(store) = open(dir.path()) else {
                 refused += 1;

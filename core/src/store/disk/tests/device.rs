@@ -6,7 +6,7 @@ use super::*;
 
 /// A page whose write failed looks intact in the page cache. Only a fresh read from the device reveals the failure.
 #[test]
-fn no_cached_page_is_believed_when_a_store_is_opened() {
+fn opening_a_store_bypasses_the_page_cache() {
     with_each(|engine| {
         // The directory lies beside the test binary, because the system may keep temporary files in memory.
         let near = std::env::current_exe().unwrap();
@@ -14,13 +14,16 @@ fn no_cached_page_is_believed_when_a_store_is_opened() {
         let mut store = create(dir.path(), engine).unwrap();
         fill(&mut store, 0..20);
         store.close().unwrap();
-        let kept = [held(dir.path()).join(engine.file()), held(dir.path()).join(MARK_FILE)];
+        let kept = [
+            current_generation_dir(dir.path()).join(engine.file()),
+            current_generation_dir(dir.path()).join(MARK_FILE),
+        ];
         for file in &kept {
             fs::read(file).unwrap();
             assert!(is_cached(file), "{} was just read", file.display());
         }
 
-        let claimed = Directory::claim(dir.path(), engine).unwrap();
+        let claimed = StoreDirectory::claim(dir.path(), engine).unwrap();
 
         for file in &kept {
             assert!(!is_cached(file), "{} is believed", file.display());

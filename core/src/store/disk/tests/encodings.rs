@@ -1,6 +1,6 @@
 //! Entries and files of a disk store have the encodings that `core/src/encodings.txt` shows.
 
-use super::super::durable_watermark::Mark;
+use super::super::durable_watermark::AcknowledgementMark;
 use super::super::journal::{JOURNAL_FILE, Journal};
 use super::super::record::{encode, head_key, piece_key};
 use super::*;
@@ -15,7 +15,7 @@ fn entries_and_files_keep_their_encodings() {
     let (_redb, redb) = new(StoreEngine::Redb);
     let format = |store: &DiskStore| fs::read(store.dir().join("format")).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    Mark::create(dir.path()).unwrap().write(258).unwrap();
+    AcknowledgementMark::create(dir.path()).unwrap().write(258).unwrap();
     let mut watermark = fs::read(dir.path().join(MARK_FILE)).unwrap();
     watermark.truncate(16);
     let (mut journal, _) = Journal::open(dir.path(), 258).unwrap();

@@ -5,26 +5,26 @@ use super::super::journal::{JOURNAL_BYTES, JOURNAL_FILE};
 use super::*;
 use crate::testing::random::{Random, seeds};
 
-type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+type JournalModel = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Small and large batches cross many rounds of the journal. Each kill continues from the files as they were.
 #[test]
-fn a_killed_store_has_its_batches_up_to_the_last_flush_or_a_later_one() {
+fn killed_store_recovers_at_least_the_last_flush() {
     with_each(|engine| {
         for seed in seeds(4) {
             let mut random = Random::new(seed);
             let (mut dir, mut store) = new(engine);
             // The states since the last flush.
-            let mut states = vec![Model::new()];
+            let mut states = vec![JournalModel::new()];
             for _ in 0..400 {
                 let mut model = states.last().unwrap().clone();
                 store.apply(batch(&mut random, &mut model)).unwrap();
                 let (start, end) = (key(&mut random), key(&mut random));
                 let wanted = model.iter().filter(|(key, _)| (&start..&end).contains(key));
                 let wanted: Vec<_> = wanted.map(|(key, value)| (key.clone(), value.clone())).collect();
-                assert!(scan(&store, &start, &end, Order::Ascending) == wanted, "seed {seed}");
+                assert!(scan(&store, &start, &end, ScanOrder::Ascending) == wanted, "seed {seed}");
                 assert!(
-                    scan(&store, &start, &end, Order::Descending).iter().eq(wanted.iter().rev()),
+                    scan(&store, &start, &end, ScanOrder::Descending).iter().eq(wanted.iter().rev()),
                     "seed {seed}"
                 );
                 states.push(model);
@@ -36,7 +36,8 @@ fn a_killed_store_has_its_batches_up_to_the_last_flush_or_a_later_one() {
                     let killed = copy(dir.path());
                     store = open(killed.path()).unwrap();
                     dir = killed;
-                    let found: Model = scan(&store, b"", &[u8::MAX], Order::Ascending).into_iter().collect();
+                    let found: JournalModel =
+                        scan(&store, b"", &[u8::MAX], ScanOrder::Ascending).into_iter().collect();
                     assert!(states.contains(&found), "seed {seed}");
                     states = vec![found];
                 }
@@ -46,23 +47,23 @@ fn a_killed_store_has_its_batches_up_to_the_last_flush_or_a_later_one() {
 }
 
 #[test]
-fn a_torn_record_is_dropped_and_an_acknowledged_one_is_missed() {
+fn torn_record_is_dropped_and_loss_of_an_acknowledged_one_is_detected() {
     let (dir, mut store) = new(StoreEngine::Sled);
     fill(&mut store, 0..3);
-    let before = files(&held(dir.path()));
+    let before = files(&current_generation_dir(dir.path()));
     fill(&mut store, 3..4);
-    let after = files(&held(dir.path()));
+    let after = files(&current_generation_dir(dir.path()));
     let differs = |at: &usize| before[JOURNAL_FILE][*at] != after[JOURNAL_FILE][*at];
     let written: Vec<usize> = (0..JOURNAL_BYTES).filter(differs).collect();
     for at in [0, 17, 24, written.len() / 2, written.len() - 1].map(|place| written[place]) {
         let image = copy(dir.path());
         let mut torn = after[JOURNAL_FILE].clone();
         torn[at] = before[JOURNAL_FILE][at];
-        fs::write(held(image.path()).join(JOURNAL_FILE), torn).unwrap();
+        fs::write(current_generation_dir(image.path()).join(JOURNAL_FILE), torn).unwrap();
         let refused = open(image.path()).unwrap_err().to_string();
         assert!(refused.contains("1 acknowledged flushes are missing"), "{refused}");
 
-        fs::write(held(image.path()).join(MARK_FILE), &before[MARK_FILE]).unwrap();
+        fs::write(current_generation_dir(image.path()).join(MARK_FILE), &before[MARK_FILE]).unwrap();
         let mut store = open(image.path()).unwrap();
         assert_filled(&store, 3);
         assert_eq!(store.get(b"till-3").unwrap(), None);
@@ -82,7 +83,7 @@ fn without_its_journal_a_closed_store_is_whole_and_a_killed_one_is_refused() {
         drop(store);
         drop(open(reopened.path()).unwrap());
         for dir in [&dir, &killed, &reopened] {
-            fs::remove_file(held(dir.path()).join(JOURNAL_FILE)).unwrap();
+            fs::remove_file(current_generation_dir(dir.path()).join(JOURNAL_FILE)).unwrap();
         }
 
         assert_filled(&open(dir.path()).unwrap(), 5);
@@ -93,16 +94,16 @@ fn without_its_journal_a_closed_store_is_whole_and_a_killed_one_is_refused() {
 
 /// The first release may write to a closed store. The journal's records are older than that.
 #[test]
-fn records_of_an_earlier_round_do_not_come_back() {
+fn stale_journal_records_are_not_replayed() {
     with_each(|engine| {
         let (dir, mut store) = new(engine);
         put(&mut store, "till-1", b"open");
         store.close().unwrap();
-        let earlier = fs::read(held(dir.path()).join(JOURNAL_FILE)).unwrap();
+        let earlier = fs::read(current_generation_dir(dir.path()).join(JOURNAL_FILE)).unwrap();
         let mut store = open(dir.path()).unwrap();
         put(&mut store, "till-1", b"closed");
         store.close().unwrap();
-        fs::write(held(dir.path()).join(JOURNAL_FILE), earlier).unwrap();
+        fs::write(current_generation_dir(dir.path()).join(JOURNAL_FILE), earlier).unwrap();
 
         assert_eq!(open(dir.path()).unwrap().get(b"till-1").unwrap().unwrap(), b"closed");
     });
@@ -114,7 +115,7 @@ fn a_flush_without_changes_counts_like_any_other() {
     with_each(|engine| {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("generation");
-        Generation::found(&path).unwrap();
+        Generation::create(&path).unwrap();
         let mut generation = Generation::open(&path, engine, &DiskOptions::default()).unwrap();
         generation.apply(&[], &[]).unwrap();
         generation.close().unwrap();
@@ -128,8 +129,8 @@ fn a_flush_without_changes_counts_like_any_other() {
     });
 }
 
-fn batch(random: &mut Random, model: &mut Model) -> Batch {
-    let mut batch = Batch::default();
+fn batch(random: &mut Random, model: &mut JournalModel) -> WriteBatch {
+    let mut batch = WriteBatch::default();
     for _ in 0..=random.below(4) {
         let key = key(random);
         if random.below(3) == 0 {
@@ -149,7 +150,7 @@ fn key(random: &mut Random) -> Vec<u8> {
     vec![random.below(40) as u8]
 }
 
-fn scan(store: &DiskStore, start: &[u8], end: &[u8], order: Order) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn scan(store: &DiskStore, start: &[u8], end: &[u8], order: ScanOrder) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut found = vec![];
     let visit = &mut |key: &[u8], value: &[u8]| {
         found.push((key.to_vec(), value.to_vec()));

@@ -9,24 +9,24 @@ use crate::store::{BATCH_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// Sled's log is cut at several points of the checkpoint, as a crash would leave it.
 #[test]
-fn a_batch_that_sled_has_in_part_is_completed_from_the_journal() {
+fn partly_checkpointed_batch_is_completed_from_the_journal() {
     let (dir, mut store) = new(StoreEngine::Sled);
     fill(&mut store, 0..3);
-    store.held.close().unwrap();
-    let mut batch = Batch::default();
+    store.current.close().unwrap();
+    let mut batch = WriteBatch::default();
     (0..40_u8).for_each(|number| batch.put([number], [number; 20_000]));
     store.apply(batch).unwrap();
     let before = copy(dir.path());
     // A failing engine stops the checkpoint after sled has written everything, and before the journal restarts.
-    store.held.fail_engine_to_sync();
+    store.current.fail_engine_to_sync();
     store.flush().unwrap_err();
-    let after = files(&held(dir.path()));
-    let start = fs::metadata(held(before.path()).join("db")).unwrap().len() as usize;
+    let after = files(&current_generation_dir(dir.path()));
+    let start = fs::metadata(current_generation_dir(before.path()).join("db")).unwrap().len() as usize;
 
     for quarters in 0..=4 {
         let crashed = copy(dir.path());
         let end = start + (after["db"].len() - start) * quarters / 4;
-        fs::write(held(crashed.path()).join("db"), &after["db"][..end]).unwrap();
+        fs::write(current_generation_dir(crashed.path()).join("db"), &after["db"][..end]).unwrap();
 
         let mut store = open(crashed.path()).unwrap();
 
@@ -35,7 +35,7 @@ fn a_batch_that_sled_has_in_part_is_completed_from_the_journal() {
         fill(&mut store, 3..4);
         store.close().unwrap();
         assert_eq!(
-            fs::metadata(held(crashed.path()).join(JOURNAL_FILE)).unwrap().len(),
+            fs::metadata(current_generation_dir(crashed.path()).join(JOURNAL_FILE)).unwrap().len(),
             JOURNAL_BYTES as u64
         );
     }
@@ -53,7 +53,7 @@ fn many_stores_with_large_batches_do_not_deadlock() {
         thread::spawn(move || {
             let (_dir, mut store) = new(StoreEngine::Sled);
             for (round, bytes) in [bytes, 1, bytes / 2].into_iter().enumerate() {
-                let mut batch = Batch::default();
+                let mut batch = WriteBatch::default();
                 ["first", "second"].into_iter().for_each(|key| batch.put(key, vec![round as u8; bytes]));
                 store.apply(batch).unwrap();
             }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_store_goes_from_each_engine_to_the_other() {
+fn store_migrates_between_engines_in_both_directions() {
     with_each(|from| {
         let to = other(from);
         let dir = filled_store(from, 60);
@@ -27,7 +27,7 @@ fn a_store_goes_from_each_engine_to_the_other() {
 }
 
 #[test]
-fn another_engine_than_the_one_that_is_there_is_refused() {
+fn opening_with_the_wrong_engine_is_refused() {
     with_each(|engine| {
         let dir = filled_store(engine, 3);
         let before = files(dir.path());

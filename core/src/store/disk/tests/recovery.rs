@@ -55,12 +55,12 @@ fn a_killed_store_with_a_damaged_last_write_is_refused_and_can_be_repaired() {
         put(&mut store, "catalog", &b"needle".repeat(12_000));
         store.flush().unwrap();
         let killed = copy(dir.path());
-        let path = held(killed.path()).join(engine.file());
+        let path = current_generation_dir(killed.path()).join(engine.file());
         let sound = fs::read(&path).unwrap();
         let mut bytes = sound.clone();
         bytes[sound.windows(6).rposition(|window| window == b"needle").unwrap()] ^= 1;
         fs::write(&path, bytes).unwrap();
-        fs::remove_file(held(killed.path()).join(JOURNAL_FILE)).unwrap();
+        fs::remove_file(current_generation_dir(killed.path()).join(JOURNAL_FILE)).unwrap();
         let before = contents(killed.path());
 
         assert!(matches!(open(killed.path()), Err(StoreError::Damaged { .. })));
@@ -86,7 +86,7 @@ fn beyond_three_backups_only_the_unreadable_segment_is_kept() {
     // A write to a new segment reached the disk without its first block.
     let mut torn = vec![0; 4_096];
     torn.extend([7; 9_000]);
-    let log = File::options().write(true).open(held(dir.path()).join("db")).unwrap();
+    let log = File::options().write(true).open(current_generation_dir(dir.path()).join("db")).unwrap();
     let start = (log.metadata().unwrap().len() as usize).next_multiple_of(SEGMENT_BYTES);
     log.write_all_at(&torn, start as u64).unwrap();
 
@@ -94,7 +94,9 @@ fn beyond_three_backups_only_the_unreadable_segment_is_kept() {
 
     let mut backups = DiskStore::backups(dir.path()).unwrap();
     backups.retain(|backup| !earlier.contains(backup));
-    assert!(fs::read(held(&backups[0]).join("db")).unwrap() == [vec![0; start], torn].concat());
+    assert!(
+        fs::read(current_generation_dir(&backups[0]).join("db")).unwrap() == [vec![0; start], torn].concat()
+    );
 }
 
 #[test]
@@ -143,7 +145,7 @@ fn a_complete_snapshot_that_lost_its_rename_is_used() {
     // One hot record leaves all segments but the last without a live page.
     for round in 0..900_u32 {
         put(&mut store, "till", &round.to_be_bytes().repeat(1_000));
-        store.held.close().unwrap();
+        store.current.close().unwrap();
     }
     drop(store);
     drop(open(dir.path()).unwrap());

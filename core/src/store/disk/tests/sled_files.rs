@@ -4,13 +4,13 @@ use super::*;
 
 /// Sled writes a snapshot whenever it opens. A killed process leaves it unfinished.
 #[test]
-fn a_start_that_was_killed_is_no_damage() {
+fn crash_during_startup_is_not_reported_as_damage() {
     let intact = filled_store(StoreEngine::Sled, 20);
     open(intact.path()).unwrap().close().unwrap();
     let snapshot = fs::read(&snapshots(intact.path())[0]).unwrap();
     for bytes in [0, 12, snapshot.len() / 2, snapshot.len()] {
         let dir = copy(intact.path());
-        let unfinished = held(dir.path()).join("snap.7FFFFFFFFFFFFFFF.generating");
+        let unfinished = current_generation_dir(dir.path()).join("snap.7FFFFFFFFFFFFFFF.generating");
         fs::write(&unfinished, &snapshot[..bytes]).unwrap();
 
         assert_filled(&open(dir.path()).unwrap(), 20);
@@ -18,12 +18,12 @@ fn a_start_that_was_killed_is_no_damage() {
         assert!(!unfinished.exists());
     }
 
-    let settings = fs::read(held(intact.path()).join("conf")).unwrap();
+    let settings = fs::read(current_generation_dir(intact.path()).join("conf")).unwrap();
     for bytes in 0..=settings.len() {
         let dir = tempfile::tempdir().unwrap();
-        drop(Directory::claim(dir.path(), StoreEngine::Sled).unwrap());
-        fs::create_dir(held(dir.path()).join("blobs")).unwrap();
-        fs::write(held(dir.path()).join("conf"), &settings[..bytes]).unwrap();
+        drop(StoreDirectory::claim(dir.path(), StoreEngine::Sled).unwrap());
+        fs::create_dir(current_generation_dir(dir.path()).join("blobs")).unwrap();
+        fs::write(current_generation_dir(dir.path()).join("conf"), &settings[..bytes]).unwrap();
         open(dir.path()).unwrap();
     }
 }
@@ -40,7 +40,7 @@ fn nothing_goes_to_blobs_under_random_puts_and_clustered_deletes() {
     };
     let largest = record::ENTRY_BYTES_MAX - 1 - 8 - 9;
     for round in 0..1_000_u64 {
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         if round % 3 == 2 {
             let first = draw(round, 0);
             let sparse = (first..first + 120).filter(|till| draw(round, *till) % 8 != 0);
@@ -70,7 +70,7 @@ fn a_flush_copes_with_blobs() {
 
     store.flush().unwrap();
 
-    assert!(fs::read_dir(held(dir.path()).join("blobs")).unwrap().count() > 0);
+    assert!(fs::read_dir(current_generation_dir(dir.path()).join("blobs")).unwrap().count() > 0);
 }
 
 pub(super) fn snapshots(dir: &Path) -> Vec<PathBuf> {
@@ -79,15 +79,15 @@ pub(super) fn snapshots(dir: &Path) -> Vec<PathBuf> {
 }
 
 pub(super) fn assert_no_blobs(dir: &Path) {
-    let blobs = fs::read_dir(held(dir).join("blobs"));
+    let blobs = fs::read_dir(current_generation_dir(dir).join("blobs"));
     assert_eq!(blobs.map_or(0, Iterator::count), 0);
 }
 
 #[test]
-fn a_lock_that_is_about_to_go_is_waited_for() {
+fn open_waits_for_a_lock_that_is_being_released() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()).unwrap());
-    let log = File::open(held(dir.path()).join(StoreEngine::Sled.file())).unwrap();
+    let log = File::open(current_generation_dir(dir.path()).join(StoreEngine::Sled.file())).unwrap();
     log.lock().unwrap();
     let (_asks, asked) = std::sync::mpsc::sync_channel::<()>(0);
     let other = thread::spawn(move || {

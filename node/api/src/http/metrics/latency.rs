@@ -11,7 +11,7 @@ use axum::http::{StatusCode, Uri};
 use tokio::time::Instant;
 
 use super::text::Exposition;
-use crate::access::Rule;
+use crate::access::RouteRule;
 use crate::http::request::is_true;
 
 const NAME: &str = "driftless_api_request_duration_seconds";
@@ -23,19 +23,19 @@ const BOUNDS: [f64; 6] = [0.005, 0.025, 0.1, 0.5, 2.5, 12.5];
 const UNKNOWN: &str = "unknown";
 
 /// Timer of a request in flight.
-pub(crate) struct Timed {
+pub(crate) struct RequestTimer {
     began: Instant,
-    rule: Option<&'static Rule>,
+    rule: Option<&'static RouteRule>,
     waits: bool,
 }
 
-impl Timed {
+impl RequestTimer {
     /// Starts timing a request.
     pub(crate) fn begin(request: &Request) -> Self {
         let route = request.extensions().get::<MatchedPath>();
         Self {
             began: Instant::now(),
-            rule: route.and_then(|route| Rule::of_route(request.method(), route.as_str())),
+            rule: route.and_then(|route| RouteRule::of_route(request.method(), route.as_str())),
             waits: waits(request.uri()),
         }
     }
@@ -49,10 +49,10 @@ fn waits(uri: &Uri) -> bool {
 
 /// Latency histograms of all routes requested since the node started.
 #[derive(Default)]
-pub(crate) struct Latency(Mutex<BTreeMap<Series, Histogram>>);
+pub(crate) struct Latency(Mutex<BTreeMap<LatencyLabels, Histogram>>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Series {
+struct LatencyLabels {
     route: &'static str,
     method: &'static str,
     code: u16,
@@ -67,11 +67,11 @@ struct Histogram {
 }
 
 impl Latency {
-    pub(super) fn answered(&self, timed: &Timed, status: StatusCode) {
+    pub(super) fn record_response(&self, timed: &RequestTimer, status: StatusCode) {
         if timed.waits {
             return;
         }
-        let series = Series {
+        let series = LatencyLabels {
             route: timed.rule.map_or(UNKNOWN, |rule| rule.path),
             method: timed.rule.map_or(UNKNOWN, |rule| rule.method.as_str()),
             code: status.as_u16(),
@@ -99,7 +99,7 @@ impl Histogram {
         }
     }
 
-    fn write(&self, series: &Series, text: &mut Exposition) {
+    fn write(&self, series: &LatencyLabels, text: &mut Exposition) {
         let code = series.code.to_string();
         let labels = [("method", series.method), ("route", series.route), ("code", code.as_str())];
         let mut bucket = |bound: &str, count: u64| {
@@ -119,17 +119,17 @@ impl Histogram {
 
 #[cfg(test)]
 mod tests {
-    use super::super::text::Format;
+    use super::super::text::ExpositionFormat;
     use super::*;
 
     #[test]
-    fn each_bucket_counts_all_answers_within_its_bound() {
+    fn buckets_are_cumulative() {
         let mut histogram = Histogram::default();
         for took_ms in [1, 5, 6, 300, 60_000] {
             histogram.observe(Duration::from_millis(took_ms));
         }
-        let mut text = Exposition::new(Format::Text);
-        histogram.write(&Series { route: "/v1/why", method: "GET", code: 200 }, &mut text);
+        let mut text = Exposition::new(ExpositionFormat::Text);
+        histogram.write(&LatencyLabels { route: "/v1/why", method: "GET", code: 200 }, &mut text);
         let text = text.finish();
         let values: Vec<&str> = text.lines().filter_map(|line| Some(line.rsplit_once(' ')?.1)).collect();
         assert_eq!(values, ["2", "3", "3", "4", "4", "4", "5", "60.312", "5"]);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_wait_are_known_by_their_query() {
+    fn watches_and_long_polls_are_detected_by_query() {
         for (uri, expected) in [
             ("/v1/config?wait=60s", true),
             ("/v1/changes?since=1&wait=5s", true),

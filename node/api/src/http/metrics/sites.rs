@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use driftless_control::error::StatusError;
 use driftless_control::read_model::presence;
-use driftless_control::read_model::resolved_site::{CONTENT_STATES, Resolved};
+use driftless_control::read_model::resolved_site::{CONTENT_STATES, ResolvedSite};
 use driftless_control::read_model::resolved_sites::every_site;
 use driftless_control::threads::blocking;
 use driftless_core::name::Kind;
 use driftless_fleet::drift;
-use driftless_fleet::rollout::Phase;
+use driftless_fleet::rollout::RolloutPhase;
 use driftless_fleet::site_reports::cluster::OBJECTS;
 use driftless_fleet::site_reports::{OUTSIDE_WINDOW, PREFETCHING};
 use serde_json::{Value, json};
@@ -52,25 +52,25 @@ const FAILED_APPS_MAX: usize = 10;
 
 /// How long site counts are cached, as a multiple of the time taken to compute them. This bounds the CPU share of
 /// scrapes.
-const REST: u32 = 50;
+const CACHE_TTL_FACTOR: u32 = 50;
 /// Maximum time for which site counts are cached.
-const REST_MAX: Duration = Duration::from_secs(60);
+const CACHE_TTL_MAX: Duration = Duration::from_secs(60);
 
 /// Cache of the most recent site counts.
 #[derive(Default)]
-pub(crate) struct LastCounts(Mutex<Option<Counted>>);
+pub(crate) struct LastCounts(Mutex<Option<CachedSiteCounts>>);
 
-struct Counted {
-    counts: Counts,
+struct CachedSiteCounts {
+    counts: SiteStateCounts,
     /// Time at which the cached counts expire.
-    rests_until: Instant,
+    expires_at: Instant,
     /// Log position just before the counts were computed.
     position: u64,
 }
 
 /// Numbers of sites and apps, by state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Counts {
+struct SiteStateCounts {
     not_applied: BTreeMap<&'static str, usize>,
     ambiguous: usize,
     denied: usize,
@@ -102,7 +102,7 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
             name: "driftless_rollouts",
             help: "Unfinished rollouts, by phase.",
             kind: MetricKind::Gauge,
-            samples: Phase::OPEN.map(in_phase).into(),
+            samples: RolloutPhase::OPEN.map(in_phase).into(),
         },
         Metric {
             name: "driftless_sites_drift",
@@ -163,36 +163,39 @@ pub(crate) async fn states(api: &Api, reader: Option<(&str, &str)>) -> Result<[V
     Ok([json!(counts.by_drift()), json!(counts.by_content()), apps])
 }
 
-async fn count(api: &Api, namespace: Option<&str>) -> Result<Counts, StatusError> {
+async fn count(api: &Api, namespace: Option<&str>) -> Result<SiteStateCounts, StatusError> {
     match &api.local().site {
-        Some((own, _)) if namespace.is_some_and(|namespace| namespace != own) => Ok(Counts::default()),
+        Some((own, _)) if namespace.is_some_and(|namespace| namespace != own) => {
+            Ok(SiteStateCounts::default())
+        }
         Some(_) => of_own_site(api).await,
         None => of_fleet(api, namespace.map(str::to_owned)).await,
     }
 }
 
-async fn counts(api: &Api) -> Result<Counts, StatusError> {
+async fn counts(api: &Api) -> Result<SiteStateCounts, StatusError> {
     let last = || api.0.counters.last_counts.0.lock().unwrap_or_else(PoisonError::into_inner);
     let is_edge = api.local().site.is_some();
     let position = *api.backend().positions().borrow();
     let began = Instant::now();
     // An edge caches no resolution, but its own site can change only when the log position does.
-    let is_current = |last: &Counted| began < last.rests_until || (is_edge && last.position == position);
+    let is_current =
+        |last: &CachedSiteCounts| began < last.expires_at || (is_edge && last.position == position);
     if let Some(last) = last().as_ref().filter(|last| is_current(last)) {
         return Ok(last.counts.clone());
     }
     let counts = count(api, None).await?;
-    let rests_until = Instant::now() + (began.elapsed() * REST).min(REST_MAX);
-    *last() = Some(Counted { counts: counts.clone(), rests_until, position });
+    let expires_at = Instant::now() + (began.elapsed() * CACHE_TTL_FACTOR).min(CACHE_TTL_MAX);
+    *last() = Some(CachedSiteCounts { counts: counts.clone(), expires_at, position });
     Ok(counts)
 }
 
 /// Counts the sites on a hub. Only sites that changed since the last request are re-resolved, unless there are too many
 /// namespaces to cache.
-async fn of_fleet(api: &Api, only: Option<String>) -> Result<Counts, StatusError> {
+async fn of_fleet(api: &Api, only: Option<String>) -> Result<SiteStateCounts, StatusError> {
     let sites = api.read(move |held| held.names(Kind::Site, only.as_deref(), &Default::default())).await?;
     let namespaces: BTreeSet<&str> = sites.iter().map(|site| site.namespace()).collect();
-    let mut counts = Counts::default();
+    let mut counts = SiteStateCounts::default();
     for namespace in namespaces {
         let sites = every_site(api, namespace).await?;
         let own = api.clone();
@@ -205,15 +208,15 @@ async fn of_fleet(api: &Api, only: Option<String>) -> Result<Counts, StatusError
     Ok(counts)
 }
 
-async fn of_own_site(api: &Api) -> Result<Counts, StatusError> {
-    let Some((namespace, _)) = api.local().site.clone() else { return Ok(Counts::default()) };
+async fn of_own_site(api: &Api) -> Result<SiteStateCounts, StatusError> {
+    let Some((namespace, _)) = api.local().site.clone() else { return Ok(SiteStateCounts::default()) };
     let sites = every_site(api, &namespace).await?;
-    let mut counts = Counts::default();
+    let mut counts = SiteStateCounts::default();
     sites.values().for_each(|site| counts.add(api, site));
     Ok(counts)
 }
 
-impl Counts {
+impl SiteStateCounts {
     fn by_drift(&self) -> BTreeMap<&'static str, usize> {
         ["True", "False", "Unknown"]
             .map(drift::state)
@@ -229,22 +232,24 @@ impl Counts {
         APP_STATES.map(|state| (state, self.apps.get(state).copied().unwrap_or(0))).into()
     }
 
-    fn add(&mut self, api: &Api, site: &Resolved) {
+    fn add(&mut self, api: &Api, site: &ResolvedSite) {
         let name = &site.facts.document;
-        let is_heard = api.backend().presence(name.namespace(), name.name()).phase(api.now_ms()) == "Fresh";
-        let compliant = site.compliant(is_heard).unwrap_or_default();
+        let is_fresh = api.backend().presence(name.namespace(), name.name()).phase(api.now_ms()) == "Fresh";
+        let compliant = site.compliant(is_fresh).unwrap_or_default();
         *self.drift.entry(drift::state(compliant["status"].as_str().unwrap_or_default())).or_default() += 1;
         if let Some(state) = site.content_state() {
             *self.content.entry(state).or_default() += 1;
         }
-        for (app, said) in site.cluster_apps() {
-            let Some(state) = APP_STATES.into_iter().find(|state| said["state"] == *state) else { continue };
+        for (app, reported) in site.cluster_apps() {
+            let Some(state) = APP_STATES.into_iter().find(|state| reported["state"] == *state) else {
+                continue;
+            };
             // Objects defined directly by profiles are not an app, and are counted only while they are not ready.
             *self.apps.entry(state).or_default() += usize::from(app != OBJECTS || state != "Ready");
             if state == "Failed" && self.failed_apps.len() < FAILED_APPS_MAX {
                 self.failed_apps.push(json!({
                     "namespace": name.namespace(), "site": name.name(), "app": app,
-                    "version": said["version"], "reason": said["reason"], "message": said["message"],
+                    "version": reported["version"], "reason": reported["reason"], "message": reported["message"],
                 }));
             }
         }
@@ -258,7 +263,7 @@ impl Counts {
 }
 
 /// Returns why a site does not run its desired configuration, or `None` if it does.
-fn why_not_applied(api: &Api, site: &Resolved) -> Option<&'static str> {
+fn why_not_applied(api: &Api, site: &ResolvedSite) -> Option<&'static str> {
     if site.outcome.failed.is_some() {
         return Some(NOT_RESOLVED);
     }

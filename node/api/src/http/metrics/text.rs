@@ -10,14 +10,14 @@ use crate::http::metric::{Metric, MetricKind};
 
 /// Exposition format of a metrics response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Format {
+pub(super) enum ExpositionFormat {
     /// <https://prometheus.io/docs/specs/om/open_metrics_spec/>
     OpenMetrics,
     /// <https://prometheus.io/docs/instrumenting/exposition_formats/>
     Text,
 }
 
-impl Format {
+impl ExpositionFormat {
     /// Returns the format that the client prefers, defaulting to the classic text format.
     pub(super) fn preferred(headers: &HeaderMap) -> Self {
         let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
@@ -47,12 +47,12 @@ impl Format {
 
 /// Builder of a metrics response body. Writing to a `String` cannot fail, so write results are ignored.
 pub(super) struct Exposition {
-    format: Format,
+    format: ExpositionFormat,
     text: String,
 }
 
 impl Exposition {
-    pub(super) fn new(format: Format) -> Self {
+    pub(super) fn new(format: ExpositionFormat) -> Self {
         Self { format, text: String::new() }
     }
 
@@ -63,7 +63,7 @@ impl Exposition {
             MetricKind::Gauge => ("gauge", ""),
         };
         // Only OpenMetrics omits the `_total` suffix from the name of a counter family.
-        let family_suffix = if self.format == Format::Text { suffix } else { "" };
+        let family_suffix = if self.format == ExpositionFormat::Text { suffix } else { "" };
         self.begin(&format!("{}{family_suffix}", family.name), kind, family.help);
         let name = format!("{}{suffix}", family.name);
         for (labels, value) in &family.samples {
@@ -92,7 +92,7 @@ impl Exposition {
     }
 
     pub(super) fn finish(mut self) -> String {
-        if self.format == Format::OpenMetrics {
+        if self.format == ExpositionFormat::OpenMetrics {
             self.text.push_str("# EOF\n");
         }
         self.text
@@ -108,7 +108,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn written(format: Format) -> String {
+    fn written(format: ExpositionFormat) -> String {
         let mut text = Exposition::new(format);
         text.add(&Metric {
             name: "driftless_api_answers",
@@ -121,33 +121,33 @@ mod tests {
     }
 
     #[test]
-    fn counters_have_their_suffix_where_each_format_wants_it() {
+    fn counter_total_suffix_follows_each_format() {
         let samples = "driftless_api_answers_total{class=\"2\\\"xx\",node=\"a\\\\b\\n\"} 3\n\
              # HELP driftless_ready Ready.\n# TYPE driftless_ready gauge\ndriftless_ready 0.5\n";
         let head = |name: &str| format!("# HELP {name} Answers.\n# TYPE {name} counter\n");
         let text = format!("{}{samples}", head("driftless_api_answers_total"));
-        assert_eq!(written(Format::Text), text);
+        assert_eq!(written(ExpositionFormat::Text), text);
         let open_metrics = format!("{}{samples}# EOF\n", head("driftless_api_answers"));
-        assert_eq!(written(Format::OpenMetrics), open_metrics);
+        assert_eq!(written(ExpositionFormat::OpenMetrics), open_metrics);
     }
 
     #[test]
-    fn prometheus_gets_openmetrics_and_plain_clients_the_older_text() {
+    fn prometheus_gets_openmetrics_and_plain_clients_classic_text() {
         let prometheus = "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6,\
              application/openmetrics-text;version=0.0.1;q=0.5,text/plain;version=1.0.0;q=0.4,\
              text/plain;version=0.0.4;q=0.3,*/*;q=0.2";
         for (accept, format) in [
-            (prometheus, Format::OpenMetrics),
-            ("application/openmetrics-text", Format::OpenMetrics),
-            ("application/openmetrics-text;q=0.1, text/plain", Format::Text),
-            ("application/openmetrics-text;q=0", Format::Text),
-            ("text/plain;version=0.0.4", Format::Text),
-            ("application/json, */*", Format::Text),
-            ("", Format::Text),
+            (prometheus, ExpositionFormat::OpenMetrics),
+            ("application/openmetrics-text", ExpositionFormat::OpenMetrics),
+            ("application/openmetrics-text;q=0.1, text/plain", ExpositionFormat::Text),
+            ("application/openmetrics-text;q=0", ExpositionFormat::Text),
+            ("text/plain;version=0.0.4", ExpositionFormat::Text),
+            ("application/json, */*", ExpositionFormat::Text),
+            ("", ExpositionFormat::Text),
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(header::ACCEPT, accept.parse().unwrap());
-            assert_eq!(Format::preferred(&headers), format, "{accept}");
+            assert_eq!(ExpositionFormat::preferred(&headers), format, "{accept}");
         }
     }
 }

@@ -26,11 +26,11 @@ const SHORT_RESPONSE_BYTES: u64 = 64 << 10;
 
 /// Callback that returns the caller behind a certificate or token, or `None` once it is revoked or expired. It is
 /// called for each request, and repeatedly while a body is in transit.
-pub type Holder = Arc<dyn Fn() -> Option<Caller> + Send + Sync>;
+pub type CredentialHolder = Arc<dyn Fn() -> Option<Caller> + Send + Sync>;
 
 /// The credential of one request. It is empty until the request is authenticated.
 #[derive(Clone, Default)]
-pub(super) struct RequestCredential(Arc<Mutex<Option<Holder>>>);
+pub(super) struct RequestCredential(Arc<Mutex<Option<CredentialHolder>>>);
 
 /// The credential of the long response that a connection is sending, if there is one.
 #[derive(Clone, Default)]
@@ -50,11 +50,11 @@ struct MonitoredBody {
 pub(super) struct CredentialLapsed;
 
 impl RequestCredential {
-    pub(super) fn set(&self, holder: Holder) {
+    pub(super) fn set(&self, holder: CredentialHolder) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(holder);
     }
 
-    pub(super) fn holder(&self) -> Option<Holder> {
+    pub(super) fn holder(&self) -> Option<CredentialHolder> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

@@ -28,12 +28,12 @@ use super::credential::{CredentialLapsed, RequestCredential};
 use crate::BODY_BYTES_MAX;
 
 /// Maximum time spent draining the unread body of a request that has been answered.
-const REST_TIMEOUT: Duration = Duration::from_secs(30);
+const BODY_DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum wait for the next frame while draining a request body.
-const REST_PAUSE_MAX: Duration = Duration::from_secs(5);
+const BODY_DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handles one request, and drains any part of its body that the handler left unread.
-pub(super) async fn answer(
+pub(super) async fn serve_request(
     mut router: Router,
     request: Request<Incoming>,
     credential: RequestCredential,
@@ -42,7 +42,7 @@ pub(super) async fn answer(
     let may_keep_body = request.headers().contains_key(header::EXPECT);
     let (owner, mut unread) = oneshot::channel();
     let was_cut = Arc::new(AtomicBool::new(false));
-    let request = request.map(|body| Lent {
+    let request = request.map(|body| ReclaimableBody {
         body: Some(body),
         owner: Some(owner),
         credential,
@@ -64,15 +64,15 @@ pub(super) async fn answer(
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     // The task ends with the connection, if not before.
-    tokio::spawn(timeout(REST_TIMEOUT, drop_all(rest)));
+    tokio::spawn(timeout(BODY_DRAIN_TIMEOUT, drain(rest)));
     response
 }
 
 /// Reads and discards the rest of a body.
-async fn drop_all(mut body: Incoming) {
+async fn drain(mut body: Incoming) {
     loop {
         let frame = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
-        let Ok(Some(Ok(_))) = timeout(REST_PAUSE_MAX, frame).await else { return };
+        let Ok(Some(Ok(_))) = timeout(BODY_DRAIN_IDLE_TIMEOUT, frame).await else { return };
     }
 }
 
@@ -100,7 +100,7 @@ fn is_of_host(byte: &u8) -> bool {
 }
 
 /// Request body that is handed back to the server for draining if the handler drops it before the end.
-struct Lent {
+struct ReclaimableBody {
     body: Option<Incoming>,
     owner: Option<oneshot::Sender<Incoming>>,
     credential: RequestCredential,
@@ -108,7 +108,7 @@ struct Lent {
     was_cut: Arc<AtomicBool>,
 }
 
-impl Body for Lent {
+impl Body for ReclaimableBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -142,7 +142,7 @@ impl Body for Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for ReclaimableBody {
     fn drop(&mut self) {
         let unread = self.body.take().filter(|body| !body.is_end_stream());
         if let (Some(body), Some(owner)) = (unread, self.owner.take()) {
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_names_one_host() {
+    fn request_needs_exactly_one_valid_host_header() {
         let check = |version, hosts: &[&str]| {
             let hosts = hosts.iter().map(|host| (header::HOST, HeaderValue::from_str(host).unwrap()));
             check_host(version, &hosts.collect()).map_err(|error| error.code().as_u16())

@@ -14,7 +14,7 @@ const MAGIC: &[u8] = b"k8s\0";
 
 /// Decodes a `SelfSubjectAccessReview` to its JSON form, or returns `None` for other bytes.
 pub(crate) fn access_review(bytes: &[u8]) -> Option<Value> {
-    let unknown = Message::read(bytes.strip_prefix(MAGIC)?)?;
+    let unknown = ProtobufFields::read(bytes.strip_prefix(MAGIC)?)?;
     let spec = unknown.message(2)?.message(2)?;
     let mut review = json!({
         "kind": "SelfSubjectAccessReview",
@@ -23,17 +23,17 @@ pub(crate) fn access_review(bytes: &[u8]) -> Option<Value> {
         "spec": {},
     });
     if spec.0.contains_key(&1) {
-        let wish = spec.message(1)?;
+        let attributes = spec.message(1)?;
         for (number, name) in
             [(1, "namespace"), (2, "verb"), (3, "group"), (4, "version"), (5, "resource"), (7, "name")]
         {
-            review["spec"]["resourceAttributes"][name] = json!(wish.text(number)?);
+            review["spec"]["resourceAttributes"][name] = json!(attributes.text(number)?);
         }
     }
     if spec.0.contains_key(&2) {
-        let wish = spec.message(2)?;
+        let attributes = spec.message(2)?;
         for (number, name) in [(1, "path"), (2, "verb")] {
-            review["spec"]["nonResourceAttributes"][name] = json!(wish.text(number)?);
+            review["spec"]["nonResourceAttributes"][name] = json!(attributes.text(number)?);
         }
     }
     Some(review)
@@ -41,7 +41,7 @@ pub(crate) fn access_review(bytes: &[u8]) -> Option<Value> {
 
 /// Decodes a `SelfSubjectRulesReview` to its JSON form, or returns `None` for other bytes.
 pub(crate) fn rules_review(bytes: &[u8]) -> Option<Value> {
-    let unknown = Message::read(bytes.strip_prefix(MAGIC)?)?;
+    let unknown = ProtobufFields::read(bytes.strip_prefix(MAGIC)?)?;
     let namespace = unknown.message(2)?.message(2)?.text(1)?;
     Some(json!({
         "kind": "SelfSubjectRulesReview",
@@ -52,9 +52,9 @@ pub(crate) fn rules_review(bytes: &[u8]) -> Option<Value> {
 }
 
 /// Length-delimited fields of a protobuf message, by field number. The last occurrence of a field wins.
-struct Message<'a>(BTreeMap<u64, &'a [u8]>);
+struct ProtobufFields<'a>(BTreeMap<u64, &'a [u8]>);
 
-impl<'a> Message<'a> {
+impl<'a> ProtobufFields<'a> {
     fn read(mut bytes: &'a [u8]) -> Option<Self> {
         let mut fields = BTreeMap::new();
         while !bytes.is_empty() {
@@ -122,10 +122,10 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_read_as_kubectl_writes_it() {
-        let wish =
+    fn decodes_access_review_as_kubectl_encodes_it() {
+        let attributes =
             [field(1, b"acme"), field(2, b"create"), field(3, b"driftless.dev"), field(5, b"profiles")];
-        let read = access_review(&review(&field(1, &wish.concat()))).unwrap();
+        let read = access_review(&review(&field(1, &attributes.concat()))).unwrap();
         assert_eq!(
             read["spec"],
             json!({"resourceAttributes": {
@@ -145,7 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_do_no_harm(bytes: Vec<u8>) {
+        fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
             access_review(&bytes);
             access_review(&[MAGIC, &bytes].concat());
             access_review(&review(&bytes[..bytes.len().min(60)]));

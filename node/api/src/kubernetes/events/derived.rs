@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use driftless_control::read_model::resolved_site::Resolved;
+use driftless_control::read_model::resolved_site::ResolvedSite;
 use driftless_control::resource_version::LAST_APPLIED;
-use driftless_core::document::{Conflict, DocumentState, Stamp, Stamped, is_of_nodes, view};
+use driftless_core::document::{DocumentState, RegisterConflict, Stamp, Stamped, is_node_annotation, view};
 use driftless_core::name::Document;
-use driftless_core::resolve::path::Path;
+use driftless_core::resolve::path::ValuePath;
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ const VALUE_CHARS_MAX: usize = 60;
 const MESSAGE_CHARS_MAX: usize = 1_024;
 
 /// Fields common to all events of a response.
-pub(super) struct Source {
+pub(super) struct EventReporter {
     /// Name of the serving node.
     pub(super) node: String,
     /// `resourceVersion` of the response.
@@ -30,14 +30,16 @@ pub(super) struct Source {
 }
 
 /// Returns events for a resource's creation, its last change, the changes whose values still win, and its conflicts.
-pub(super) fn of_document(document: &Document, state: &DocumentState, source: &Source) -> Vec<Value> {
+pub(super) fn of_document(document: &Document, state: &DocumentState, source: &EventReporter) -> Vec<Value> {
     let uid = view::resource(document, state)["metadata"]["uid"].clone();
-    let subject = Subject { document, uid, source };
+    let subject = InvolvedObject { document, uid, source };
     let mut changes: BTreeMap<Stamp, Vec<&str>> = BTreeMap::new();
     for stamp in state.first().into_iter().chain(state.last()) {
         changes.entry(stamp).or_default();
     }
-    for (path, values) in state.registers().filter(|(path, _)| *path != LAST_APPLIED && !is_of_nodes(path)) {
+    for (path, values) in
+        state.registers().filter(|(path, _)| *path != LAST_APPLIED && !is_node_annotation(path))
+    {
         if let Some(winner) = values.first() {
             changes.entry(winner.stamp).or_default().push(path);
         }
@@ -51,8 +53,8 @@ pub(super) fn of_document(document: &Document, state: &DocumentState, source: &S
 
 /// Returns events for a site that failed to apply its configuration, is unhealthy, has drifted or been restored, or has
 /// a failed app.
-pub(super) fn of_site(site: &Resolved, now_ms: u64, source: &Source) -> Vec<Value> {
-    let subject = Subject {
+pub(super) fn of_site(site: &ResolvedSite, now_ms: u64, source: &EventReporter) -> Vec<Value> {
+    let subject = InvolvedObject {
         document: &site.facts.document,
         uid: site.facts.resource["metadata"]["uid"].clone(),
         source,
@@ -87,13 +89,13 @@ pub(super) fn of_site(site: &Resolved, now_ms: u64, source: &Source) -> Vec<Valu
 }
 
 /// The `involvedObject` of the events being built.
-struct Subject<'a> {
+struct InvolvedObject<'a> {
     document: &'a Document,
     uid: Value,
-    source: &'a Source,
+    source: &'a EventReporter,
 }
 
-impl Subject<'_> {
+impl InvolvedObject<'_> {
     /// Builds the event that says who made a change, and why.
     fn change(&self, state: &DocumentState, stamp: &Stamp, paths: &[&str]) -> Option<Value> {
         let origin = state.origin(&stamp.id)?;
@@ -110,7 +112,7 @@ impl Subject<'_> {
     }
 
     /// Builds the warning event that says which value won a conflict and which lost.
-    fn conflict(&self, state: &DocumentState, conflict: &Conflict) -> Option<Value> {
+    fn conflict(&self, state: &DocumentState, conflict: &RegisterConflict) -> Option<Value> {
         let by = |stamp: &Stamp| {
             state.origin(&stamp.id).map_or("an unknown writer", |origin| &*origin.by).to_owned()
         };
@@ -185,7 +187,7 @@ fn fields(paths: &[&str]) -> String {
 }
 
 fn dotted(pointer: &str) -> String {
-    Path::from_pointer(pointer).map_or_else(|_| pointer.to_owned(), |path| path.to_string())
+    ValuePath::from_pointer(pointer).map_or_else(|_| pointer.to_owned(), |path| path.to_string())
 }
 
 fn clip(text: &str, chars_max: usize) -> String {

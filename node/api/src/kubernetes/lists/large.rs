@@ -12,38 +12,44 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use driftless_control::error::StatusError;
 use driftless_control::feed::Feed;
-use driftless_control::feed::Subject;
-use driftless_control::feed::object::as_it_was;
-use driftless_control::feed::object::{Name, State, Written, text_of};
+use driftless_control::feed::ResourceType;
+use driftless_control::feed::object::render_stored;
+use driftless_control::feed::object::{EncodedResource, FeedKey, FeedObjectState, text_of};
 use driftless_control::read_model::sites::statuses_of_page;
 use driftless_control::threads::blocking;
 use driftless_core::name::Kind;
 use driftless_core::replica::View;
 use serde_json::{Value, json};
 
-use super::{Continued, list_opening, shown_as_table};
+use super::{ContinueToken, list_opening, shown_as_table};
 use crate::Api;
-use crate::kubernetes::filter::Filter;
+use crate::kubernetes::filter::ListFilter;
 use crate::kubernetes::table::RowObject;
 
 /// Maximum number of documents of a kind for which a list populates a feed. A hub is designed for 10,000 sites.
-const FED_MAX: usize = 20_000;
+const FEED_DOCUMENTS_MAX: usize = 20_000;
 /// Maximum number of objects per page. Kubernetes allows a server to return fewer than the client's limit.
 const PAGE_MAX: usize = 500;
 
 /// Returns whether a page should be read from the replica instead of the feed. A list that started on the replica
 /// continues there.
-pub(super) async fn is_due(api: &Api, feed: &Feed, from: Option<&Continued>) -> Result<bool, StatusError> {
-    let goes_on = from.is_some_and(|from| matches!(api.versions().parse(&from.version), Ok(Some(_))));
-    Ok((goes_on || !feed.is_watched.load(Ordering::Relaxed)) && is_large(api, feed).await?)
+pub(super) async fn should_bypass_feed(
+    api: &Api,
+    feed: &Feed,
+    from: Option<&ContinueToken>,
+) -> Result<bool, StatusError> {
+    let is_continuation = from.is_some_and(|from| matches!(api.versions().parse(&from.version), Ok(Some(_))));
+    Ok((is_continuation || !feed.is_watched.load(Ordering::Relaxed)) && is_large(api, feed).await?)
 }
 
 /// Returns whether a kind has too many documents for a feed. Profiles always use a feed, because their status requires
 /// one.
 pub(in crate::kubernetes) async fn is_large(api: &Api, feed: &Feed) -> Result<bool, StatusError> {
     match feed.subject() {
-        Subject::Documents(Kind::Profile) | Subject::Namespaces => Ok(false),
-        Subject::Documents(kind) => Ok(api.read_briefly(move |held| held.count(kind)).await? > FED_MAX),
+        ResourceType::Documents(Kind::Profile) | ResourceType::Namespaces => Ok(false),
+        ResourceType::Documents(kind) => {
+            Ok(api.read_briefly(move |held| held.count(kind)).await? > FEED_DOCUMENTS_MAX)
+        }
     }
 }
 
@@ -51,13 +57,13 @@ pub(in crate::kubernetes) async fn is_large(api: &Api, feed: &Feed) -> Result<bo
 pub(super) async fn page(
     api: &Api,
     feed: Arc<Feed>,
-    filter: &Filter,
-    from: Option<Continued>,
+    filter: &ListFilter,
+    from: Option<ContinueToken>,
     limit: usize,
     rows: Option<RowObject>,
 ) -> Result<Response, StatusError> {
     let version = api.versions().format(*api.backend().positions().borrow());
-    let mut from = from.unwrap_or(Continued { version, after: Name::new("", "") });
+    let mut from = from.unwrap_or(ContinueToken { version, after: FeedKey::new("", "") });
     let mut metadata = json!({"resourceVersion": from.version});
     let mut found: Vec<View> = vec![];
     let mut is_sparse = false;
@@ -67,7 +73,7 @@ pub(super) async fn page(
             .read(move |held| own.names_after(held, (&after.namespace, &after.name), PAGE_MAX, is_sparse))
             .await?;
         let Some(last) = names.last() else { break };
-        from.after = Name::of(last);
+        from.after = FeedKey::of(last);
         names.retain(|document| filter.is_about(document));
         found.extend(
             api.undamaged_views(names).await?.into_iter().filter(|view| filter.selects(&view.resource)),
@@ -75,7 +81,7 @@ pub(super) async fn page(
         is_sparse |= found.len() * 2 < PAGE_MAX;
         if found.len() >= wanted {
             found.truncate(wanted);
-            from.after = Name::of(&found[wanted - 1].document);
+            from.after = FeedKey::of(&found[wanted - 1].document);
             metadata["continue"] = json!(from.to_text());
             break;
         }
@@ -90,13 +96,13 @@ pub(super) async fn page(
 }
 
 /// Documents, each with the status that the node computes for it.
-type Objects = Vec<(View, Option<Value>)>;
+type ViewsWithStatus = Vec<(View, Option<Value>)>;
 
-fn as_json(api: &Api, feed: &Feed, metadata: &Value, objects: Objects) -> Response {
+fn as_json(api: &Api, feed: &Feed, metadata: &Value, objects: ViewsWithStatus) -> Response {
     let opening = feed.opening();
     let text = |(view, status): &(View, Option<Value>)| {
-        let written = Arc::new(Written::of(view, status.is_some()));
-        let state = State {
+        let written = Arc::new(EncodedResource::of(view, status.is_some()));
+        let state = FeedObjectState {
             position: view.version,
             written,
             status: status.as_ref().map(|status| text_of(status).into()),
@@ -111,18 +117,18 @@ fn as_json(api: &Api, feed: &Feed, metadata: &Value, objects: Objects) -> Respon
     ([(header::CONTENT_TYPE, "application/json")], text).into_response()
 }
 
-fn as_table(api: &Api, feed: &Feed, metadata: Value, objects: Objects, rows: RowObject) -> Response {
+fn as_table(api: &Api, feed: &Feed, metadata: Value, objects: ViewsWithStatus, rows: RowObject) -> Response {
     let resources = objects.into_iter().map(|(view, status)| {
         let mut resource = match rows {
             // Table cells use none of the metadata that differs between the stored and the served form.
             RowObject::None => Arc::unwrap_or_clone(view.resource),
             // `managedFields` would make up half of each row, and no table shows it.
             RowObject::Metadata => {
-                let mut resource = driftless_control::metadata::shown_apart(&view.resource).0;
+                let mut resource = driftless_control::metadata::to_served_with_ownership(&view.resource).0;
                 resource["metadata"]["resourceVersion"] = json!(api.versions().format(view.version));
                 resource
             }
-            RowObject::Whole => as_it_was(api, &view),
+            RowObject::Whole => render_stored(api, &view),
         };
         if let Some(status) = status {
             resource["status"] = status;

@@ -4,7 +4,7 @@
 
 use driftless_core::name::Kind;
 use driftless_core::schema::shape::Field;
-use driftless_core::schema::shape::Shape::{self, *};
+use driftless_core::schema::shape::FieldShape::{self, *};
 
 /// Returns the fields in the status of a kind, or none if they are not described.
 pub(super) fn status(kind: Kind) -> &'static [Field] {
@@ -28,7 +28,7 @@ pub(super) fn spec(kind: Kind) -> &'static [Field] {
     }
 }
 
-const CONDITIONS: Shape = List(&Fields(&[
+const CONDITIONS: FieldShape = List(&Fields(&[
     field("type", Text, "The type of the condition."),
     field(
         "status",
@@ -39,9 +39,9 @@ const CONDITIONS: Shape = List(&Fields(&[
     field("message", Text, "A sentence."),
 ]));
 
-const HASH: Shape = Fields(&[field("configHash", Text, "BLAKE3 of values and apps as RFC 8785 JSON.")]);
+const HASH: FieldShape = Fields(&[field("configHash", Text, "BLAKE3 of values and apps as RFC 8785 JSON.")]);
 
-const ACTIVE: Shape = Fields(&[
+const ACTIVE: FieldShape = Fields(&[
     field("configHash", Text, "BLAKE3 of values and apps as RFC 8785 JSON."),
     field("appliedAt", Text, "When its applier succeeded, RFC 3339."),
     field(
@@ -137,7 +137,7 @@ const PROFILE_STATUS: &[Field] = &[
 const MACHINE_STATUS: &[Field] =
     &[field("conditions", CONDITIONS, "As the machine reports them; Ready is shown.")];
 
-const COUNT: Shape = Integer(0, i64::MAX);
+const COUNT: FieldShape = Integer(0, i64::MAX);
 
 const HUB: &[Field] = &[
     field("key", Text, "The public key, in hex."),
@@ -191,6 +191,6 @@ const PART: &[Field] = &[
     field("of", Integer(1, i64::MAX), "How many there are."),
 ];
 
-const fn field(name: &'static str, shape: Shape, doc: &'static str) -> Field {
+const fn field(name: &'static str, shape: FieldShape, doc: &'static str) -> Field {
     Field { name, shape, required: false, doc }
 }

@@ -3,7 +3,7 @@
 //! kubectl looks for `patch` with the parameters `dryRun` and `fieldValidation`, and uses `get` to find the schema for
 //! `explain`.
 
-use driftless_control::kinds::{SERVED, Served};
+use driftless_control::kinds::{SERVED, ServedKind};
 use serde_json::{Map, Value, json};
 
 use super::{group_version_kind, list_name, schema_name};
@@ -37,16 +37,16 @@ pub(super) fn paths() -> Map<String, Value> {
     SERVED.iter().flat_map(of_kind).collect()
 }
 
-fn of_kind(served: &'static Served) -> Vec<(String, Value)> {
+fn of_kind(served: &'static ServedKind) -> Vec<(String, Value)> {
     let root = format!("/apis/{GROUP_VERSION}");
     let plural = served.plural;
     if !served.namespaced() {
-        let scope = Scope { served, name: "", parameters: vec![] };
+        let scope = OperationBuilder { served, name: "", parameters: vec![] };
         let one = format!("{root}/{plural}/{{name}}");
         return vec![(format!("{root}/{plural}"), scope.collection()), (one, scope.resource())];
     }
-    let everywhere = Scope { served, name: "AllNamespaces", parameters: vec![] };
-    let scope = Scope { served, name: "Namespaced", parameters: vec![in_path("namespace")] };
+    let everywhere = OperationBuilder { served, name: "AllNamespaces", parameters: vec![] };
+    let scope = OperationBuilder { served, name: "Namespaced", parameters: vec![in_path("namespace")] };
     let collection = format!("{root}/namespaces/{{namespace}}/{plural}");
     vec![
         (format!("{root}/{plural}"), json!({"parameters": [], "get": everywhere.list()})),
@@ -56,15 +56,15 @@ fn of_kind(served: &'static Served) -> Vec<(String, Value)> {
 }
 
 /// Builder of the OpenAPI operations of a kind, within one namespace or across all.
-struct Scope {
-    served: &'static Served,
+struct OperationBuilder {
+    served: &'static ServedKind,
     /// Infix of the operation ids, such as `Namespaced`.
     name: &'static str,
     /// Parameters of the path.
     parameters: Vec<Value>,
 }
 
-impl Scope {
+impl OperationBuilder {
     fn collection(&self) -> Value {
         let mut item = json!({"parameters": self.parameters, "get": self.list()});
         if self.served.writable {

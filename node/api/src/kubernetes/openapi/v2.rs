@@ -59,13 +59,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_document_begins_as_swagger() {
+    fn document_starts_with_swagger_version() {
         // `apply` and `create` need only this part.
         assert_eq!(document()[..5], [0x0a, 0x03, 0x32, 0x2e, 0x30]);
     }
 
     #[test]
-    fn long_fields_have_lengths_in_two_bytes() {
+    fn long_field_length_takes_two_varint_bytes() {
         let field = message(1, &[7; 300]);
         assert_eq!(field[..3], [0x0a, 0xac, 0x02]);
         assert_eq!(field.len(), 303);

@@ -13,7 +13,7 @@ pub(super) const YAML: &str = "application/yaml";
 
 /// A parsed body.
 #[derive(Debug, Default)]
-pub(super) struct Parsed {
+pub(super) struct ParsedBody {
     /// The content; null for an empty body.
     pub(super) value: Value,
     /// Dotted paths of duplicate keys. The last value of each wins.
@@ -21,42 +21,44 @@ pub(super) struct Parsed {
 }
 
 /// Parses a body in JSON.
-pub(super) fn json(bytes: &[u8]) -> Result<Parsed, StatusError> {
+pub(super) fn json(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
     let _step = tracing::trace_span!("parse").entered();
     if bytes.is_empty() {
-        return Ok(Parsed::default());
+        return Ok(ParsedBody::default());
     }
     let refused = |error| StatusError::bad_request(format!("body is not valid JSON: {error}"));
     let duplicates = RefCell::default();
     let mut reader = serde_json::Deserializer::from_slice(bytes);
-    let value = Place { above: None, duplicates: &duplicates }.deserialize(&mut reader).map_err(refused)?;
+    let value = PathTrackingVisitor { parent: None, duplicates: &duplicates }
+        .deserialize(&mut reader)
+        .map_err(refused)?;
     reader.end().map_err(refused)?;
-    Ok(Parsed { value, duplicates: duplicates.into_inner() })
+    Ok(ParsedBody { value, duplicates: duplicates.into_inner() })
 }
 
 /// Parses a YAML or JSON body. Duplicate keys and ambiguous scalars are errors.
-pub(super) fn yaml(bytes: &[u8]) -> Result<Parsed, StatusError> {
+pub(super) fn yaml(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
     let documents =
         yaml::parse("body", bytes).map_err(|error| StatusError::bad_request(error.to_string()))?;
     let mut documents = documents.into_iter();
     let value = documents.next().map(|document| document.value).unwrap_or_default();
     match documents.next() {
-        None => Ok(Parsed { value, duplicates: vec![] }),
+        None => Ok(ParsedBody { value, duplicates: vec![] }),
         Some(_) => Err(StatusError::bad_request("the body has several YAML documents; send one")),
     }
 }
 
 /// Serde visitor for one JSON value, which tracks its path in order to report duplicate keys.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct PathTrackingVisitor<'a> {
     /// Visitor of the enclosing map, and this value's key in it; `None` at the root.
-    above: Option<(&'a Place<'a>, &'a str)>,
+    parent: Option<(&'a PathTrackingVisitor<'a>, &'a str)>,
     duplicates: &'a RefCell<Vec<String>>,
 }
 
-impl Place<'_> {
+impl PathTrackingVisitor<'_> {
     fn path(&self) -> String {
-        match self.above {
+        match self.parent {
             None => String::new(),
             Some((above, key)) => match above.path() {
                 path if path.is_empty() => key.to_owned(),
@@ -66,7 +68,7 @@ impl Place<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Place<'_> {
+impl<'de> DeserializeSeed<'de> for PathTrackingVisitor<'_> {
     type Value = Value;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
@@ -74,7 +76,7 @@ impl<'de> DeserializeSeed<'de> for Place<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Place<'_> {
+impl<'de> Visitor<'de> for PathTrackingVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -120,7 +122,7 @@ impl<'de> Visitor<'de> for Place<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(key) = entries.next_key::<String>()? {
-            let below = Place { above: Some((&self, &key)), duplicates: self.duplicates };
+            let below = PathTrackingVisitor { parent: Some((&self, &key)), duplicates: self.duplicates };
             let value = entries.next_value_seed(below)?;
             if map.contains_key(&key) {
                 self.duplicates.borrow_mut().push(below.path());
@@ -139,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_that_stand_twice_are_named_and_the_last_one_counts() {
+    fn duplicate_keys_are_reported_and_last_wins() {
         let text = br#"{"a": 1, "b": {"c": [{"d": 1, "d": 2}], "x": "\u00e9"}, "a": 3}"#;
         let parsed = json(text).unwrap();
         assert_eq!(parsed.value, json!({"a": 3, "b": {"c": [{"d": 2}], "x": "é"}}));
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn yaml_bodies_hold_one_document() {
+    fn yaml_body_must_be_one_document() {
         assert_eq!(yaml(b"a: 1\nb: [x]").unwrap().value, json!({"a": 1, "b": ["x"]}));
         assert!(yaml(b"a: 1\n---\nb: 1").is_err() && yaml(b"a: 1\na: 2").is_err());
     }

@@ -1,7 +1,7 @@
 //! Kubernetes write options: field manager, field validation, dry run and force.
 
 use axum::http::{HeaderMap, Uri, header};
-use driftless_control::error::{Cause, StatusError};
+use driftless_control::error::{StatusCause, StatusError};
 use driftless_control::write::UnknownFields;
 use serde::Deserialize;
 use serde_json::Value;
@@ -14,7 +14,7 @@ const MANAGER_BYTES_MAX: usize = 128;
 /// Unvalidated Kubernetes write options from the query string.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Parameters {
+struct RawWriteOptions {
     dry_run: Option<String>,
     field_manager: String,
     field_validation: String,
@@ -24,7 +24,7 @@ struct Parameters {
 
 /// Validated options of a write.
 #[derive(Debug, Clone)]
-pub(super) struct Options {
+pub(super) struct WriteOptions {
     /// Name of the client's field manager.
     pub(super) manager: String,
     pub(super) unknown_fields: UnknownFields,
@@ -32,7 +32,7 @@ pub(super) struct Options {
     pub(super) is_forced: bool,
 }
 
-impl Options {
+impl WriteOptions {
     /// Parses and validates the options of a request. `kind` is their Kubernetes type, such as `PatchOptions`.
     pub(super) fn read(
         uri: &Uri,
@@ -40,10 +40,10 @@ impl Options {
         kind: &str,
         is_apply: bool,
     ) -> Result<Self, StatusError> {
-        let given: Parameters = request::query(uri)?;
+        let given: RawWriteOptions = request::query(uri)?;
         let mut causes = vec![];
         let mut refuse =
-            |field: &str, message: String| causes.push(Cause { field: field.to_owned(), message });
+            |field: &str, message: String| causes.push(StatusCause { field: field.to_owned(), message });
         if let Some(dry_run) = given.dry_run.filter(|dry_run| dry_run != "All") {
             refuse("dryRun", format!("Unsupported value: {dry_run:?}: supported values: \"All\""));
         }
@@ -95,7 +95,7 @@ fn is_policy(text: &str) -> bool {
 pub(super) fn check_deletion(options: &Value) -> Result<(), StatusError> {
     match options["propagationPolicy"].as_str() {
         Some(policy) if !is_policy(policy) => {
-            let cause = Cause {
+            let cause = StatusCause {
                 field: "propagationPolicy".to_owned(),
                 message: format!("Unsupported value: {policy:?}"),
             };

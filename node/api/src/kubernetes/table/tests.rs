@@ -5,7 +5,7 @@ use super::*;
 const NOW_MS: u64 = 1_700_000_000_000;
 
 fn row(kind: Kind, resource: Value) -> Vec<(String, Value)> {
-    let table = table(Subject::Documents(kind), &[resource], json!({}), RowObject::Metadata, NOW_MS);
+    let table = table(ResourceType::Documents(kind), &[resource], json!({}), RowObject::Metadata, NOW_MS);
     let columns = table["columnDefinitions"].as_array().cloned().unwrap_or_default();
     let cells = table["rows"][0]["cells"].as_array().cloned().unwrap_or_default();
     assert_eq!(columns.len(), cells.len());
@@ -21,7 +21,7 @@ fn cell(row: &[(String, Value)], name: &str) -> String {
 }
 
 #[test]
-fn a_site_that_was_never_heard_is_unknown_not_healthy() {
+fn never_seen_site_shows_unknown() {
     let row = row(Kind::Site, json!({"metadata": {"name": "store-17"}, "spec": {"region": "eu"}}));
     for column in ["Phase", "Last-Seen", "Synced", "Applied", "Profiles", "Age"] {
         assert_eq!(cell(&row, column), "Unknown", "{column}");
@@ -30,7 +30,7 @@ fn a_site_that_was_never_heard_is_unknown_not_healthy() {
 }
 
 #[test]
-fn a_site_shows_what_its_status_says() {
+fn site_row_reflects_status() {
     let row = row(
         Kind::Site,
         json!({
@@ -52,7 +52,7 @@ fn a_site_shows_what_its_status_says() {
 }
 
 #[test]
-fn an_override_names_its_layer_paths_and_end() {
+fn override_row_shows_layer_paths_and_expiry() {
     let named =
         |name: &str, spec: Value| row(Kind::Override, json!({"metadata": {"name": name}, "spec": spec}));
     let site = named(
@@ -72,7 +72,7 @@ fn an_override_names_its_layer_paths_and_end() {
 }
 
 #[test]
-fn a_machine_is_ready_if_it_says_so() {
+fn machine_ready_column_follows_condition() {
     let machine = |status: Value| {
         let resource = json!({"metadata": {"name": "store-17.till-1"}, "spec": {"capacity": {"cpu": "2"}}, "status": status});
         row(Kind::Machine, resource)
@@ -86,7 +86,7 @@ fn a_machine_is_ready_if_it_says_so() {
 }
 
 #[test]
-fn every_kind_has_a_table_that_bears_any_resource() {
+fn every_kind_renders_malformed_resources() {
     for kind in Kind::ALL {
         for resource in [json!({}), json!({"metadata": [], "spec": "x", "status": 7}), json!(null)] {
             row(kind, resource);
@@ -96,10 +96,10 @@ fn every_kind_has_a_table_that_bears_any_resource() {
 }
 
 #[test]
-fn rows_carry_what_the_client_asked_for() {
+fn rows_honour_include_object() {
     let site = json!({"metadata": {"name": "store-17"}, "spec": {"region": "eu"}});
     let object = |object| {
-        table(Subject::Documents(Kind::Site), std::slice::from_ref(&site), json!({}), object, NOW_MS)["rows"]
+        table(ResourceType::Documents(Kind::Site), std::slice::from_ref(&site), json!({}), object, NOW_MS)["rows"]
             [0]["object"]
             .clone()
     };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use driftless_core::store::{Batch, MemoryStore, Order, Space, Store, StoreError, Visit};
+use driftless_core::store::{MemoryStore, ScanOrder, Store, StoreError, StoreUsage, Visit, WriteBatch};
 
 use super::*;
 
@@ -12,7 +12,7 @@ const ACME: &str = "/apis/driftless.dev/v1/namespaces/acme";
 const SITES: [&str; 3] = ["store-1", "store-2", "store-3"];
 
 #[tokio::test]
-async fn a_damaged_document_is_named_and_only_the_sites_that_may_depend_on_it_are_unknown() {
+async fn damaged_document_is_reported_and_only_dependent_sites_are_unknown() {
     for (kind, plural, name, unknown) in [
         (Kind::Site, "sites", "store-1", &["store-1"][..]),
         (Kind::SiteStatus, "sitestatuses", "store-1", &["store-1"]),
@@ -25,7 +25,7 @@ async fn a_damaged_document_is_named_and_only_the_sites_that_may_depend_on_it_ar
         let (rig, disk) = fleet().await;
         disk.lose(&rig, kind, name).await;
         let document = format!("{kind}/acme/{name}");
-        let warns = |answer: &Answer| {
+        let warns = |answer: &TestResponse| {
             assert_eq!(answer.status, StatusCode::OK, "{document}: {}", answer.text);
             answer
                 .headers
@@ -76,7 +76,7 @@ async fn a_damaged_document_is_named_and_only_the_sites_that_may_depend_on_it_ar
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_without_a_damaged_site_and_adds_it_after_a_repair() {
+async fn watch_skips_damaged_site_and_adds_it_after_repair() {
     let (rig, disk) = fleet().await;
     disk.lose(&rig, Kind::Site, "store-1").await;
     let watch = rig.send(Request::get(format!("{ACME}/sites?watch=true")).body(Body::empty()).unwrap()).await;
@@ -99,22 +99,24 @@ async fn a_watch_goes_on_without_a_damaged_site_and_adds_it_after_a_repair() {
 }
 
 #[tokio::test]
-async fn a_rollout_neither_stops_nor_finishes_because_of_a_damaged_document() {
+async fn damaged_document_neither_stops_nor_finishes_rollout() {
     // With a damaged site, the waves go on with the others. With a damaged profile, no site's state is known.
     for (kind, name, wave) in [(Kind::Site, "store-1", "all"), (Kind::Profile, "german", "")] {
         let (rig, disk) = fleet().await;
         let hub = Document::new(Kind::Hub, "", "hub-eu-1").unwrap();
-        let enrol = move |held: &mut Held| {
+        let enrol = move |held: &mut NodeReplica| {
             let resource = write::with_identity(&hub, json!({"spec": {"key": held.author().to_string()}}));
             let change = driftless_core::replica::ChangeRequest::Put(resource);
-            held.write(driftless_core::replica::Write::new(hub, change, "user/mia", NOON_MS)).unwrap();
+            held.write(driftless_core::replica::DocumentWrite::new(hub, change, "user/mia", NOON_MS))
+                .unwrap();
         };
         rig.bench.write(Box::new(enrol)).await.unwrap();
         let subject = json!({"kind": "App", "name": "pos", "channel": "stable", "to": "2.0.0"});
         let spec =
             json!({"subject": subject, "coordinator": "hub-eu-1", "waves": [{"name": "all", "soak": "0s"}]});
         rig.create("rollouts", &json!({"metadata": {"name": "two"}, "spec": spec})).await;
-        let online = Presence { is_connected: true, last_seen_ms: Some(NOON_MS), ..Presence::default() };
+        let online =
+            SitePresence { is_connected: true, last_seen_ms: Some(NOON_MS), ..SitePresence::default() };
         rig.bench.presences.lock().unwrap().extend(SITES.map(|site| (site.to_owned(), online.clone())));
         disk.lose(&rig, kind, name).await;
         let coordinator = tokio::spawn(rig.api.clone().coordinate_rollouts("hub".to_owned()));
@@ -147,19 +149,19 @@ async fn a_rollout_neither_stops_nor_finishes_because_of_a_damaged_document() {
 }
 
 /// Makes a hub with three sites. Only `store-3` runs the app, and only `store-2` has an override.
-async fn fleet() -> (Rig, Losses) {
+async fn fleet() -> (ApiHarness, Losses) {
     let losses = Losses::default();
-    let rig = Rig::of(Bench::with_store(Box::new(Rotting {
+    let rig = ApiHarness::of(TestBackend::with_store(Box::new(CorruptingStore {
         disk: MemoryStore::default(),
         losses: losses.clone(),
     })));
     for (name, country) in SITES.into_iter().zip(["nl", "nl", "de"]) {
-        holds(&rig, Kind::Site, name, site(name, country)).await;
+        put_directly(&rig, Kind::Site, name, site(name, country)).await;
         report(&rig, name, applied(&json!({"configHash": "earlier"}))).await;
     }
     for version in ["1.0.0", "2.0.0"] {
         let spec = json!({"app": "pos", "version": version, "digest": format!("sha256:{}", "0".repeat(64))});
-        holds(&rig, Kind::Release, &format!("pos.{version}"), json!({"spec": spec})).await;
+        put_directly(&rig, Kind::Release, &format!("pos.{version}"), json!({"spec": spec})).await;
     }
     let german = json!({"priority": 300, "selector": {"matchLabels": {"country": "de"}}, "apps": [{"app": "pos", "channel": "stable"}]});
     for (kind, name, spec) in [
@@ -169,7 +171,7 @@ async fn fleet() -> (Rig, Losses) {
         (Kind::Override, "store-2.own", json!({"values": {"a": 1}, "reason": "test", "permanent": true})),
         (Kind::Machine, "store-1.till", json!({})),
     ] {
-        holds(&rig, kind, name, json!({"spec": spec})).await;
+        put_directly(&rig, kind, name, json!({"spec": spec})).await;
     }
     (rig, losses)
 }
@@ -181,7 +183,7 @@ fn applied(config: &Value) -> Value {
     json!({"desired": config, "active": config, "conditions": conditions})
 }
 
-fn by_name(list: &Answer) -> BTreeMap<String, Value> {
+fn by_name(list: &TestResponse) -> BTreeMap<String, Value> {
     let Value::Array(items) = list.json()["items"].take() else { panic!("{}", list.text) };
     items.into_iter().map(|item| (item["metadata"]["name"].as_str().unwrap().to_owned(), item)).collect()
 }
@@ -205,9 +207,9 @@ enum LossState {
 }
 
 impl Losses {
-    async fn lose(&self, rig: &Rig, kind: Kind, name: &str) {
+    async fn lose(&self, rig: &ApiHarness, kind: Kind, name: &str) {
         // Flush to segments, so that the documents can only be read from the store.
-        rig.bench.write(Box::new(|held| while held.settle_some().unwrap() {})).await.unwrap();
+        rig.bench.write(Box::new(|held| while held.flush_oldest().unwrap() {})).await.unwrap();
         *self.0.lock().unwrap() = LossState::Next;
         let document = Document::new(kind, "acme", name).unwrap();
         assert!(
@@ -222,7 +224,7 @@ impl Losses {
 }
 
 /// A store that loses the record of one document, and all history.
-struct Rotting {
+struct CorruptingStore {
     disk: MemoryStore,
     losses: Losses,
 }
@@ -231,7 +233,7 @@ fn rot(key: &[u8]) -> StoreError {
     StoreError::Damaged { key: Some(key.to_vec()), reason: "rot".to_owned() }
 }
 
-impl Store for Rotting {
+impl Store for CorruptingStore {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let mut state = self.losses.0.lock().unwrap();
         if matches!(*state, LossState::Next) && key.starts_with(b"d") {
@@ -244,7 +246,13 @@ impl Store for Rotting {
         }
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
         if start.starts_with(b"r") && matches!(*self.losses.0.lock().unwrap(), LossState::Lost(_)) {
             let mut first = None;
             self.disk.scan(start, end, order, &mut |key, _| {
@@ -256,7 +264,7 @@ impl Store for Rotting {
         self.disk.scan(start, end, order, visit)
     }
 
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
         self.disk.apply(batch)
     }
 
@@ -264,7 +272,7 @@ impl Store for Rotting {
         self.disk.flush()
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> StoreUsage {
         self.disk.space()
     }
 }

@@ -9,7 +9,7 @@ const EVENTS: &str = "/api/v1/namespaces/acme/events";
 const BASE: &str = "/apis/driftless.dev/v1/namespaces/acme/profiles/store-base";
 
 /// Returns type, reason and message of the events at a path.
-async fn events(rig: &Rig, path: &str) -> Vec<String> {
+async fn events(rig: &ApiHarness, path: &str) -> Vec<String> {
     let answer = rig.get(path).await;
     assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
     let line = |event: &Value| {
@@ -31,15 +31,16 @@ fn of_resource(kind: &str, resource: &Value) -> String {
     )
 }
 
-async fn patch(rig: &Rig, reason: &str, spec: Value) {
+async fn patch(rig: &ApiHarness, reason: &str, spec: Value) {
     let path = format!("{BASE}?reason={reason}");
-    let answer = rig.say(Method::PATCH, &path, "application/merge-patch+json", &json!({"spec": spec})).await;
+    let answer =
+        rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &json!({"spec": spec})).await;
     assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
 }
 
 #[tokio::test]
-async fn a_resource_shows_who_changed_it_and_why() {
-    let rig = Rig::hub();
+async fn events_show_author_and_reason_of_changes() {
+    let rig = ApiHarness::hub();
     let profile = rig.create("profiles", &store_base()).await;
     rig.create("sites", &site("store-17", "nl")).await;
     rig.bench.pass(1_000);
@@ -60,18 +61,18 @@ async fn a_resource_shows_who_changed_it_and_why() {
     let name = table["rows"][2]["object"]["metadata"]["name"].as_str().unwrap();
     assert_eq!(rig.get(&format!("{EVENTS}/{name}")).await.json()["reason"], "Changed");
 
-    rig.say(Method::DELETE, BASE, "application/json", &json!({})).await;
+    rig.send_json(Method::DELETE, BASE, "application/json", &json!({})).await;
     assert!(events(&rig, EVENTS).await.contains(&"Normal Deleted user/mia deleted it".to_owned()));
 }
 
 #[tokio::test]
-async fn conflicts_and_failing_sites_are_warnings() {
+async fn conflicts_and_failing_sites_are_warning_events() {
     let [first, second] = two_hubs().await;
     let profile = first.create("profiles", &store_base()).await;
-    second.bench.hear(&first.bench);
+    second.bench.merge_from(&first.bench);
     patch(&first, "one", json!({"priority": 301})).await;
     patch(&second, "two", json!({"priority": 302})).await;
-    first.bench.hear(&second.bench);
+    first.bench.merge_from(&second.bench);
     let shown = events(&first, &of_resource("Profile", &profile)).await;
     let conflict = shown.iter().find(|line| line.starts_with("Warning Conflict spec.priority: ")).unwrap();
     assert!(conflict.contains("301 of user/mia") && conflict.contains("302 of user/mia"), "{conflict}");
@@ -88,8 +89,8 @@ async fn conflicts_and_failing_sites_are_warnings() {
 }
 
 #[tokio::test]
-async fn events_are_for_those_who_may_read_the_resource() {
-    let mut rig = Rig::hub();
+async fn events_require_read_access_to_resource() {
+    let mut rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     rig.caller = Some(Caller { name: "user/eve".into(), roles: vec!["viewer@other".into()], site: None });
     assert_eq!(rig.get(EVENTS).await.reason(), "Forbidden");
@@ -99,8 +100,8 @@ async fn events_are_for_those_who_may_read_the_resource() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_after_its_list() {
-    let rig = Rig::hub();
+async fn event_watch_resumes_from_list_version() {
+    let rig = ApiHarness::hub();
     rig.create("profiles", &store_base()).await;
     let version = rig.get(EVENTS).await.json()["metadata"]["resourceVersion"].clone();
     let path = format!("{EVENTS}?watch=true&resourceVersion={}", version.as_str().unwrap());

@@ -10,7 +10,7 @@ const QUOTAS: &str = "/apis/driftless.dev/v1/namespaces/acme/contentquotas";
 
 #[tokio::test]
 async fn a_quota_is_refused_until_the_named_hub_is_upgraded() {
-    let rig = Rig::hub();
+    let rig = ApiHarness::hub();
     let announce = async |spec: Value| {
         let written = rig.bench.write(Box::new(move |held| {
             put(
@@ -33,11 +33,11 @@ async fn a_quota_is_refused_until_the_named_hub_is_upgraded() {
 
 #[tokio::test]
 async fn a_tenant_reads_its_quota_and_cannot_delete_it() {
-    let mut rig = Rig::hub();
+    let mut rig = ApiHarness::hub();
     rig.create("contentquotas", &content_quota::resource("1GB")).await;
     rig.caller = Some(Caller { name: "user/ada".into(), roles: vec!["admin@acme".into()], site: None });
     for path in [QUOTAS.to_owned(), format!("{QUOTAS}/default")] {
-        let deleted = rig.say(Method::DELETE, &path, "application/json", &json!({})).await;
+        let deleted = rig.send_json(Method::DELETE, &path, "application/json", &json!({})).await;
         assert_eq!(deleted.status, StatusCode::FORBIDDEN, "{}", deleted.text);
     }
     assert_eq!(rig.get(QUOTAS).await.json()["items"][0]["spec"]["limit"], "1GB");

@@ -13,10 +13,10 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::*;
-use crate::http::server::Server;
+use crate::http::server::ApiServer;
 
 /// A hub on loopback.
-struct Hub {
+struct LoopbackHub {
     identity: NodeIdentity,
     address: std::net::SocketAddr,
     stop: signal::Sender<bool>,
@@ -24,19 +24,19 @@ struct Hub {
     _dir: tempfile::TempDir,
 }
 
-impl Hub {
+impl LoopbackHub {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let now = driftless_fleet::clock::now_seconds();
         let identity = NodeIdentity::create_fleet(dir.path(), "hub-eu-1", "eu", &[], now).unwrap();
         let fleet = identity.fleet;
-        let server = Server {
+        let server = ApiServer {
             tls: signal::channel(Arc::new(https_server_config(&identity).unwrap())).1,
             identify: Arc::new(move |chain| {
                 let peer = PeerIdentity::from_connection_certs(&fleet, chain).ok()?;
                 Some(Arc::new(move || Some(Caller::from(&peer))))
             }),
-            router: Api::new(Arc::new(Bench::hub())).router(),
+            router: Api::new(Arc::new(TestBackend::hub())).router(),
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -97,8 +97,8 @@ async fn exchange(stream: &mut TlsStream<TcpStream>, head: &str, body_bytes: usi
 }
 
 #[tokio::test]
-async fn a_client_that_sends_all_its_body_first_reads_the_refusal() {
-    let hub = Hub::start().await;
+async fn client_sending_whole_body_still_receives_error_response() {
+    let hub = LoopbackHub::start().await;
     for (known, path, status) in
         [(false, PROFILES, "401"), (true, "/nothing", "404"), (true, "/version", "405")]
     {
@@ -120,8 +120,8 @@ async fn a_client_that_sends_all_its_body_first_reads_the_refusal() {
 }
 
 #[tokio::test]
-async fn a_client_that_waits_for_leave_sends_no_refused_body() {
-    let hub = Hub::start().await;
+async fn expect_continue_client_is_rejected_without_sending_body() {
+    let hub = LoopbackHub::start().await;
     let mut stream = hub.connect(false, &["http/1.1"]).await;
     let head = format!(
         "POST {PROFILES} HTTP/1.1\r\nHost: hub\r\nExpect: 100-continue\r\nContent-Length: 100000\r\n\r\n"
@@ -131,8 +131,8 @@ async fn a_client_that_waits_for_leave_sends_no_refused_body() {
 }
 
 #[tokio::test]
-async fn an_older_version_of_http_is_spoken_and_a_host_is_required() {
-    let hub = Hub::start().await;
+async fn http_1_0_is_supported_and_host_header_is_required() {
+    let hub = LoopbackHub::start().await;
     let mut stream = hub.connect(false, &["http/1.0"]).await;
     let answer = exchange(&mut stream, "GET /version HTTP/1.0\r\n\r\n", 0).await;
     assert!(answer.starts_with("http/1.0 200"), "{answer}");
@@ -148,8 +148,8 @@ async fn text(response: hyper::Response<hyper::body::Incoming>) -> String {
 }
 
 #[tokio::test]
-async fn a_certificate_of_the_fleet_is_who_you_are() {
-    let hub = Hub::start().await;
+async fn client_certificate_authenticates_caller() {
+    let hub = LoopbackHub::start().await;
     let whoami = text(hub.request(true, Method::GET, "/v1/whoami", String::new()).await).await;
     let whoami: Value = serde_json::from_str(&whoami).unwrap();
     let name = "user/admin";
@@ -163,16 +163,16 @@ async fn a_certificate_of_the_fleet_is_who_you_are() {
 }
 
 #[tokio::test]
-async fn without_a_certificate_there_is_health_and_nothing_else() {
-    let hub = Hub::start().await;
+async fn unauthenticated_client_reaches_only_health_endpoints() {
+    let hub = LoopbackHub::start().await;
     assert_eq!(hub.request(false, Method::GET, "/readyz", String::new()).await.status(), StatusCode::OK);
     let refused = hub.request(false, Method::GET, "/apis", String::new()).await;
     assert_eq!(refused.status(), StatusCode::UNAUTHORIZED);
 }
 
 #[tokio::test]
-async fn noise_and_silence_on_the_port_disturb_no_client() {
-    let hub = Hub::start().await;
+async fn garbage_and_idle_connections_do_not_affect_clients() {
+    let hub = LoopbackHub::start().await;
     let _silent = TcpStream::connect(hub.address).await.unwrap();
     let mut noisy = TcpStream::connect(hub.address).await.unwrap();
     noisy.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
@@ -183,8 +183,8 @@ async fn noise_and_silence_on_the_port_disturb_no_client() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_ends_its_watches() {
-    let hub = Hub::start().await;
+async fn shutdown_ends_watches() {
+    let hub = LoopbackHub::start().await;
     let watch = hub.request(true, Method::GET, &format!("{PROFILES}?watch=true"), String::new()).await;
     assert_eq!(watch.status(), StatusCode::OK);
     hub.stop.send_replace(true);

@@ -1,10 +1,10 @@
 //! Tests that the cache of resolved sites matches uncached resolution, at a cost proportional to the changes.
 
-use driftless_control::read_model::profile_status::{Published, reaches};
-use driftless_control::read_model::resolved_site::{Outcome, Resolved};
+use driftless_control::read_model::profile_status::{ProfileStatusSource, reaches};
+use driftless_control::read_model::resolved_site::{ResolutionSummary, ResolvedSite};
 use driftless_control::read_model::resolved_sites::every_site;
 use driftless_core::testing::random::{Random, seeds};
-use driftless_fleet::inputs::{NamespaceInputs, Pins, SiteFacts};
+use driftless_fleet::inputs::{NamespaceInputs, PinnedRevisionCache, SiteFacts};
 
 use crate::tests::*;
 
@@ -13,13 +13,16 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 const CLASSES: [&str; 3] = ["store", "tower", "plant"];
 
 #[tokio::test]
-async fn cached_sites_and_statuses_equal_a_resolution_of_each_site_alone() {
+async fn cached_sites_and_statuses_match_uncached_resolution() {
     let (mut shared, mut failed) = (0, 0);
     for seed in seeds(16) {
         let mut random = Random::new(seed);
         // An edge reads only the objects that may matter to its one site.
-        let (rig, sites) =
-            if seed % 4 == 0 { (Rig::of(Bench::edge("acme", "s0")), 1) } else { (Rig::hub(), 8) };
+        let (rig, sites) = if seed % 4 == 0 {
+            (ApiHarness::of(TestBackend::edge("acme", "s0")), 1)
+        } else {
+            (ApiHarness::hub(), 8)
+        };
         for step in 0..150 {
             // Several changes may come between two readers.
             for _ in 0..=random.below(3) {
@@ -31,12 +34,12 @@ async fn cached_sites_and_statuses_equal_a_resolution_of_each_site_alone() {
                 0 => rig.get(&path).await,
                 _ => {
                     let patch = json!({"spec": {"values": {"step": step}}});
-                    rig.say(Method::PATCH, &path, MERGE_PATCH, &patch).await
+                    rig.send_json(Method::PATCH, &path, MERGE_PATCH, &patch).await
                 }
             };
             let expected = each_alone(&rig).await;
             let cached = every_site(&rig.api, "acme").await.unwrap();
-            let shown = |site: &Arc<Resolved>| format!("{:?} {:?}", site.facts, site.outcome);
+            let shown = |site: &Arc<ResolvedSite>| format!("{:?} {:?}", site.facts, site.outcome);
             let [cached_shown, expected_shown] =
                 [cached.values().map(shown).collect::<Vec<_>>(), expected.iter().map(shown).collect()];
             assert_eq!(cached_shown, expected_shown, "seed {seed}, step {step}");
@@ -44,8 +47,8 @@ async fn cached_sites_and_statuses_equal_a_resolution_of_each_site_alone() {
                 let mut profile = answer.json();
                 let status = profile["status"].take();
                 profile["status"] = json!({"moves": status["moves"]});
-                let counted =
-                    reaches(&rig.api, &expected, vec![name.clone()])[&name].status(&Published::of(&profile));
+                let counted = reaches(&rig.api, &expected, vec![name.clone()])[&name]
+                    .status(&ProfileStatusSource::of(&profile));
                 assert_eq!(status, counted, "seed {seed}, step {step}");
             }
             shared += cached.values().filter(|site| Arc::strong_count(&site.outcome) > 1).count();
@@ -57,19 +60,20 @@ async fn cached_sites_and_statuses_equal_a_resolution_of_each_site_alone() {
 }
 
 #[test]
-fn a_patch_allocates_as_much_with_ten_times_the_sites_and_resolves_one_of_them() {
+fn patch_allocations_do_not_grow_with_site_count() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let allocations = |sites: usize| {
-        let rig = Rig::hub();
+        let rig = ApiHarness::hub();
         let patch = async |value: u64| {
             let patch = json!({"spec": {"values": {"pos": {"replicas": value}}}});
-            let answer = rig.say(Method::PATCH, &format!("{PROFILES}/store-base"), MERGE_PATCH, &patch).await;
+            let answer =
+                rig.send_json(Method::PATCH, &format!("{PROFILES}/store-base"), MERGE_PATCH, &patch).await;
             assert!(answer.text.contains(r#""matched":20"#), "{}", answer.text);
         };
         runtime.block_on(async {
             for number in 0..sites {
                 let labels = json!({"class": if number < 20 { "store" } else { "tower" }});
-                holds(
+                put_directly(
                     &rig,
                     Kind::Site,
                     &format!("s{number}"),
@@ -91,7 +95,7 @@ fn a_patch_allocates_as_much_with_ten_times_the_sites_and_resolves_one_of_them()
 }
 
 /// Makes a random change, also one that the API would refuse.
-async fn change(rig: &Rig, sites: u64, random: &mut Random) {
+async fn change(rig: &ApiHarness, sites: u64, random: &mut Random) {
     let mut pick = |end: u64| usize::try_from(random.below(end)).unwrap();
     let site = format!("s{}", pick(sites));
     let profile = format!("p{}", pick(4));
@@ -101,8 +105,9 @@ async fn change(rig: &Rig, sites: u64, random: &mut Random) {
         _ => json!({"matchLabels": {"class": CLASSES[pick(3)]}}),
     };
     let path = format!("{PROFILES}/{profile}");
-    let patch =
-        async |spec: Value| drop(rig.say(Method::PATCH, &path, MERGE_PATCH, &json!({"spec": spec})).await);
+    let patch = async |spec: Value| {
+        drop(rig.send_json(Method::PATCH, &path, MERGE_PATCH, &json!({"spec": spec})).await)
+    };
     match pick(16) {
         0..=2 => {
             let spec = [
@@ -111,7 +116,7 @@ async fn change(rig: &Rig, sites: u64, random: &mut Random) {
                 json!({"localOverride": {"allow": true, "paths": ["a"]}}),
             ][pick(3)]
             .clone();
-            holds(
+            put_directly(
                 rig,
                 Kind::Site,
                 &site,
@@ -121,7 +126,7 @@ async fn change(rig: &Rig, sites: u64, random: &mut Random) {
         }
         3 | 4 => {
             let spec = json!({"priority": pick(2), "selector": selector, "values": {"a": pick(2)}});
-            holds(rig, Kind::Profile, &profile, json!({"spec": spec})).await;
+            put_directly(rig, Kind::Profile, &profile, json!({"spec": spec})).await;
         }
         // At some sites a map is merged with a number, so they fail to resolve.
         5 => {
@@ -139,7 +144,7 @@ async fn change(rig: &Rig, sites: u64, random: &mut Random) {
             if name == "wide" {
                 spec["selector"] = selector;
             }
-            holds(rig, Kind::Override, &name, json!({"spec": spec})).await;
+            put_directly(rig, Kind::Override, &name, json!({"spec": spec})).await;
         }
         11..=13 => {
             let sites = each_alone(rig).await;
@@ -155,18 +160,19 @@ async fn change(rig: &Rig, sites: u64, random: &mut Random) {
                 format!("overrides/{site}.ops"),
                 "overrides/wide".into(),
             ];
-            rig.ask(Request::delete(format!("{ACME}/{}", gone[pick(4)])).body(Body::empty()).unwrap()).await;
+            rig.fetch(Request::delete(format!("{ACME}/{}", gone[pick(4)])).body(Body::empty()).unwrap())
+                .await;
         }
     }
 }
 
 /// Resolves each site from the replica, with all objects and without any cache.
-async fn each_alone(rig: &Rig) -> Vec<Arc<Resolved>> {
+async fn each_alone(rig: &ApiHarness) -> Vec<Arc<ResolvedSite>> {
     let read = rig.api.read(|held| {
-        let inputs = NamespaceInputs::collect(held, "acme", &mut Pins::default()).unwrap();
+        let inputs = NamespaceInputs::collect(held, "acme", &mut PinnedRevisionCache::default()).unwrap();
         let resolve = |site| {
             let facts = Arc::new(SiteFacts::collect(held, &site).unwrap().unwrap());
-            Arc::new(Resolved { outcome: Arc::new(Outcome::of(&inputs.inputs(&facts))), facts })
+            Arc::new(ResolvedSite { outcome: Arc::new(ResolutionSummary::of(&inputs.inputs(&facts))), facts })
         };
         held.names(Kind::Site, Some("acme"), &Default::default()).into_iter().map(resolve).collect()
     });

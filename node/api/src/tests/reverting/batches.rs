@@ -5,19 +5,19 @@ use super::*;
 const PROFILES: &str = "/apis/driftless.dev/v1/namespaces/acme/profiles";
 const BATCH: &str = "00112233aabbccdd";
 
-async fn set(rig: &Rig, query: &str, values: Value) -> String {
+async fn set(rig: &ApiHarness, query: &str, values: Value) -> String {
     patch(rig, &format!("x&{query}"), json!({"spec": {"values": values}})).await
 }
 
-async fn create(rig: &Rig, name: &str, query: &str) -> Answer {
+async fn create(rig: &ApiHarness, name: &str, query: &str) -> TestResponse {
     let mut profile = store_base();
     profile["metadata"]["name"] = json!(name);
     rig.post(&format!("{PROFILES}?{query}"), &profile).await
 }
 
 #[tokio::test]
-async fn several_writes_of_one_resource_go_together() {
-    let rig = Rig::hub();
+async fn batch_revert_undoes_all_writes_to_one_resource() {
+    let rig = ApiHarness::hub();
     let batch = format!("batch={BATCH}");
     create(&rig, "store-base", &batch).await;
     set(&rig, &batch, json!({"a": 1})).await;
@@ -28,15 +28,15 @@ async fn several_writes_of_one_resource_go_together() {
 }
 
 #[tokio::test]
-async fn writes_of_other_commands_stay() {
-    let rig = Rig::hub();
+async fn batch_revert_keeps_writes_of_other_commands() {
+    let rig = ApiHarness::hub();
     let batch = format!("batch={BATCH}");
     create(&rig, "store-base", "").await;
     create(&rig, "other", "batch=ffffffffffffffff").await;
     create(&rig, "gone", &batch).await;
     let event = set(&rig, &batch, json!({"a": 1, "b": 1})).await;
     set(&rig, "", json!({"b": 2})).await;
-    rig.say(Method::DELETE, &format!("{PROFILES}/gone"), "application/json", &json!({})).await;
+    rig.send_json(Method::DELETE, &format!("{PROFILES}/gone"), "application/json", &json!({})).await;
     let done = revert(&rig, &event, "all=true").await.json();
     assert_eq!((&values(&rig).await["a"], &values(&rig).await["b"]), (&Value::Null, &json!(2)));
     assert_eq!(done["items"][0]["left"][0]["path"], "/spec/values/b", "{done}");
@@ -45,8 +45,8 @@ async fn writes_of_other_commands_stay() {
 }
 
 #[tokio::test]
-async fn a_write_without_a_batch_stands_alone() {
-    let rig = Rig::hub();
+async fn write_without_batch_is_reverted_alone() {
+    let rig = ApiHarness::hub();
     create(&rig, "store-base", "").await;
     set(&rig, "", json!({"a": 1})).await;
     let event = set(&rig, "", json!({"b": 1})).await;

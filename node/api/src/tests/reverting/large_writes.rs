@@ -11,11 +11,11 @@ fn values(text: &str) -> Value {
     (0..20).map(|number| (format!("part-{number:02}"), json!(text.repeat(10_240 / text.len())))).collect()
 }
 
-async fn patch(rig: &Rig, reason: &str, values: Value) {
+async fn patch(rig: &ApiHarness, reason: &str, values: Value) {
     rig.bench.pass(1_000);
     let path = format!("{BASE}?reason={reason}");
     let patch = json!({"spec": {"values": values}});
-    let answer = rig.say(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
+    let answer = rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
     assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
 }
 
@@ -26,8 +26,8 @@ fn changes(list: &Value) -> Vec<(String, String)> {
 }
 
 #[tokio::test]
-async fn a_large_write_is_one_change_in_every_list_and_is_reverted_whole() {
-    let rig = Rig::hub();
+async fn large_write_is_listed_and_reverted_as_one_change() {
+    let rig = ApiHarness::hub();
     let mut profile = store_base();
     profile["spec"]["values"] = values("old");
     rig.create("profiles", &profile).await;

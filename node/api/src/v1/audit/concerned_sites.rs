@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use driftless_control::error::StatusError;
-use driftless_control::read_model::resolved_site::Resolved;
+use driftless_control::read_model::resolved_site::ResolvedSite;
 use driftless_control::read_model::resolved_sites::every_site;
-use driftless_control::selector::LabelSelector;
+use driftless_control::selector::ListLabelSelector;
 use driftless_core::json::pointer;
 use driftless_core::name::{Document, Kind, ScopeKind};
 use driftless_core::replica::HistoryEntry;
-use driftless_core::resolve::path::Path;
+use driftless_core::resolve::path::ValuePath;
 use driftless_core::schema::objects::ObjectKey;
 use serde_json::{Value, json};
 
@@ -19,11 +19,11 @@ use crate::Api;
 
 /// Per-namespace index from documents to the sites that they affect.
 #[derive(Default)]
-pub(super) struct Concerns(BTreeMap<String, OfNamespace>);
+pub(super) struct AffectedSitesIndex(BTreeMap<String, NamespaceSiteIndex>);
 
 #[derive(Default)]
-struct OfNamespace {
-    sites: BTreeMap<String, Arc<Resolved>>,
+struct NamespaceSiteIndex {
+    sites: BTreeMap<String, Arc<ResolvedSite>>,
     /// Sites to which a profile, an override or an app applies, by kind and name.
     applies: BTreeMap<(Kind, String), BTreeSet<String>>,
     /// Denied writes of overrides, by the override's name.
@@ -33,13 +33,13 @@ struct OfNamespace {
 /// Denied write: its JSON pointer in the override, its configuration path, and the profile that enforces the path.
 type DeniedWrite = (String, String, Option<String>);
 
-impl Concerns {
+impl AffectedSitesIndex {
     /// Resolves and indexes the sites of a namespace, unless it is already indexed.
-    pub(super) async fn learn(&mut self, api: &Api, namespace: &str) -> Result<(), StatusError> {
+    pub(super) async fn index_namespace(&mut self, api: &Api, namespace: &str) -> Result<(), StatusError> {
         if self.0.contains_key(namespace) {
             return Ok(());
         }
-        let mut found = OfNamespace::default();
+        let mut found = NamespaceSiteIndex::default();
         for resolved in every_site(api, namespace).await?.values() {
             let site = resolved.facts.document.name().to_owned();
             let outcome = &resolved.outcome;
@@ -62,7 +62,12 @@ impl Concerns {
 
     /// Returns whether a document affects a site that matches `site` and `labels`. A document that no longer applies to
     /// any site always matches, because its former sites are unknown.
-    pub(super) fn include(&self, document: &Document, site: Option<&str>, labels: &LabelSelector) -> bool {
+    pub(super) fn include(
+        &self,
+        document: &Document,
+        site: Option<&str>,
+        labels: &ListLabelSelector,
+    ) -> bool {
         let Some(namespace) = self.0.get(document.namespace()) else { return false };
         let is_meant = |name: &str| {
             site.is_none_or(|site| site == name)
@@ -119,7 +124,7 @@ impl Concerns {
 
 /// Converts a path in the resolved configuration to the JSON pointer at which an override writes it.
 fn pointer(path: &str) -> String {
-    let Ok(parsed) = Path::parse(path) else { return "/spec".to_owned() };
+    let Ok(parsed) = ValuePath::parse(path) else { return "/spec".to_owned() };
     let keys = parsed.keys();
     // Paths of variables and apps are relative to `/spec`, and all others to `/spec/objects` or `/spec/values`.
     let root = match keys.first().map(String::as_str) {

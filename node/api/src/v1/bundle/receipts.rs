@@ -8,8 +8,8 @@
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
-use driftless_sync::bundle::{Head, Receipt};
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_sync::bundle::{BundleHeader, BundleReceipt};
 
 /// Maximum number of receipts from one site's nodes, or from hubs.
 const RECEIPTS_MAX: usize = 16;
@@ -17,7 +17,10 @@ const RECEIPTS_MAX: usize = 16;
 const RECEIPT_BYTES_MAX: usize = 256 << 10;
 
 /// Returns the receipts of a site's nodes, or those of hubs for `None`.
-pub(super) fn of(held: &Held, site: Option<&Scope>) -> Result<Vec<(Author, Receipt)>, StoreError> {
+pub(super) fn of(
+    held: &NodeReplica,
+    site: Option<&Scope>,
+) -> Result<Vec<(Author, BundleReceipt)>, StoreError> {
     let prefix = prefix(site);
     let mut receipts = vec![];
     for name in held.local_names(&prefix)? {
@@ -27,14 +30,18 @@ pub(super) fn of(held: &Held, site: Option<&Scope>) -> Result<Vec<(Author, Recei
             Err(StoreError::Damaged { .. }) => None,
             bytes => bytes?,
         };
-        let receipt = bytes.and_then(|bytes| Receipt::decode(&bytes).ok());
+        let receipt = bytes.and_then(|bytes| BundleReceipt::decode(&bytes).ok());
         receipts.extend(author.zip(receipt));
     }
     Ok(receipts)
 }
 
 /// Stores a receipt durably, evicting another if the limit is reached.
-pub(super) fn keep(held: &mut Held, head: &Head, arrived: Receipt) -> Result<(), StoreError> {
+pub(super) fn keep(
+    held: &mut NodeReplica,
+    head: &BundleHeader,
+    arrived: BundleReceipt,
+) -> Result<(), StoreError> {
     let site = head.maker.own_scope();
     let before = of(held, site.as_ref())?;
     let prefix = prefix(site.as_ref());

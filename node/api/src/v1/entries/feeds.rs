@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::messages::{FeedChange, FeedCommit, FeedField, FeedPage, FieldWrite, LogPage, LoggedEvent};
 use super::{PageBudget, SiteRequest, status_of};
 use crate::http::request;
-use crate::http::server::Stop;
+use crate::http::server::RequestStop;
 use crate::v1::changes::{wait, wait_for, waiter};
 
 /// Minimum interval between two reads of one long poll, which would otherwise wake on every commit of a busy hub.
@@ -32,7 +32,7 @@ struct CursorQuery {
 /// Serves the events of a log after a cursor.
 pub(crate) async fn log(
     site: SiteRequest,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     uri: Uri,
 ) -> Result<Json<LogPage>, StatusError> {
     let name = site.path.log.clone();
@@ -55,7 +55,7 @@ pub(crate) async fn log(
 /// Serves the commits of a space after a cursor.
 pub(crate) async fn commits(
     site: SiteRequest,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     uri: Uri,
 ) -> Result<Json<FeedPage>, StatusError> {
     let read = |space: &Space, cursor, mut budget: PageBudget| {
@@ -74,7 +74,7 @@ pub(crate) async fn commits(
 /// cursor that it reached.
 async fn long_poll<P: Send + 'static>(
     site: &SiteRequest,
-    stop: Option<Extension<Stop>>,
+    stop: Option<Extension<RequestStop>>,
     uri: &Uri,
     read: impl Fn(&Space, Cursor, PageBudget) -> Result<(P, Option<Cursor>), Error> + Clone + Send + 'static,
 ) -> Result<P, StatusError> {

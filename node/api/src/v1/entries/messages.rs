@@ -220,7 +220,7 @@ impl TransactionOperation {
 
 /// Response to a write of entries or logs, sent once the write is durable on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WriteOutcome {
+pub struct EntryWriteResponse {
     /// Whether another node acknowledged the write within `waitForPeer`. It is false without that parameter.
     pub replicated: bool,
 }

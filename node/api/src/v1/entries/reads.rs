@@ -60,7 +60,7 @@ pub(crate) async fn get(site: SiteRequest, uri: Uri, headers: HeaderMap) -> Resu
     });
     let entry = entry.await?;
     let etag = entry.version.as_ref().map(|version| [(header::ETAG, format!("\"{version}\""))]);
-    if entry.version.as_ref().is_some_and(|version| request::holds(&headers, version)) {
+    if entry.version.as_ref().is_some_and(|version| request::matches_if_none_match(&headers, version)) {
         return Ok((StatusCode::NOT_MODIFIED, etag, ()).into_response());
     }
     Ok((etag, Json(entry)).into_response())

@@ -12,18 +12,18 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::messages::{TransactionOperation, TransactionRequest, WriteOutcome};
+use super::messages::{EntryWriteResponse, TransactionOperation, TransactionRequest};
 use super::{SiteRequest, table_of};
 use crate::http::request;
-use crate::http::server::Stop;
+use crate::http::server::RequestStop;
 use crate::v1::changes::{wait, wait_for, waiter};
 
 /// Maximum number of operations in a transaction.
 const OPERATIONS_MAX: usize = 1_024;
 const JSON: &str = "application/json";
 
-type Outcome = Result<Json<WriteOutcome>, StatusError>;
-type Stopper = Option<Extension<Stop>>;
+type EntryWriteResult = Result<Json<EntryWriteResponse>, StatusError>;
+type OptionalStop = Option<Extension<RequestStop>>;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -37,11 +37,11 @@ struct EntryWriteQuery {
 /// Creates or replaces an entry.
 pub(crate) async fn put(
     site: SiteRequest,
-    stop: Stopper,
+    stop: OptionalStop,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
-) -> Outcome {
+) -> EntryWriteResult {
     let (key, value) = (site.path.key.clone(), json(&headers, body, JSON).await?);
     write_entry(&site, stop, &uri, &headers, TransactionOperation::Put { key, value }).await
 }
@@ -49,17 +49,22 @@ pub(crate) async fn put(
 /// Applies a JSON merge patch to an entry.
 pub(crate) async fn patch(
     site: SiteRequest,
-    stop: Stopper,
+    stop: OptionalStop,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
-) -> Outcome {
+) -> EntryWriteResult {
     let (key, value) = (site.path.key.clone(), json(&headers, body, "application/merge-patch+json").await?);
     write_entry(&site, stop, &uri, &headers, TransactionOperation::Patch { key, value }).await
 }
 
 /// Deletes an entry.
-pub(crate) async fn delete(site: SiteRequest, stop: Stopper, uri: Uri, headers: HeaderMap) -> Outcome {
+pub(crate) async fn delete(
+    site: SiteRequest,
+    stop: OptionalStop,
+    uri: Uri,
+    headers: HeaderMap,
+) -> EntryWriteResult {
     write_entry(&site, stop, &uri, &headers, TransactionOperation::Delete { key: site.path.key.clone() })
         .await
 }
@@ -67,11 +72,11 @@ pub(crate) async fn delete(site: SiteRequest, stop: Stopper, uri: Uri, headers: 
 /// Appends an event to a log.
 pub(crate) async fn append(
     site: SiteRequest,
-    stop: Stopper,
+    stop: OptionalStop,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
-) -> Outcome {
+) -> EntryWriteResult {
     let event: Value = json(&headers, body, JSON).await?;
     let (space, log) = (site.path.space.clone(), site.path.log.clone());
     commit(&site, stop, &uri, move |store, reason| store.space(&space).log(&log).append(&event, reason)).await
@@ -80,11 +85,11 @@ pub(crate) async fn append(
 /// Runs the operations of a transaction in their order.
 pub(crate) async fn transact(
     site: SiteRequest,
-    stop: Stopper,
+    stop: OptionalStop,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
-) -> Outcome {
+) -> EntryWriteResult {
     let TransactionRequest { reason, operations } = json(&headers, body, JSON).await?;
     if operations.len() > OPERATIONS_MAX {
         return Err(StatusError::too_large(&format!(
@@ -110,11 +115,11 @@ pub(crate) async fn transact(
 /// Writes one entry, if the request's preconditions hold.
 async fn write_entry(
     site: &SiteRequest,
-    stop: Stopper,
+    stop: OptionalStop,
     uri: &Uri,
     headers: &HeaderMap,
     operation: TransactionOperation,
-) -> Outcome {
+) -> EntryWriteResult {
     let preconditions = Preconditions::of(headers);
     commit(site, stop, uri, move |store, reason| {
         let full_key = operation.key();
@@ -136,10 +141,10 @@ async fn write_entry(
 /// Runs a write, and waits for a peer's acknowledgement if the request asks for one.
 async fn commit(
     site: &SiteRequest,
-    stop: Stopper,
+    stop: OptionalStop,
     uri: &Uri,
     write: impl FnOnce(&Store, &str) -> Result<Receipt, Error> + Send + 'static,
-) -> Outcome {
+) -> EntryWriteResult {
     let EntryWriteQuery { reason, wait_for_peer, dry_run } = request::query(uri)?;
     if dry_run.is_some() {
         return Err(StatusError::bad_request("dryRun: entries have no dry run"));
@@ -157,7 +162,7 @@ async fn commit(
         // The write stays valid even if its credential is revoked during the wait.
         let _ = wait_for(acknowledged, timeout, stop).await;
     }
-    Ok(Json(WriteOutcome { replicated }))
+    Ok(Json(EntryWriteResponse { replicated }))
 }
 
 fn execute(store: &Store, tx: &mut Transaction<'_>, operation: &TransactionOperation) -> Result<(), Error> {

@@ -8,7 +8,7 @@ use axum::http::Uri;
 use axum::{Extension, Json};
 use driftless_control::authorization::check_reading_in;
 use driftless_control::error::StatusError;
-use driftless_control::selector::LabelSelector;
+use driftless_control::selector::ListLabelSelector;
 use driftless_core::event::Event;
 use driftless_core::ids::EventId;
 use driftless_core::name::Kind;
@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{KEPT_MS, count};
+use super::{CACHE_TTL_MS, count};
 use crate::http::request;
 use crate::v1::rollouts;
 use crate::{Api, Caller};
@@ -27,13 +27,13 @@ const SHOWN_MAX: usize = 8;
 
 /// Cache of the last progress count, shared by all open web UI pages.
 #[derive(Default)]
-pub(crate) struct LastCount(tokio::sync::Mutex<Option<Count>>);
+pub(crate) struct LastCount(tokio::sync::Mutex<Option<CachedActivity>>);
 
 /// Time of a progress count, the events that it covers, and the result for each.
-type Count = (Instant, Vec<EventId>, Vec<Value>);
+type CachedActivity = (Instant, Vec<EventId>, Vec<Value>);
 
 #[derive(Deserialize)]
-struct Question {
+struct ActivityQuery {
     namespace: Option<String>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) async fn activity(
     uri: Uri,
 ) -> Result<Json<Value>, StatusError> {
     let namespace =
-        request::query::<Question>(&uri)?.namespace.unwrap_or_else(|| api.local().namespace.clone());
+        request::query::<ActivityQuery>(&uri)?.namespace.unwrap_or_else(|| api.local().namespace.clone());
     check_reading_in(&caller, Some(&namespace))?;
     let is_shown = |event: &Arc<Event>| {
         let document = &event.header().document;
@@ -76,17 +76,20 @@ pub(super) async fn shared_count(api: &Api, events: Vec<Arc<Event>>) -> Result<V
     let mut last = api.0.activity.0.lock().await;
     let ids: Vec<EventId> = events.iter().map(|event| event.id()).collect();
     let changes = match &*last {
-        Some((at, known, changes)) if *known == ids && at.elapsed() < Duration::from_millis(KEPT_MS) => {
+        Some((at, known, changes)) if *known == ids && at.elapsed() < Duration::from_millis(CACHE_TTL_MS) => {
             changes.clone()
         }
         _ => {
             let begun = Instant::now();
-            let counted = count(api, events, &LabelSelector::default()).await?;
+            let counted = count(api, events, &ListLabelSelector::default()).await?;
             let changes: Vec<Value> = counted.iter().map(|progress| progress.to_json(api.now_ms())).collect();
             // An unresponsive hub makes counting slow. Date a slow result from its end, so that waiting requests reuse
             // it.
-            let at =
-                if begun.elapsed() > Duration::from_millis(KEPT_MS / 2) { Instant::now() } else { begun };
+            let at = if begun.elapsed() > Duration::from_millis(CACHE_TTL_MS / 2) {
+                Instant::now()
+            } else {
+                begun
+            };
             *last = Some((at, ids, changes.clone()));
             changes
         }

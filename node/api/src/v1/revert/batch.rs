@@ -11,24 +11,24 @@ use std::sync::Arc;
 use driftless_control::as_of::each_page;
 use driftless_control::error::StatusError;
 use driftless_control::impact::{check_together, limits_in};
-use driftless_control::read_model::statuses::can_move;
-use driftless_control::write::{Wish, WriteRequest, reason_with};
+use driftless_control::read_model::statuses::affects_status;
+use driftless_control::write::{WriteOperation, WriteRequest, reason_with};
 use driftless_core::event::Event;
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::replica::{HistoryEntry, whole_writes};
 use serde_json::{Value, json};
 
-use super::taken_back;
+use super::apply_revert;
 use crate::http::request::WriteQuery;
 use crate::kubernetes::resources::writes::new_write;
 use crate::{Api, Caller};
 
 /// Maximum number of reverts per command on the writer thread.
-const TURN_REVERTS: usize = 64;
+const REVERTS_PER_COMMAND: usize = 64;
 
 /// The revert of one write.
 #[derive(Clone)]
-struct Step {
+struct RevertStep {
     event: Arc<Event>,
     request: WriteRequest,
     is_forced: bool,
@@ -45,8 +45,9 @@ pub(super) async fn revert(
     let mut steps = vec![];
     for event in members(api, named).await? {
         let request =
-            new_write(api, event.header().document.clone(), Wish::Delete, caller.clone(), query).await?;
-        steps.push(Step { event, request: WriteRequest { dry_run: true, ..request }, is_forced });
+            new_write(api, event.header().document.clone(), WriteOperation::Delete, caller.clone(), query)
+                .await?;
+        steps.push(RevertStep { event, request: WriteRequest { dry_run: true, ..request }, is_forced });
     }
     let mut items = run(api, &steps).await?;
     if force_through_batch(&mut steps, &items) {
@@ -90,14 +91,14 @@ async fn members(api: &Api, named: Arc<Event>) -> Result<Vec<Arc<Event>>, Status
 }
 
 /// Executes the steps in chunks. A rejected step yields an item with `refused`, and does not stop the others.
-async fn run(api: &Api, steps: &[Step]) -> Result<Vec<Value>, StatusError> {
+async fn run(api: &Api, steps: &[RevertStep]) -> Result<Vec<Value>, StatusError> {
     let mut items = Vec::with_capacity(steps.len());
-    for turn in steps.chunks(TURN_REVERTS) {
-        let (own, turn) = (api.clone(), turn.to_vec());
+    for chunk in steps.chunks(REVERTS_PER_COMMAND) {
+        let (own, turn) = (api.clone(), chunk.to_vec());
         let taken = api.write(move |held| {
-            let take = |Step { event, request, is_forced }| {
+            let take = |RevertStep { event, request, is_forced }| {
                 let document: Document = request.document.clone();
-                taken_back(&own, held, &event, request, is_forced)
+                apply_revert(&own, held, &event, request, is_forced)
                     .or_else(|error| refused(&document, &event, error))
             };
             turn.into_iter().map(take).collect::<Result<Vec<_>, _>>()
@@ -126,7 +127,7 @@ fn refused(document: &Document, event: &Event, error: StatusError) -> Result<Val
 
 /// Marks as forced the steps whose values were overwritten only by later writes of the same batch. Returns whether
 /// there were any.
-fn force_through_batch(steps: &mut [Step], items: &[Value]) -> bool {
+fn force_through_batch(steps: &mut [RevertStep], items: &[Value]) -> bool {
     let mut later: BTreeMap<Document, Vec<Value>> = BTreeMap::new();
     let mut is_any = false;
     for (step, item) in steps.iter_mut().zip(items) {
@@ -144,14 +145,14 @@ fn force_through_batch(steps: &mut [Step], items: &[Value]) -> bool {
 /// in each revert's reason.
 async fn count_sites(
     api: &Api,
-    steps: &mut [Step],
+    steps: &mut [RevertStep],
     items: &[Value],
     query: &WriteQuery,
 ) -> Result<usize, StatusError> {
     let mut planned: BTreeMap<String, BTreeMap<Document, Option<Value>>> = BTreeMap::new();
     for (step, item) in steps.iter().zip(items).filter(|(_, item)| item["changed"] != json!([])) {
         let document = &step.request.document;
-        if can_move(document.kind(), Kind::Site) {
+        if affects_status(document.kind(), Kind::Site) {
             let after = Some(item["after"].clone()).filter(Value::is_object);
             planned.entry(document.namespace().to_owned()).or_default().insert(document.clone(), after);
         }

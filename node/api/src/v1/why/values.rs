@@ -4,22 +4,22 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::{Extension, Json};
 use driftless_control::error::StatusError;
-use driftless_core::resolve::path::Path;
+use driftless_core::resolve::path::ValuePath;
 use driftless_core::resolve::{explain, resolve};
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{States, documents, explanation_json, present_state};
+use super::{ContributingStates, documents, explanation_json, present_state};
 use crate::http::request;
-use crate::v1::resolve::{About, about_now, readable_site};
+use crate::v1::resolve::{SiteResolutionInputs, current_site_inputs, readable_site};
 use crate::{Api, Caller};
 
 /// Number of values per response.
 const PAGE: usize = 50;
 
 #[derive(Deserialize)]
-struct Question {
+struct ValuesQuery {
     site: String,
     namespace: Option<String>,
     /// Case-insensitive substring that paths must contain.
@@ -34,30 +34,30 @@ pub(crate) async fn values(
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Json<Value>, StatusError> {
-    let question: Question = request::query(&uri)?;
-    let site = readable_site(&api, &caller, &question.site, question.namespace.as_deref())?;
+    let query: ValuesQuery = request::query(&uri)?;
+    let site = readable_site(&api, &caller, &query.site, query.namespace.as_deref())?;
     let own = api.clone();
     // Read the values and their authors in a single read of the replica, so that no write can interleave.
-    api.read(move |held| page(held, &about_now(&own, held, &site)?, &question)).await?.map(Json)
+    api.read(move |held| page(held, &current_site_inputs(&own, held, &site)?, &query)).await?.map(Json)
 }
 
-fn page(held: &Held, about: &About, question: &Question) -> Result<Value, StatusError> {
+fn page(held: &NodeReplica, about: &SiteResolutionInputs, query: &ValuesQuery) -> Result<Value, StatusError> {
     let inputs = about.desired.of_many().inputs(&about.site);
     let resolution = resolve(&inputs);
     let mut paths = vec![];
     leaves(&resolution.values, &mut vec![], &mut paths);
-    let search = question.search.trim().to_lowercase();
+    let search = query.search.trim().to_lowercase();
     paths.retain(|path| path.to_string().to_lowercase().contains(&search));
-    let mut states = States::new();
+    let mut states = ContributingStates::new();
     let mut items = vec![];
-    for path in paths.iter().skip(question.offset).take(PAGE) {
+    for path in paths.iter().skip(query.offset).take(PAGE) {
         let explanation = explain(&inputs, &path.to_string()).map_err(StatusError::internal)?;
         for document in documents(&about.site.document, &explanation) {
             if !states.iter().any(|(known, _)| *known == document) {
                 states.extend(present_state(held, about, &document)?.map(|state| (document, state)));
             }
         }
-        let mut item = explanation_json(&explanation, &question.site, &states);
+        let mut item = explanation_json(&explanation, &query.site, &states);
         item["keys"] = json!(path.keys());
         items.push(item);
     }
@@ -68,9 +68,9 @@ fn page(held: &Held, about: &About, question: &Question) -> Result<Value, Status
 }
 
 /// Collects the paths of all values. A list is one value.
-fn leaves<'a>(value: &'a Value, keys: &mut Vec<&'a str>, paths: &mut Vec<Path>) {
+fn leaves<'a>(value: &'a Value, keys: &mut Vec<&'a str>, paths: &mut Vec<ValuePath>) {
     let Some(map) = value.as_object().filter(|map| !map.is_empty()) else {
-        return paths.extend(Path::new(keys.iter().copied()));
+        return paths.extend(ValuePath::new(keys.iter().copied()));
     };
     for (key, value) in map {
         keys.push(key);

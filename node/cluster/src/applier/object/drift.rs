@@ -9,36 +9,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_core::schema::objects::{element_of, field_at};
-use driftless_fleet::drift::Mode;
+use driftless_fleet::drift::DriftMode;
 use driftless_fleet::site_reports::cluster::Drifted;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Applier, Attempt};
+use super::{ApplyAttempt, ClusterReconciler};
 use crate::apply_set::{MARK, NAME};
-use crate::fields::{self, Field, Mark, annotation, items, text};
-use crate::kubernetes::{Lost, Verb};
+use crate::fields::{self, AppliedHashes, ObjectFieldPath, annotation, items, text};
+use crate::kubernetes::{ClusterUnavailable, Verb};
 
 /// Maximum number of restorations of one object within [`RESTORATION_WINDOW`], after which the reconciler stops
 /// fighting the other writer.
 const RESTORATIONS_MAX: usize = 5;
-const FIGHT: Duration = Duration::from_secs(3_600);
+const RESTORATION_WINDOW: Duration = Duration::from_secs(3_600);
 /// Maximum size of a value in a drift report, in bytes of JSON.
 const VALUE_BYTES_MAX: usize = 700;
 
 /// Cached drift analysis and restoration history of one object.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct DriftState {
     /// Each differing field, with a hash of its desired and live values and its writer. The writer is `None` if the
     /// difference is only server-side normalisation.
-    known: BTreeMap<Field, (String, Option<Writer>)>,
+    known: BTreeMap<ObjectFieldPath, (String, Option<DriftManager>)>,
     restorations: Vec<Instant>,
     has_given_up: bool,
 }
 
 /// The field manager that changed a drifted field.
 #[derive(Debug, Clone, Default)]
-struct Writer {
+struct DriftManager {
     manager: String,
     is_scale: bool,
     /// Whether the manager owns exactly this field, rather than an enclosing list or map.
@@ -46,42 +46,44 @@ struct Writer {
 }
 
 /// The drifted fields of an object, split into those to leave alone and those to restore.
-pub(super) struct Verdict {
+pub(super) struct DriftDecision {
     pub(super) live: Arc<Value>,
     /// The fields to leave unchanged, each with whether an apply can simply omit it.
-    pub(super) staying: Vec<(Field, bool)>,
+    pub(super) tolerated: Vec<(ObjectFieldPath, bool)>,
     /// The fields that an apply has to restore.
     pub(super) restored: Vec<Drifted>,
 }
 
-impl Memory {
+impl DriftState {
     pub(super) fn try_again(&mut self) {
         (self.restorations, self.has_given_up) = (vec![], false);
     }
 
     /// Records the differences between an applied body and the server's response, which are normalisation rather than
     /// drift.
-    pub(super) fn note_answer(&mut self, body: &Value, answer: &Value, staying: &[&Field]) {
-        self.known.retain(|field, _| staying.contains(&field));
-        for field in fields::differences(body, answer).into_iter().filter(|field| !staying.contains(&field)) {
-            let values = values_hash(body, answer, &field);
+    pub(super) fn record_response(&mut self, body: &Value, response: &Value, tolerated: &[&ObjectFieldPath]) {
+        self.known.retain(|field, _| tolerated.contains(&field));
+        for field in
+            fields::differences(body, response).into_iter().filter(|field| !tolerated.contains(&field))
+        {
+            let values = values_hash(body, response, &field);
             self.known.insert(field, (values, None));
         }
     }
 
     /// Counts a restoration and returns true, unless the object has been restored too often recently.
-    fn restores(&mut self) -> bool {
-        self.restorations.retain(|at| at.elapsed() < FIGHT);
+    fn try_count_restoration(&mut self) -> bool {
+        self.restorations.retain(|at| at.elapsed() < RESTORATION_WINDOW);
         self.has_given_up |= self.restorations.len() >= RESTORATIONS_MAX;
         self.restorations.extend((!self.has_given_up).then(Instant::now));
         !self.has_given_up
     }
 }
 
-impl Verdict {
+impl DriftDecision {
     /// Edits an apply body so that it leaves the tolerated fields unchanged.
-    pub(super) fn leave_in(&self, body: &mut Value) {
-        for (field, can_omit) in &self.staying {
+    pub(super) fn preserve_tolerated(&self, body: &mut Value) {
+        for (field, can_omit) in &self.tolerated {
             match field_at(&self.live, field).filter(|_| !can_omit) {
                 None => fields::remove(body, field),
                 // Omitting the field would remove our part of it, so send the live value. The resource version guards
@@ -94,61 +96,63 @@ impl Verdict {
         }
     }
 
-    pub(super) fn fields_that_stay(&self) -> Vec<&Field> {
-        self.staying.iter().map(|(field, _)| field).collect()
+    pub(super) fn tolerated_fields(&self) -> Vec<&ObjectFieldPath> {
+        self.tolerated.iter().map(|(field, _)| field).collect()
     }
 }
 
-impl Applier {
+impl ClusterReconciler {
     /// Finds a live object's drifted fields, decides by mode which to restore, and reports the others.
     pub(super) async fn drift(
         &mut self,
-        attempt: &mut Attempt<'_>,
+        attempt: &mut ApplyAttempt<'_>,
         mut live: Arc<Value>,
-    ) -> Result<Verdict, Lost> {
-        let whole = attempt.whole();
-        let mut suspects = suspects_of(attempt, &whole, &live);
+    ) -> Result<DriftDecision, ClusterUnavailable> {
+        let whole = attempt.desired_object();
+        let mut suspects = drift_candidates(attempt, &whole, &live);
         let known = &attempt.memory.drift.known;
-        let is_known = |field: &Field| {
+        let is_known = |field: &ObjectFieldPath| {
             known.get(field).is_some_and(|(values, _)| *values == values_hash(&whole, &live, field))
         };
         if !suspects.iter().all(is_known) {
-            (live, suspects) = self.look_closely(attempt, &whole, live).await?;
+            (live, suspects) = self.confirm_with_dry_run(attempt, &whole, live).await?;
         }
         let key = attempt.wanted.key.to_string();
-        let mut verdict = Verdict { live, staying: vec![], restored: vec![] };
+        let mut verdict = DriftDecision { live, tolerated: vec![], restored: vec![] };
         let mut restores = None;
         for field in suspects {
             let Some((_, Some(writer))) = attempt.memory.drift.known.get(&field).cloned() else { continue };
             let mode = match self.modes.in_cluster(&attempt.wanted.app, &key, &field) {
-                Some(Mode::Enforce) => Mode::Enforce,
-                _ if writer.is_scale => Mode::Ignore,
+                Some(DriftMode::Enforce) => DriftMode::Enforce,
+                _ if writer.is_scale => DriftMode::Ignore,
                 mode => mode.unwrap_or_default(),
             };
             let drifted = drifted(attempt, &field, [&whole, &verdict.live], writer.manager, mode);
-            if mode == Mode::Enforce && *restores.get_or_insert_with(|| attempt.memory.drift.restores()) {
+            if mode == DriftMode::Enforce
+                && *restores.get_or_insert_with(|| attempt.memory.drift.try_count_restoration())
+            {
                 verdict.restored.push(drifted);
                 continue;
             }
-            self.report.is_fighting |= mode == Mode::Enforce;
-            self.report.drift.extend((mode != Mode::Ignore).then_some(drifted));
+            self.report.is_fighting |= mode == DriftMode::Enforce;
+            self.report.drift.extend((mode != DriftMode::Ignore).then_some(drifted));
             let is_scalar =
                 field_at(&whole, &field).is_some_and(|value| !value.is_array() && !value.is_object());
-            verdict.staying.push((field, writer.owns_field && is_scalar));
+            verdict.tolerated.push((field, writer.owns_field && is_scalar));
         }
         Ok(verdict)
     }
 
     /// Returns whether to restore an object that was deleted or lost its label or annotations, and reports it. This
     /// applies in every drift mode.
-    pub(super) fn restores_whole(&mut self, attempt: &mut Attempt<'_>) -> bool {
+    pub(super) fn should_restore_object(&mut self, attempt: &mut ApplyAttempt<'_>) -> bool {
         let drifted =
             Drifted { path: vec![attempt.wanted.key.to_string()], is_hidden: true, ..Drifted::default() };
         // A retry was already counted at its first attempt.
         if attempt.memory.retry.is_some() {
             return true;
         }
-        let restores = attempt.memory.drift.restores();
+        let restores = attempt.memory.drift.try_count_restoration();
         self.report.is_fighting |= !restores;
         if restores { &mut self.report.restored } else { &mut self.report.drift }.push(drifted);
         restores
@@ -156,12 +160,12 @@ impl Applier {
 
     /// Fetches the object with its `managedFields`, and uses a dry-run apply to separate real drift from server-side
     /// normalisation.
-    async fn look_closely(
+    async fn confirm_with_dry_run(
         &mut self,
-        attempt: &mut Attempt<'_>,
+        attempt: &mut ApplyAttempt<'_>,
         whole: &Value,
         live: Arc<Value>,
-    ) -> Result<(Arc<Value>, Vec<Field>), Lost> {
+    ) -> Result<(Arc<Value>, Vec<ObjectFieldPath>), ClusterUnavailable> {
         // If the object has just been deleted, its watch triggers another pass.
         let fresh = self.read(&attempt.resource.path(&attempt.wanted.key)).await?.ok();
         let Some(fresh) = fresh.filter(|fresh| fresh["metadata"]["uid"] == live["metadata"]["uid"]) else {
@@ -174,7 +178,7 @@ impl Applier {
             .send(Verb::Apply, &dry_run, &self.body(attempt))
             .await?
             .unwrap_or_else(|_| whole.clone());
-        let suspects = suspects_of(attempt, whole, &fresh);
+        let suspects = drift_candidates(attempt, whole, &fresh);
         let judged = suspects.iter().map(|field| {
             let is_real = field_at(&expected, field) != field_at(&fresh, field);
             (field.clone(), (values_hash(whole, &fresh, field), is_real.then(|| writer(&fresh, field))))
@@ -185,23 +189,24 @@ impl Applier {
 }
 
 /// Returns the fields that differ from the live object although their desired values have already been applied.
-fn suspects_of(attempt: &Attempt<'_>, whole: &Value, live: &Value) -> Vec<Field> {
+fn drift_candidates(attempt: &ApplyAttempt<'_>, whole: &Value, live: &Value) -> Vec<ObjectFieldPath> {
     let mut suspects = fields::differences(whole, live);
     if !suspects.is_empty() && annotation(live, MARK) != attempt.memory.mark.0 {
-        let new = Mark(annotation(live, MARK).to_owned()).new_fields(&attempt.marked, &attempt.salt);
-        let has_new =
-            |field: &Field| new.range(field.clone()..).next().is_some_and(|first| first.starts_with(field));
+        let new = AppliedHashes(annotation(live, MARK).to_owned()).new_fields(&attempt.marked, &attempt.salt);
+        let has_new = |field: &ObjectFieldPath| {
+            new.range(field.clone()..).next().is_some_and(|first| first.starts_with(field))
+        };
         suspects.retain(|field| !has_new(field) && !annotation(live, MARK).is_empty());
     }
     suspects
 }
 
 fn drifted(
-    attempt: &Attempt<'_>,
+    attempt: &ApplyAttempt<'_>,
     field: &[String],
     objects: [&Value; 2],
     manager: String,
-    mode: Mode,
+    mode: DriftMode,
 ) -> Drifted {
     let values = objects.map(|object| field_at(object, field));
     let is_large = values.iter().flatten().any(|value| value.to_string().len() > VALUE_BYTES_MAX);
@@ -218,12 +223,12 @@ fn drifted(
 }
 
 /// Returns the most recent other field manager that owns the field, a part of it, or an enclosing value.
-fn writer(object: &Value, field: &[String]) -> Writer {
+fn writer(object: &Value, field: &[String]) -> DriftManager {
     let others = items(&object["metadata"]["managedFields"]).filter(|entry| entry["manager"] != NAME);
     let owners = others.filter_map(|entry| Some((entry, owns(&entry["fieldsV1"], field)?)));
     owners.max_by_key(|(entry, _)| text(&entry["time"])).map_or_else(
-        Writer::default,
-        |(entry, owns_field)| Writer {
+        DriftManager::default,
+        |(entry, owns_field)| DriftManager {
             manager: text(&entry["manager"]).to_owned(),
             is_scale: entry["subresource"] == "scale",
             owns_field,

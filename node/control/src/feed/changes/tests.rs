@@ -3,13 +3,13 @@ use driftless_core::testing::random::{Random, seeds};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::feed::object::Written;
+use crate::feed::object::EncodedResource;
 
 /// Reference model of a feed: each object with its tier, its document's content and its status.
-type Model = BTreeMap<Name, Known>;
+type FeedModel = BTreeMap<FeedKey, ModelObject>;
 
 #[derive(Debug, Clone, PartialEq)]
-struct Known {
+struct ModelObject {
     uid: u64,
     tier: u64,
     content: u64,
@@ -18,34 +18,37 @@ struct Known {
     position: u64,
 }
 
-impl Known {
-    fn state(&self) -> State {
+impl ModelObject {
+    fn state(&self) -> FeedObjectState {
         let metadata = json!({"uid": self.uid, "labels": {"tier": self.tier}});
-        State {
+        FeedObjectState {
             position: self.position,
-            written: Arc::new(Written::new(&json!({"metadata": metadata, "spec": self.content}), true)),
+            written: Arc::new(EncodedResource::new(
+                &json!({"metadata": metadata, "spec": self.content}),
+                true,
+            )),
             status: Some(self.status.to_string().into()),
         }
     }
 }
 
 /// Model of a Kubernetes informer, which lists once and then applies watch events, possibly with a long lag.
-struct Informer {
+struct ModelInformer {
     /// The only tier that the client selects, or all.
     tier: Option<u64>,
     number: u64,
-    objects: BTreeMap<Name, Value>,
+    objects: BTreeMap<FeedKey, Value>,
 }
 
-impl Informer {
-    fn list(changes: &Changes, tier: Option<u64>) -> Self {
+impl ModelInformer {
+    fn list(changes: &FeedState, tier: Option<u64>) -> Self {
         let selected = changes.objects(None).filter(|object| selects(tier, object));
         let objects = selected.map(|object| (object.name.clone(), shown(object))).collect();
         Self { tier, number: changes.last(), objects }
     }
 
     /// Applies up to `limit` events, asserting that each event type is consistent with the informer's cache.
-    fn watch(&mut self, changes: &Changes, limit: usize) {
+    fn watch(&mut self, changes: &FeedState, limit: usize) {
         for change in changes.after(self.number).unwrap().take(limit) {
             assert!(change.number > self.number, "versions ascend");
             self.number = change.number;
@@ -67,36 +70,42 @@ impl Informer {
     }
 }
 
-fn selects(tier: Option<u64>, object: &Object) -> bool {
+fn selects(tier: Option<u64>, object: &FeedObject) -> bool {
     let labels = &object.state.written.selectable["metadata"]["labels"];
     tier.is_none_or(|tier| labels["tier"] == tier)
 }
 
-fn shown(object: &Object) -> Value {
+fn shown(object: &FeedObject) -> Value {
     let mut text = String::new();
     object.state.write_to(&mut text, "{\"metadata\":{\"resourceVersion\":\"", "");
     serde_json::from_str(&text).unwrap()
 }
 
-fn name(number: u64) -> Name {
-    Name::new("acme", &format!("store-{number}"))
+fn name(number: u64) -> FeedKey {
+    FeedKey::new("acme", &format!("store-{number}"))
 }
 
 /// Changes one object at random, in the model and in the feed.
-fn change(random: &mut Random, position: u64, model: &mut Model, changes: &mut Changes, numbers: &Numbers) {
+fn change(
+    random: &mut Random,
+    position: u64,
+    model: &mut FeedModel,
+    changes: &mut FeedState,
+    numbers: &ChangeCounter,
+) {
     let name = name(random.below(8));
     let known = model.get(&name).cloned();
     let next = match (known, random.below(8)) {
         (Some(_), 0) => None,
-        (Some(known), 1..=3) => Some(Known { status: random.below(3), ..known }),
-        (Some(known), 4) => Some(Known { position, ..known }),
+        (Some(known), 1..=3) => Some(ModelObject { status: random.below(3), ..known }),
+        (Some(known), 4) => Some(ModelObject { position, ..known }),
         (Some(known), 5..=6) => {
-            Some(Known { tier: random.below(3), content: random.below(3), position, ..known })
+            Some(ModelObject { tier: random.below(3), content: random.below(3), position, ..known })
         }
         // The feed may see a deletion and a new object of the same name at once.
-        _ => Some(Known { uid: position, tier: random.below(3), content: 0, status: 0, position }),
+        _ => Some(ModelObject { uid: position, tier: random.below(3), content: 0, status: 0, position }),
     };
-    changes.set(numbers, position, name.clone(), next.as_ref().map(Known::state));
+    changes.set(numbers, position, name.clone(), next.as_ref().map(ModelObject::state));
     match next {
         Some(next) => drop(model.insert(name, next)),
         None => drop(model.remove(&name)),
@@ -104,18 +113,18 @@ fn change(random: &mut Random, position: u64, model: &mut Model, changes: &mut C
 }
 
 #[test]
-fn an_informer_holds_what_a_list_shows() {
+fn informer_cache_converges_to_list() {
     for seed in seeds(300) {
         let mut random = Random::new(seed);
-        let numbers = Numbers::default();
-        let mut changes = Changes::new(&numbers, 0);
-        let mut model = Model::new();
-        let mut informers: Vec<Informer> = Vec::new();
+        let numbers = ChangeCounter::default();
+        let mut changes = FeedState::new(&numbers, 0);
+        let mut model = FeedModel::new();
+        let mut informers: Vec<ModelInformer> = Vec::new();
         for position in 1..200 {
             change(&mut random, position, &mut model, &mut changes, &numbers);
             if random.chance(50) {
                 let tier = Some(random.below(3)).filter(|_| random.chance(700));
-                informers.push(Informer::list(&changes, tier));
+                informers.push(ModelInformer::list(&changes, tier));
             }
             for informer in &mut informers {
                 let limit = random.below(4) as usize;
@@ -126,7 +135,7 @@ fn an_informer_holds_what_a_list_shows() {
             informer.watch(&changes, usize::MAX);
             let selected =
                 model.iter().filter(|(_, known)| informer.tier.is_none_or(|tier| tier == known.tier));
-            let expected: BTreeMap<Name, Value> = selected
+            let expected: BTreeMap<FeedKey, Value> = selected
                 .map(|(name, known)| {
                     let metadata =
                         json!({"resourceVersion": "", "uid": known.uid, "labels": {"tier": known.tier}});
@@ -142,13 +151,13 @@ fn an_informer_holds_what_a_list_shows() {
 }
 
 #[test]
-fn a_precondition_holds_while_only_the_status_moves() {
+fn precondition_survives_status_only_changes() {
     for seed in seeds(300) {
         let mut random = Random::new(seed);
-        let numbers = Numbers::default();
-        let mut changes = Changes::new(&numbers, 0);
-        let mut model = Model::new();
-        let mut reads: Vec<(Name, u64, Known)> = Vec::new();
+        let numbers = ChangeCounter::default();
+        let mut changes = FeedState::new(&numbers, 0);
+        let mut model = FeedModel::new();
+        let mut reads: Vec<(FeedKey, u64, ModelObject)> = Vec::new();
         for position in 1..100 {
             change(&mut random, position, &mut model, &mut changes, &numbers);
             let name = name(random.below(8));
@@ -156,7 +165,7 @@ fn a_precondition_holds_while_only_the_status_moves() {
                 reads.push((name.clone(), object.number, model[&name].clone()));
             }
             for (name, number, then) in &reads {
-                let written = |known: &Known| (known.uid, known.tier, known.content);
+                let written = |known: &ModelObject| (known.uid, known.tier, known.content);
                 let now = model.get(name);
                 let position = changes.read_at(name, *number);
                 if let Some(position) = position {
@@ -172,12 +181,12 @@ fn a_precondition_holds_while_only_the_status_moves() {
 }
 
 #[test]
-fn only_what_clients_see_is_a_change() {
-    let numbers = Numbers::default();
-    let mut changes = Changes::new(&numbers, 0);
-    let known = Known { uid: 1, tier: 1, content: 1, status: 1, position: 1 };
+fn only_visible_differences_create_changes() {
+    let numbers = ChangeCounter::default();
+    let mut changes = FeedState::new(&numbers, 0);
+    let known = ModelObject { uid: 1, tier: 1, content: 1, status: 1, position: 1 };
     changes.set(&numbers, 1, name(1), Some(known.state()));
-    changes.set(&numbers, 2, name(1), Some(Known { position: 2, ..known }.state()));
+    changes.set(&numbers, 2, name(1), Some(ModelObject { position: 2, ..known }.state()));
     changes.set_status(&numbers, 3, name(1), "1".into());
     changes.set_status(&numbers, 3, name(2), "1".into());
     changes.set(&numbers, 3, name(2), None);
@@ -185,31 +194,31 @@ fn only_what_clients_see_is_a_change() {
 }
 
 #[test]
-fn old_versions_expire_and_each_kept_one_knows_its_place_in_the_log() {
-    let numbers = Numbers::default();
-    let mut changes = Changes::new(&numbers, 7);
+fn old_versions_expire_and_retained_ones_map_to_log_positions() {
+    let numbers = ChangeCounter::default();
+    let mut changes = FeedState::new(&numbers, 7);
     assert_eq!(changes.position_of(0), Some(7));
-    let known = Known { uid: 1, tier: 1, content: 1, status: 1, position: 1 };
+    let known = ModelObject { uid: 1, tier: 1, content: 1, status: 1, position: 1 };
     let count = CHANGES_MAX as u64 + 10;
     for position in 1..=count {
-        let state = Known { status: position, ..known.clone() }.state();
+        let state = ModelObject { status: position, ..known.clone() }.state();
         changes.set(&numbers, position, name(1), Some(state));
     }
-    assert_eq!(changes.after(9).err(), Some(Expired));
+    assert_eq!(changes.after(9).err(), Some(VersionExpired));
     assert_eq!(changes.after(10).unwrap().count(), CHANGES_MAX);
     assert_eq!((changes.position_of(10), changes.position_of(11)), (None, Some(11)));
 }
 
 #[test]
-fn large_objects_push_out_old_changes_earlier() {
-    let numbers = Numbers::default();
-    let mut changes = Changes::new(&numbers, 0);
+fn large_objects_evict_old_changes_earlier() {
+    let numbers = ChangeCounter::default();
+    let mut changes = FeedState::new(&numbers, 0);
     let large = "x".repeat(EARLIER_BYTES_MAX / 10);
     for round in 0..100 {
-        let written = Written::new(&json!({"metadata": {"uid": 1}, "spec": [round, large]}), true);
-        let state = State { position: round, written: Arc::new(written), status: None };
+        let written = EncodedResource::new(&json!({"metadata": {"uid": 1}, "spec": [round, large]}), true);
+        let state = FeedObjectState { position: round, written: Arc::new(written), status: None };
         changes.set(&numbers, round, name(1), Some(state));
     }
     let kept = changes.after(changes.last() - 9).unwrap().count();
-    assert_eq!((kept, changes.after(changes.last() - 11).err()), (9, Some(Expired)));
+    assert_eq!((kept, changes.after(changes.last() - 11).err()), (9, Some(VersionExpired)));
 }

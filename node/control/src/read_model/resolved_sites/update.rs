@@ -13,18 +13,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use driftless_core::name::Document;
-use driftless_core::resolve::Likeness;
-use driftless_fleet::inputs::{NamespaceInputs, Reaches, SiteFacts, SitesFacts};
+use driftless_core::resolve::ResolutionKey;
+use driftless_fleet::inputs::{AffectedSites, NamespaceInputs, SiteFacts, SitesFacts};
 
-use super::{EverySite, FEW_SITES, Known};
-use crate::read_model::resolved_site::{Outcome, Resolved};
+use super::{FEW_SITES, NamespaceSites, ResolvedSiteMap};
+use crate::read_model::resolved_site::{ResolutionSummary, ResolvedSite};
 use crate::threads::Threads;
 
 /// Input for one incremental update of a namespace's resolved sites.
-pub(super) struct Update {
-    known: EverySite,
-    then: Arc<NamespaceInputs>,
-    now: Arc<NamespaceInputs>,
+pub(super) struct SitesUpdate {
+    known: ResolvedSiteMap,
+    old_inputs: Arc<NamespaceInputs>,
+    new_inputs: Arc<NamespaceInputs>,
     facts: SitesFacts,
     /// Damaged documents of the namespace, which are missing from `new_inputs` and `facts`.
     damaged: BTreeSet<Document>,
@@ -37,10 +37,10 @@ pub(super) struct Update {
     sites: Option<BTreeSet<Document>>,
 }
 
-impl Update {
+impl SitesUpdate {
     /// Plans an update. `changed` lists the sites whose own documents changed; `None` means that any may have.
     pub(super) fn new(
-        known: &Known,
+        known: &NamespaceSites,
         now: Arc<NamespaceInputs>,
         facts: SitesFacts,
         changed: Option<BTreeSet<Document>>,
@@ -54,8 +54,8 @@ impl Update {
         }
         Self {
             known: Arc::clone(&known.sites),
-            then,
-            now,
+            old_inputs: then,
+            new_inputs: now,
             facts,
             damaged: known.damaged.clone(),
             objects,
@@ -70,7 +70,7 @@ impl Update {
     }
 
     /// Re-resolves the affected sites. A deleted site is returned with `None`.
-    pub(super) fn run(self, threads: &Threads) -> Vec<(Document, Option<Arc<Resolved>>)> {
+    pub(super) fn run(self, threads: &Threads) -> Vec<(Document, Option<Arc<ResolvedSite>>)> {
         let sites: Vec<&Document> = match &self.sites {
             Some(sites) => sites.iter().collect(),
             None => self
@@ -79,15 +79,15 @@ impl Update {
                 .chain(self.known.keys().filter(|site| !self.facts.contains_key(*site)))
                 .collect(),
         };
-        let reaches = Reaches::of(&self.then, &self.now, &self.objects);
+        let reaches = AffectedSites::of(&self.old_inputs, &self.new_inputs, &self.objects);
         // Built lazily, because most site reports require no resolution and hence no selector matching.
         let many = std::sync::OnceLock::new();
         let is_short = sites.len() <= FEW_SITES;
         let parts = threads.spread(&sites, |sites| {
             let mut alike = BTreeMap::new();
             // New summaries, keyed by the address of the shared summary that each replaces.
-            let mut replaced: BTreeMap<*const Outcome, Arc<Outcome>> = BTreeMap::new();
-            let mut resolve = |facts, known: Option<&Arc<Resolved>>| {
+            let mut replaced: BTreeMap<*const ResolutionSummary, Arc<ResolutionSummary>> = BTreeMap::new();
+            let mut resolve = |facts, known: Option<&Arc<ResolvedSite>>| {
                 let before = known.filter(|_| self.keeps_sites).map(|known| Arc::as_ptr(&known.outcome));
                 if let Some(outcome) = before.and_then(|before| replaced.get(&before)) {
                     return Arc::clone(outcome);
@@ -97,28 +97,31 @@ impl Update {
                 {
                     // The site's profiles are already known, so only their selectors need evaluating.
                     Some(known) => {
-                        let mut inputs = self.now.inputs(facts);
+                        let mut inputs = self.new_inputs.inputs(facts);
                         inputs
                             .profiles
                             .retain(|profile| known.outcome.profiles.iter().any(|name| name == profile.name));
                         inputs
                     }
-                    None => many.get_or_init(|| self.now.of_many()).inputs(facts),
+                    None => many.get_or_init(|| self.new_inputs.of_many()).inputs(facts),
                 };
-                let Some(likeness) = Likeness::of(&inputs) else { return Arc::new(Outcome::of(&inputs)) };
-                let outcome = alike.entry(likeness).or_insert_with(|| Arc::new(Outcome::of(&inputs)));
+                let Some(likeness) = ResolutionKey::of(&inputs) else {
+                    return Arc::new(ResolutionSummary::of(&inputs));
+                };
+                let outcome =
+                    alike.entry(likeness).or_insert_with(|| Arc::new(ResolutionSummary::of(&inputs)));
                 replaced.extend(before.map(|before| (before, Arc::clone(outcome))));
                 Arc::clone(outcome)
             };
-            let mut news = vec![];
+            let mut updated = vec![];
             for site in sites.iter().copied() {
                 let Some(facts) = self.facts.get(site) else {
-                    news.push((site.clone(), None));
+                    updated.push((site.clone(), None));
                     continue;
                 };
                 let known = self.known.get(site).filter(|known| is_alike(&known.facts, facts));
                 let outcome = match known {
-                    Some(known) if !self.is_reached(known, &reaches) => {
+                    Some(known) if !self.is_affected(known, &reaches) => {
                         if Arc::ptr_eq(&known.facts, facts) {
                             continue;
                         }
@@ -126,22 +129,23 @@ impl Update {
                     }
                     _ => resolve(facts, known).unless_damaged(site, &self.damaged),
                 };
-                news.push((site.clone(), Some(Arc::new(Resolved { facts: Arc::clone(facts), outcome }))));
+                updated
+                    .push((site.clone(), Some(Arc::new(ResolvedSite { facts: Arc::clone(facts), outcome }))));
             }
-            news
+            updated
         });
         parts.into_iter().flatten().collect()
     }
 
     /// Returns whether a changed object may affect a site.
-    fn is_reached(&self, site: &Resolved, reaches: &Reaches<'_>) -> bool {
+    fn is_affected(&self, site: &ResolvedSite, reaches: &AffectedSites<'_>) -> bool {
         if self.keeps_sites && site.outcome.failed.is_none() {
             return self
                 .objects
                 .iter()
                 .any(|object| site.outcome.profiles.iter().any(|name| name == object.name()));
         }
-        reaches.include(&self.now.bare(&site.facts))
+        reaches.include(&self.new_inputs.bare(&site.facts))
     }
 }
 

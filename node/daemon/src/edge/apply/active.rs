@@ -8,9 +8,9 @@ use std::sync::Arc;
 use driftless_core::event::watermark::Watermark;
 use driftless_core::resolve::{Resolution, short};
 use driftless_core::store::StoreError;
-use driftless_fleet::held::Held;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
-use driftless_identity::principal::Place;
+use driftless_identity::principal::SiteIdentity;
 use serde_json::{Value, json};
 
 /// Name of the node-local record with the active configuration.
@@ -19,18 +19,18 @@ const KEY: &str = "active";
 const CHECKSUM: &str = "active-checksum";
 /// Name of the marker record that says an `--on-change` command may have given the application a configuration other
 /// than the active one.
-const TAKING_UP: &str = "taking-up";
+const ACTIVATING: &str = "taking-up";
 /// Maximum number of profiles in a site's status, keeping those of highest priority. This many fit in one value
 /// whatever their names' length.
 const PROFILES_REPORTED_MAX: usize = 256;
 
 /// Resolved configuration of a site, active or desired.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::edge) struct Config(Arc<Value>);
+pub(in crate::edge) struct SiteConfig(Arc<Value>);
 
-impl Config {
+impl SiteConfig {
     /// Builds the configuration from a resolution.
-    pub(in crate::edge) fn new(place: &Place, resolution: &Resolution) -> Self {
+    pub(in crate::edge) fn new(place: &SiteIdentity, resolution: &Resolution) -> Self {
         let profiles = resolution.profiles.iter();
         let profiles: Vec<Value> = profiles
             .map(|profile| json!({"name": profile.name, "revision": short(&profile.revision)}))
@@ -89,17 +89,17 @@ impl Config {
     }
 }
 
-impl From<Arc<Value>> for Config {
+impl From<Arc<Value>> for SiteConfig {
     fn from(value: Arc<Value>) -> Self {
         Self(value)
     }
 }
 
 /// Reads the configuration that was active when the node last ran.
-pub(in crate::edge) fn load(held: &Held) -> Result<Option<Config>, StoreError> {
+pub(in crate::edge) fn load(held: &NodeReplica) -> Result<Option<SiteConfig>, StoreError> {
     let Some(bytes) = held.local(KEY)? else { return Ok(None) };
     match serde_json::from_slice(&bytes) {
-        Ok(value) => Ok(Some(Config(Arc::new(value)))),
+        Ok(value) => Ok(Some(SiteConfig(Arc::new(value)))),
         Err(error) => Err(StoreError::Damaged {
             key: None,
             reason: format!("the record of the active configuration cannot be read: {error}"),
@@ -108,16 +108,16 @@ pub(in crate::edge) fn load(held: &Held) -> Result<Option<Config>, StoreError> {
 }
 
 /// Stores the active configuration and clears the activation marker. Both are durable when this returns.
-pub(in crate::edge) fn store(held: &mut Held, config: &Config) -> Result<(), StoreError> {
+pub(in crate::edge) fn store(held: &mut NodeReplica, config: &SiteConfig) -> Result<(), StoreError> {
     let record = config.0.to_string().into_bytes();
-    held.set_locals(vec![(CHECKSUM, Some(checksum(&record))), (KEY, Some(record)), (TAKING_UP, None)])
+    held.set_locals(vec![(CHECKSUM, Some(checksum(&record))), (KEY, Some(record)), (ACTIVATING, None)])
 }
 
 /// Confirms all provisional events if an older release has applied a configuration since this release last ran.
 ///
 /// Such a release applies every stored event, so returning to the last complete state would move the site backwards.
 /// This must run before the first session, whose events it would confirm too.
-pub(crate) fn adopt_from_older_release(held: &mut Held) -> Result<(), StoreError> {
+pub(crate) fn adopt_from_older_release(held: &mut NodeReplica) -> Result<(), StoreError> {
     let Some(expected) = held.local(KEY)?.map(|record| checksum(&record)) else { return Ok(()) };
     if held.local(CHECKSUM)?.is_some_and(|stored| *stored == *expected) {
         return Ok(());
@@ -135,21 +135,24 @@ fn checksum(record: &[u8]) -> Vec<u8> {
 }
 
 /// Durably marks that an activation has started, so that the application may no longer have the active configuration.
-pub(in crate::edge) fn take_up(held: &mut Held, config: &Config) -> Result<(), StoreError> {
-    if is_being_taken_up(held)? {
+pub(in crate::edge) fn mark_activating(
+    held: &mut NodeReplica,
+    config: &SiteConfig,
+) -> Result<(), StoreError> {
+    if is_activating(held)? {
         Ok(())
     } else {
-        held.set_local(TAKING_UP, Some(config.hash().as_bytes().to_vec()))
+        held.set_local(ACTIVATING, Some(config.hash().as_bytes().to_vec()))
     }
 }
 
 /// Clears the activation marker, which records that the application has the active configuration.
-pub(in crate::edge) fn taken_up(held: &mut Held) -> Result<(), StoreError> {
-    if is_being_taken_up(held)? { held.set_local(TAKING_UP, None) } else { Ok(()) }
+pub(in crate::edge) fn clear_activating(held: &mut NodeReplica) -> Result<(), StoreError> {
+    if is_activating(held)? { held.set_local(ACTIVATING, None) } else { Ok(()) }
 }
 
 /// Returns whether an activation was started but not completed, so that the application may not have the active
 /// configuration.
-pub(in crate::edge) fn is_being_taken_up(held: &Held) -> Result<bool, StoreError> {
-    Ok(held.local(TAKING_UP)?.is_some())
+pub(in crate::edge) fn is_activating(held: &NodeReplica) -> Result<bool, StoreError> {
+    Ok(held.local(ACTIVATING)?.is_some())
 }

@@ -6,15 +6,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use driftless_fleet::drift::Difference;
+use driftless_fleet::drift::ConfigDrift;
 use driftless_format::config::read_back;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::active::Config;
+use super::active::SiteConfig;
 use super::hook::environment;
-use super::target::{Health, Observation, Refusal};
-use crate::edge::command::{self, Keep, Order};
+use super::target::{ApplyObstacle, Health, Observation};
+use crate::edge::command::{self, CommandSpec, StdoutCapture};
 
 /// Source name of the drift that the check command detects.
 pub(super) const SOURCE: &str = "check";
@@ -27,7 +27,7 @@ const STARTING_EVERY: Duration = Duration::from_secs(1);
 /// Health check command of the site's application, and its timing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Check {
+pub struct HealthCheck {
     /// The command, for `sh -c`.
     pub command: String,
     /// Pause between two runs; 30 seconds by default.
@@ -38,7 +38,7 @@ pub struct Check {
     pub grace: Duration,
 }
 
-impl Check {
+impl HealthCheck {
     /// Creates a check with the default timing.
     pub fn new(command: impl Into<String>) -> Self {
         let [every, timeout, grace] = [30, 10, 30].map(Duration::from_secs);
@@ -48,16 +48,16 @@ impl Check {
 
 /// A health check with its schedule and its last result.
 #[derive(Debug)]
-pub(super) struct Checking {
-    check: Check,
+pub(super) struct CheckSchedule {
+    check: HealthCheck,
     /// Time of the next run.
     pub(super) due: Instant,
     grace_until: Instant,
     last: Observation,
 }
 
-impl Checking {
-    pub(super) fn new(check: Check) -> Self {
+impl CheckSchedule {
+    pub(super) fn new(check: HealthCheck) -> Self {
         let due = Instant::now();
         Self { due, grace_until: due + check.grace, check, last: Observation::default() }
     }
@@ -68,14 +68,15 @@ impl Checking {
     }
 
     /// Runs the command if it is due, and returns the last result.
-    pub(super) async fn observe(&mut self, dir: Option<&Path>, active: &Config) -> Observation {
+    pub(super) async fn observe(&mut self, dir: Option<&Path>, active: &SiteConfig) -> Observation {
         if Instant::now() < self.due {
             return self.last.clone();
         }
         let mut found = self.run(dir, active).await;
         let now = Instant::now();
         if now < self.grace_until && (found.health != PASSED || !found.differences.is_empty()) {
-            let unknown = Some(Refusal("Starting", "the application takes up its configuration".to_owned()));
+            let unknown =
+                Some(ApplyObstacle("Starting", "the application takes up its configuration".to_owned()));
             let health = Health::Starting("the --check command has not passed yet".to_owned());
             found = Observation { health, unknown, ..Observation::default() };
             self.due = now + self.check.every.min(STARTING_EVERY);
@@ -87,13 +88,13 @@ impl Checking {
         found
     }
 
-    async fn run(&self, dir: Option<&Path>, active: &Config) -> Observation {
-        let order = Order {
+    async fn run(&self, dir: Option<&Path>, active: &SiteConfig) -> Observation {
+        let order = CommandSpec {
             command: &self.check.command,
             environment: &environment(dir, active.hash()),
             stdin: None,
             timeout: self.check.timeout,
-            keep: Keep::All(OUTPUT_BYTES_MAX),
+            keep: StdoutCapture::All(OUTPUT_BYTES_MAX),
         };
         let (why, stderr) = match command::run(order).await {
             Ok(finished) if finished.status.success() => {
@@ -106,7 +107,7 @@ impl Checking {
         if self.last.health != health {
             tracing::warn!(why, stderr, "the application failed its health check");
         }
-        Observation { health, unknown: Some(Refusal("CheckFailed", why)), ..Observation::default() }
+        Observation { health, unknown: Some(ApplyObstacle("CheckFailed", why)), ..Observation::default() }
     }
 }
 
@@ -119,23 +120,23 @@ fn passed(output: &[u8], active: &Value, has_files: bool) -> Observation {
     match read_back(output).filter(|printed| printed["values"].is_object() || printed["apps"].is_object()) {
         Some(printed) => {
             let mut observed = active.clone();
-            lay_over(&mut observed, &printed);
-            found.differences = Difference::between(SOURCE, active, &observed);
+            overlay(&mut observed, &printed);
+            found.differences = ConfigDrift::between(SOURCE, active, &observed);
         }
         None => {
             let why = "the --check command prints neither `values` nor `apps` as JSON or YAML";
-            found.unknown = Some(Refusal("CheckUnreadable", why.to_owned()));
+            found.unknown = Some(ApplyObstacle("CheckUnreadable", why.to_owned()));
         }
     }
     found
 }
 
 /// Overwrites the values in `config` that `printed` also has.
-fn lay_over(config: &mut Value, printed: &Value) {
+fn overlay(config: &mut Value, printed: &Value) {
     match (config, printed) {
         (Value::Object(config), Value::Object(printed)) => {
             let both = config.iter_mut().filter_map(|(key, value)| Some((value, printed.get(key)?)));
-            both.for_each(|(value, printed)| lay_over(value, printed));
+            both.for_each(|(value, printed)| overlay(value, printed));
         }
         (config, printed) => *config = printed.clone(),
     }

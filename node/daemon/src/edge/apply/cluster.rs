@@ -6,20 +6,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use driftless_api::{ClusterLine, Heard, Pending};
-use driftless_fleet::drift::Difference;
+use driftless_api::{BackendFuture, ClusterChannel, ClusterReports};
+use driftless_fleet::drift::ConfigDrift;
 use driftless_fleet::site_reports::PREFETCHING;
-use driftless_fleet::site_reports::cluster::{AppStatus, Readiness, Report, State, Status};
+use driftless_fleet::site_reports::cluster::{
+    AppStatus, ClusterAgentState, ClusterReport, ClusterStatus, Readiness,
+};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::active::Config;
-use super::target::{Attempt, Health, Observation, Refusal, Target};
+use super::active::SiteConfig;
+use super::target::{ApplyObstacle, ApplyOutcome, ApplyTarget, Health, Observation};
 
 /// Time without a report after which the process counts as not running. It normally reports every 30 seconds.
-const SILENCE: Duration = Duration::from_secs(90);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Sustained rate limit for publishing reports, each of which is an event: one per this interval.
 const REPORT_EVERY: Duration = Duration::from_secs(120);
 /// Burst size of the report rate limit, refilled by a new desired cluster state or a quiet hour. Half of it is reserved
@@ -34,12 +36,12 @@ const TEXT_CHARS_MAX: usize = 256;
 const TERM_MAX: u64 = 1 << 52;
 
 /// Applier target for an edge's Kubernetes cluster.
-pub(super) struct Cluster {
-    line: Arc<ClusterLine>,
-    heard: watch::Receiver<Heard>,
+pub(super) struct ClusterTarget {
+    line: Arc<ClusterChannel>,
+    reports: watch::Receiver<ClusterReports>,
     began: Instant,
     /// The report currently published in the site's status.
-    shown: Arc<Report>,
+    published: Arc<ClusterReport>,
     /// Whether `published` came from the process, rather than from the edge's previous run.
     is_fresh: bool,
     /// Whether the process has restarted since `published`. Another node may have held the Lease in between.
@@ -55,28 +57,34 @@ pub(super) struct Cluster {
     is_new_holder: bool,
 }
 
-impl Target for Cluster {
-    fn apply<'a>(&'a mut self, goal: &'a Config, _: &'a [Difference]) -> Pending<'a, Attempt> {
+impl ApplyTarget for ClusterTarget {
+    fn apply<'a>(
+        &'a mut self,
+        goal: &'a SiteConfig,
+        _: &'a [ConfigDrift],
+    ) -> BackendFuture<'a, ApplyOutcome> {
         let last = self.line.goal.send_replace(Some(Arc::clone(goal.value())));
         if last.is_none_or(|last| last["configHash"] != goal.hash()) {
             self.spent_until = Instant::now();
         }
-        Box::pin(std::future::ready(Attempt { hook: None, result: Ok(()) }))
+        Box::pin(std::future::ready(ApplyOutcome { hook: None, result: Ok(()) }))
     }
 
-    fn observe<'a>(&'a mut self, goal: Option<&'a Config>) -> Pending<'a, Observation> {
+    fn observe<'a>(&'a mut self, goal: Option<&'a SiteConfig>) -> BackendFuture<'a, Observation> {
         self.take_report();
         let mut found = Observation { health: self.health(goal), ..Observation::default() };
-        let status = &self.shown.status;
+        let status = &self.published.status;
         match status.state {
-            State::Active if self.is_fresh => {
-                found.judged = self.shown.drift.clone();
-                found.is_fighting = self.shown.is_fighting;
+            ClusterAgentState::Active if self.is_fresh => {
+                found.classified = self.published.drift.clone();
+                found.is_fighting = self.published.is_fighting;
             }
-            State::Standby => found.unknown = Some(Refusal("NothingObserved", String::new())),
+            ClusterAgentState::Standby => {
+                found.unknown = Some(ApplyObstacle("NothingObserved", String::new()))
+            }
             _ => {
                 found.unknown =
-                    Some(Refusal("ClusterUnknown", "the cluster has not been compared".to_owned()))
+                    Some(ApplyObstacle("ClusterUnknown", "the cluster has not been compared".to_owned()))
             }
         }
         if self.due.is_none() {
@@ -88,9 +96,10 @@ impl Target for Cluster {
         Box::pin(std::future::ready(found))
     }
 
-    fn changed(&self) -> Pending<'_, ()> {
-        let mut heard = self.heard.clone();
-        let is_watched = heard.borrow().is_used && self.shown.status.state != State::NotRunning;
+    fn changed(&self) -> BackendFuture<'_, ()> {
+        let mut heard = self.reports.clone();
+        let is_watched =
+            heard.borrow().is_used && self.published.status.state != ClusterAgentState::NotRunning;
         let silence = async {
             while !self.is_silent() {
                 sleep_until(self.silent_from()).await;
@@ -106,37 +115,37 @@ impl Target for Cluster {
     }
 }
 
-impl Cluster {
+impl ClusterTarget {
     /// Resumes from the node's last report in the site's status.
-    pub(super) fn new(line: Arc<ClusterLine>, said: &Value) -> Self {
-        let status = Status::deserialize(said).unwrap_or_default();
+    pub(super) fn new(line: Arc<ClusterChannel>, last_report: &Value) -> Self {
+        let status = ClusterStatus::deserialize(last_report).unwrap_or_default();
         Self {
-            heard: line.heard.subscribe(),
+            reports: line.heard.subscribe(),
             line,
             began: Instant::now(),
-            shown: Arc::new(Report { status, ..Report::default() }),
+            published: Arc::new(ClusterReport { status, ..ClusterReport::default() }),
             is_fresh: false,
             has_restarted: false,
             is_new_holder: false,
             spent_until: Instant::now(),
             due: None,
-            term: said["term"].as_u64().unwrap_or_default(),
+            term: last_report["term"].as_u64().unwrap_or_default(),
         }
     }
 
     /// Returns whether the node manages a cluster. If not, it also clears the state of the previous one.
     pub(super) fn is_used(&mut self) -> bool {
-        let is_used = self.heard.borrow_and_update().is_used;
+        let is_used = self.reports.borrow_and_update().is_used;
         if !is_used {
             self.line.goal.send_if_modified(|goal| goal.take().is_some());
-            (self.shown, self.due, self.term) = (Arc::default(), None, 0);
+            (self.published, self.due, self.term) = (Arc::default(), None, 0);
         }
         is_used
     }
 
     /// Returns whether this node's term must be updated from those of the other nodes.
     pub(super) fn needs_terms(&self) -> bool {
-        self.is_new_holder || (self.shown.status.state == State::NotRunning && self.term > 0)
+        self.is_new_holder || (self.published.status.state == ClusterAgentState::NotRunning && self.term > 0)
     }
 
     /// Updates the term, given the highest of the other nodes. A new Lease holder exceeds it; a node whose process has
@@ -146,47 +155,51 @@ impl Cluster {
             self.term = self.term.max(others.min(TERM_MAX) + 1);
         } else if others > self.term {
             self.term = 0;
-            let status = &mut Arc::make_mut(&mut self.shown).status;
-            *status = Status {
+            let status = &mut Arc::make_mut(&mut self.published).status;
+            *status = ClusterStatus {
                 goal: status.goal.clone(),
                 state: status.state,
                 message: status.message.clone(),
-                ..Status::default()
+                ..ClusterStatus::default()
             };
         }
     }
 
     /// Returns whether the cluster has applied `app` of the desired cluster state `goal`.
-    pub(super) fn has_applied(&self, goal: &Config, app: &str) -> bool {
-        let status = &self.shown.status;
+    pub(super) fn has_applied(&self, goal: &SiteConfig, app: &str) -> bool {
+        let status = &self.published.status;
         status.goal == goal.hash() && status.apps.get(app).is_some_and(|app| app.is_applied)
     }
 
     /// Returns why the cluster has not fully applied the desired cluster state `goal`, if it has not.
-    pub(super) fn lack(&self, goal: &Config) -> Option<Refusal> {
-        let status = &self.shown.status;
+    pub(super) fn why_not_applied(&self, goal: &SiteConfig) -> Option<ApplyObstacle> {
+        let status = &self.published.status;
         let is_current = status.goal == goal.hash();
         let worst = status.apps.iter().filter(|(_, app)| !app.is_applied).max_by_key(|(_, app)| app.state);
         match (status.state, worst) {
             _ if self.is_standing_by() => None,
-            (State::Active | State::Unreachable | State::NotRunning, None) if is_current => None,
-            (State::Active, Some((name, app))) if is_current => Some(match app.state {
-                Readiness::Failed => Refusal("ClusterFailed", describe(name, app)),
-                _ if app.reason == PREFETCHING => Refusal(PREFETCHING, describe(name, app)),
-                _ => Refusal("Pending", describe(name, app)),
+            (
+                ClusterAgentState::Active | ClusterAgentState::Unreachable | ClusterAgentState::NotRunning,
+                None,
+            ) if is_current => None,
+            (ClusterAgentState::Active, Some((name, app))) if is_current => Some(match app.state {
+                Readiness::Failed => ApplyObstacle("ClusterFailed", describe(name, app)),
+                _ if app.reason == PREFETCHING => ApplyObstacle(PREFETCHING, describe(name, app)),
+                _ => ApplyObstacle("Pending", describe(name, app)),
             }),
-            (State::Active | State::Starting | State::Standby, _) => {
-                Some(Refusal("Pending", "the cluster takes up the configuration".to_owned()))
+            (ClusterAgentState::Active | ClusterAgentState::Starting | ClusterAgentState::Standby, _) => {
+                Some(ApplyObstacle("Pending", "the cluster takes up the configuration".to_owned()))
             }
-            (State::Behind | State::Unreachable | State::NotRunning, _) => {
-                Some(Refusal("ClusterFailed", status.message.clone()))
-            }
+            (
+                ClusterAgentState::Behind | ClusterAgentState::Unreachable | ClusterAgentState::NotRunning,
+                _,
+            ) => Some(ApplyObstacle("ClusterFailed", status.message.clone())),
         }
     }
 
     /// Returns the `cluster` field of the node's report, truncated to the size limits.
     pub(super) fn report(&self, is_applied: bool) -> Value {
-        let mut status = self.shown.status.clone();
+        let mut status = self.published.status.clone();
         let mut apps: Vec<(String, AppStatus)> = std::mem::take(&mut status.apps).into_iter().collect();
         apps.sort_by_key(|(_, app)| std::cmp::Reverse((app.state, !app.is_applied)));
         for (name, mut app) in apps.into_iter().take(APPS_MAX) {
@@ -210,8 +223,12 @@ impl Cluster {
         self.due = None;
         if self.is_silent() {
             let message = "driftless cluster does not run; start it, or run it once with --leave".to_owned();
-            let status = Status { state: State::NotRunning, message, ..self.shown.status.clone() };
-            self.shown = Arc::new(Report { status, ..Report::default() });
+            let status = ClusterStatus {
+                state: ClusterAgentState::NotRunning,
+                message,
+                ..self.published.status.clone()
+            };
+            self.published = Arc::new(ClusterReport { status, ..ClusterReport::default() });
             // Reset the channel, so that the next report wakes the applier even if it is unchanged.
             self.line.heard.send_if_modified(|heard| {
                 (heard.at, heard.report) = (None, None);
@@ -219,41 +236,41 @@ impl Cluster {
             });
             return;
         }
-        let heard = self.heard.borrow_and_update();
+        let heard = self.reports.borrow_and_update();
         let Some(new) = &heard.report else { return };
         // Keep the previous report while a restarted process is starting, because its state usually turns out
         // unchanged.
-        if new.status.state == State::Starting
-            && self.shown.status.state != State::NotRunning
-            && !self.shown.status.goal.is_empty()
+        if new.status.state == ClusterAgentState::Starting
+            && self.published.status.state != ClusterAgentState::NotRunning
+            && !self.published.status.goal.is_empty()
         {
             self.has_restarted = true;
             return;
         }
-        if self.is_fresh && !self.has_restarted && *new == self.shown && heard.restored.is_empty() {
+        if self.is_fresh && !self.has_restarted && *new == self.published && heard.restored.is_empty() {
             return;
         }
-        let allowed = if verdict(new) == verdict(&self.shown) { BURST / 2 } else { BURST };
+        let allowed = if verdict(new) == verdict(&self.published) { BURST / 2 } else { BURST };
         let wait = self.spent_until.duration_since(Instant::now()).saturating_sub(REPORT_EVERY * allowed);
         if !wait.is_zero() {
             self.due = Some(Instant::now() + wait);
             return;
         }
         self.spent_until = self.spent_until.max(Instant::now()) + REPORT_EVERY;
-        if matches!(new.status.state, State::Standby | State::Behind) {
+        if matches!(new.status.state, ClusterAgentState::Standby | ClusterAgentState::Behind) {
             self.term = 0;
         }
-        self.is_new_holder = new.status.state == State::Active;
-        (self.shown, self.is_fresh, self.has_restarted) = (Arc::clone(new), true, false);
+        self.is_new_holder = new.status.state == ClusterAgentState::Active;
+        (self.published, self.is_fresh, self.has_restarted) = (Arc::clone(new), true, false);
     }
 
-    pub(super) fn health(&self, goal: Option<&Config>) -> Health {
-        let status = &self.shown.status;
+    pub(super) fn health(&self, goal: Option<&SiteConfig>) -> Health {
+        let status = &self.published.status;
         let is_current = goal.is_some_and(|goal| status.goal == goal.hash());
         match (status.state, status.apps.iter().max_by_key(|(_, app)| app.state)) {
             _ if self.is_standing_by() => Health::Unchecked,
-            (State::Behind, _) => Health::Unchecked,
-            (State::Unreachable | State::NotRunning, _) => {
+            (ClusterAgentState::Behind, _) => Health::Unchecked,
+            (ClusterAgentState::Unreachable | ClusterAgentState::NotRunning, _) => {
                 Health::Unhealthy("ClusterFailed", status.message.clone())
             }
             _ if !is_current => Health::Starting("the cluster takes up the configuration".to_owned()),
@@ -269,13 +286,13 @@ impl Cluster {
 
     /// Returns whether another node is responsible for the cluster. That remains true if this node's process stops.
     fn is_standing_by(&self) -> bool {
-        let status = &self.shown.status;
-        status.state == State::Standby
-            || (status.state == State::NotRunning && self.term == 0 && !status.goal.is_empty())
+        let status = &self.published.status;
+        status.state == ClusterAgentState::Standby
+            || (status.state == ClusterAgentState::NotRunning && self.term == 0 && !status.goal.is_empty())
     }
 
     fn silent_from(&self) -> Instant {
-        self.heard.borrow().at.unwrap_or(self.began) + SILENCE
+        self.reports.borrow().at.unwrap_or(self.began) + REPORT_TIMEOUT
     }
 
     fn is_silent(&self) -> bool {
@@ -284,7 +301,7 @@ impl Cluster {
 }
 
 /// Returns the part of a report that rollouts and operators act on, without progress details.
-fn verdict(report: &Report) -> impl PartialEq + '_ {
+fn verdict(report: &ClusterReport) -> impl PartialEq + '_ {
     let apps = &report.status.apps;
     let failed: Vec<&String> =
         apps.iter().filter(|(_, app)| app.state == Readiness::Failed).map(|(name, _)| name).collect();

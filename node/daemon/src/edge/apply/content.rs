@@ -10,25 +10,25 @@ use std::time::Duration;
 
 use driftless_content::Digest;
 use driftless_content::oci::Platforms;
-use driftless_content::plan::{Holding, Need, Obstacle, Trust, Wishes};
-use driftless_content::release::{Release, Version};
-use driftless_content::signatures::Keys;
+use driftless_content::plan::{Obstacle, PlanInputs, ReleaseContentStatus, ReleaseNeed, Trust};
+use driftless_content::release::{AppVersion, ReleaseContent};
+use driftless_content::signatures::TrustedSigningKeys;
 use driftless_core::name::Kind;
 use driftless_core::replica::LabelSelector;
 use driftless_core::store::StoreError;
-use driftless_fleet::desired::Background;
-use driftless_fleet::held::Held;
+use driftless_fleet::desired::SurveyDetails;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::site_reports::PREFETCHING;
 use driftless_fleet::window::{FETCH_WINDOW, WINDOW, Windows};
 use driftless_format::time::parse_rfc3339;
-use driftless_identity::principal::Place;
+use driftless_identity::principal::SiteIdentity;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::active::Config;
-use super::target::Refusal;
+use super::active::SiteConfig;
+use super::target::ApplyObstacle;
 use crate::edge::inventory::host::architecture;
-use crate::maintenance::content::Wanted;
+use crate::maintenance::content::DesiredContent;
 
 /// Granularity of download progress reports, in percent, because each report is an event.
 const STEP_PERCENT: u64 = 10;
@@ -39,8 +39,8 @@ const FIRST_PLAN: Duration = Duration::from_secs(2);
 
 /// A site's content requirements, as read from the replica.
 #[derive(Debug, Default)]
-pub(super) struct Needs {
-    releases: Vec<Arc<Release>>,
+pub(super) struct ContentNeeds {
+    releases: Vec<Arc<ReleaseContent>>,
     /// `spec.digest` of each of these releases, by name. A configuration refers to a release by this digest.
     digests: BTreeMap<String, Digest>,
     /// Time at which the site's hold ends, if it has one.
@@ -50,29 +50,30 @@ pub(super) struct Needs {
     platforms: Platforms,
     /// Apps that may be activated only once their content is present. This includes all apps with signing keys.
     waiting_apps: BTreeSet<String>,
-    keys: BTreeMap<String, Arc<Keys>>,
+    keys: BTreeMap<String, Arc<TrustedSigningKeys>>,
     fetch_windows: Option<Result<Windows, String>>,
     windows: Option<Result<Windows, String>>,
 }
 
 /// Channels between the applier and the task that fetches content.
 #[derive(Debug)]
-pub(crate) struct Keeper {
-    pub(crate) wanted: watch::Sender<Option<Arc<Wanted>>>,
-    pub(crate) holdings: watch::Receiver<Option<Arc<Vec<Holding>>>>,
+pub(crate) struct ContentChannel {
+    pub(crate) wanted: watch::Sender<Option<Arc<DesiredContent>>>,
+    pub(crate) holdings: watch::Receiver<Option<Arc<Vec<ReleaseContentStatus>>>>,
 }
 
-impl Needs {
+impl ContentNeeds {
     /// Reads the site's content requirements. `deciding` lists the site and then its profiles, highest priority first.
     pub(super) fn of(
-        held: &Held,
-        place: &Place,
-        background: &Background,
+        held: &NodeReplica,
+        place: &SiteIdentity,
+        background: &SurveyDetails,
         deciding: &[&Value],
     ) -> Result<Self, StoreError> {
         let (mut releases, mut digests) = (vec![], BTreeMap::new());
-        for resource in background.inputs.releases().filter(|resource| Release::has_content(resource)) {
-            let Some(release) = Release::read(resource) else { continue };
+        for resource in background.inputs.releases().filter(|resource| ReleaseContent::has_content(resource))
+        {
+            let Some(release) = ReleaseContent::read(resource) else { continue };
             digests.extend(digest_in(&resource["spec"]).map(|digest| (release.name.clone(), digest)));
             releases.push(Arc::new(release));
         }
@@ -125,17 +126,17 @@ impl Needs {
     }
 
     /// Returns whether a release is fully downloaded, and signed if its app requires that.
-    fn is_verified(&self, holding: &Holding) -> bool {
+    fn is_verified(&self, holding: &ReleaseContentStatus) -> bool {
         // The last content plan may predate the current signing keys.
         let is_trusted = self.keys.get(&holding.release.version.app).is_none_or(|keys| {
-            holding.need == Need::Runs || holding.trust == Trust::SignedBy(Arc::clone(keys))
+            holding.need == ReleaseNeed::Runs || holding.trust == Trust::SignedBy(Arc::clone(keys))
         });
         holding.is_complete() && is_trusted
     }
 
     /// Returns why `release`, whose app waits for its content, still delays a configuration, if it does.
-    fn delay(&self, release: &Release, holdings: &[Holding]) -> Option<Refusal> {
-        let Version { app, version, .. } = &release.version;
+    fn delay(&self, release: &ReleaseContent, holdings: &[ReleaseContentStatus]) -> Option<ApplyObstacle> {
+        let AppVersion { app, version, .. } = &release.version;
         let what = format!("the content of {app} {version}");
         let is_artifact = |digest: &Digest| {
             release
@@ -145,39 +146,42 @@ impl Needs {
         };
         if self.keys.contains_key(app) && !self.digests.get(&release.name).is_some_and(is_artifact) {
             let why = "spec.digest is none of its artifacts, so no signature covers it";
-            return Some(Refusal("InvalidContent", format!("{what}: {why}")));
+            return Some(ApplyObstacle("InvalidContent", format!("{what}: {why}")));
         }
-        let holding =
-            holdings.iter().find(|holding| holding.need <= Need::Next && holding.release.is_same_as(release));
-        let Some(holding) = holding else { return Some(Refusal(PREFETCHING, format!("0 % of {what}"))) };
+        let holding = holdings
+            .iter()
+            .find(|holding| holding.need <= ReleaseNeed::Next && holding.release.is_same_as(release));
+        let Some(holding) = holding else {
+            return Some(ApplyObstacle(PREFETCHING, format!("0 % of {what}")));
+        };
         let share = format!("{} % of {what}", stepped(holding.percent()));
         Some(match &holding.obstacle {
             _ if self.is_verified(holding) => return None,
-            None | Some(Obstacle::Unneeded) => Refusal(PREFETCHING, share),
-            Some(Obstacle::Waits(why)) => Refusal(PREFETCHING, format!("{share}: {why}")),
-            Some(Obstacle::NoRoom(why)) => Refusal("NoRoomForContent", format!("{share}: {why}")),
-            Some(Obstacle::Invalid(why)) => Refusal("InvalidContent", format!("{what}: {why}")),
+            None | Some(Obstacle::Unneeded) => ApplyObstacle(PREFETCHING, share),
+            Some(Obstacle::Waits(why)) => ApplyObstacle(PREFETCHING, format!("{share}: {why}")),
+            Some(Obstacle::NoRoom(why)) => ApplyObstacle("NoRoomForContent", format!("{share}: {why}")),
+            Some(Obstacle::Invalid(why)) => ApplyObstacle("InvalidContent", format!("{what}: {why}")),
         })
     }
 }
 
-impl Keeper {
+impl ContentChannel {
     /// Sends the site's current content requirements to the content task.
     ///
     /// Content that is running is fetched at once. A desired release must be present before the maintenance window
     /// opens, so only a fetch window delays it. All other content waits for the fetch window, or for the maintenance
     /// window if there is none.
-    pub(super) async fn tell(
+    pub(super) async fn send_needs(
         &mut self,
-        place: &Place,
-        needs: &Needs,
-        [active, goal, desired]: [Option<&Config>; 3],
+        place: &SiteIdentity,
+        needs: &ContentNeeds,
+        [active, goal, desired]: [Option<&SiteConfig>; 3],
         now_ms: u64,
     ) {
-        let of = |config: Option<&Config>| {
+        let of = |config: Option<&SiteConfig>| {
             versions(place, config.map_or(&Value::Null, |config| &config.value()["apps"]))
         };
-        let wishes = Wishes {
+        let wishes = PlanInputs {
             releases: needs.releases.clone(),
             runs: &of(active) | &of(goal),
             desired: of(desired),
@@ -186,8 +190,11 @@ impl Keeper {
             keys: needs.keys.clone(),
         };
         let ahead = needs.fetch_windows.as_ref().or(needs.windows.as_ref());
-        let windows =
-            [(Need::Desired, needs.fetch_windows.as_ref()), (Need::Next, ahead), (Need::Pinned, ahead)];
+        let windows = [
+            (ReleaseNeed::Desired, needs.fetch_windows.as_ref()),
+            (ReleaseNeed::Next, ahead),
+            (ReleaseNeed::Pinned, ahead),
+        ];
         let delays = windows.into_iter().filter_map(|(need, windows)| match windows? {
             Ok(windows) if windows.is_open(now_ms) => None,
             Ok(windows) => Some((need, format!("the transfer waits for the window {}", windows.text()))),
@@ -197,7 +204,12 @@ impl Keeper {
         admitted.retain(|release| {
             wishes.runs.contains(&release.version) && self.admits(needs, active, release, now_ms)
         });
-        let now = Some(Arc::new(Wanted { wishes, admitted, delays: delays.collect(), ..Wanted::default() }));
+        let now = Some(Arc::new(DesiredContent {
+            wishes,
+            admitted,
+            delays: delays.collect(),
+            ..DesiredContent::default()
+        }));
         let is_first = self.wanted.borrow().is_none();
         self.wanted.send_if_modified(|last| std::mem::replace(last, now) != *last);
         if is_first && needs.has_content() {
@@ -207,8 +219,14 @@ impl Keeper {
     }
 
     /// Returns whether a release of a version that the site runs may count as the running content.
-    fn admits(&self, needs: &Needs, active: Option<&Config>, release: &Release, now_ms: u64) -> bool {
-        let Version { app, version, .. } = &release.version;
+    fn admits(
+        &self,
+        needs: &ContentNeeds,
+        active: Option<&SiteConfig>,
+        release: &ReleaseContent,
+        now_ms: u64,
+    ) -> bool {
+        let AppVersion { app, version, .. } = &release.version;
         let digest = needs.digests.get(&release.name).copied();
         let entry =
             active.map(|active| &active.value()["apps"][app]).filter(|entry| entry["version"] == **version);
@@ -223,26 +241,35 @@ impl Keeper {
         let (is_waiting, is_frozen) = (needs.waiting_apps.contains(app), needs.is_frozen(now_ms));
         let Some(holdings) = self.holdings.borrow().clone() else { return !is_waiting && !is_frozen };
         // New artifacts under the same `spec.digest` change no configuration, so only this check can delay them.
-        let is_replaced = |holding: &Holding| {
+        let is_replaced = |holding: &ReleaseContentStatus| {
             let runs = &holding.release;
-            (holding.need == Need::Runs && runs.version == release.version && !runs.is_same_as(release))
+            (holding.need == ReleaseNeed::Runs
+                && runs.version == release.version
+                && !runs.is_same_as(release))
                 && (entry.is_none()
                     || runs.artifacts.iter().any(|found| Some(found.descriptor.digest) == digest))
         };
-        let is_ready = |holding: &Holding| holding.release.is_same_as(release) && needs.is_verified(holding);
+        let is_ready = |holding: &ReleaseContentStatus| {
+            holding.release.is_same_as(release) && needs.is_verified(holding)
+        };
         !(is_frozen && holdings.iter().any(is_replaced)) && (!is_waiting || holdings.iter().any(is_ready))
     }
 
     /// Returns why a configuration or desired cluster state must wait: a changed app requires content or signatures
     /// that are not yet present.
-    pub(super) fn delay(&self, needs: &Needs, active: Option<&Config>, desired: &Config) -> Option<Refusal> {
+    pub(super) fn delay(
+        &self,
+        needs: &ContentNeeds,
+        active: Option<&SiteConfig>,
+        desired: &SiteConfig,
+    ) -> Option<ApplyObstacle> {
         let holdings = self.holdings.borrow().clone().unwrap_or_default();
         needs.waiting_apps.iter().find_map(|app| {
             let entry = &desired.value()["apps"][app];
             let version = entry["version"].as_str()?;
             // A configuration carries the digest of its release, and a desired cluster state the digests of its
             // sources.
-            let is_unchanged = |active: &Config| {
+            let is_unchanged = |active: &SiteConfig| {
                 ["version", "digest", "sources"]
                     .iter()
                     .all(|field| active.value()["apps"][app][field] == entry[field])
@@ -250,12 +277,13 @@ impl Keeper {
             if active.is_some_and(is_unchanged) {
                 return None;
             }
-            let is_it =
-                |release: &&Arc<Release>| release.version.app == *app && release.version.version == version;
+            let is_it = |release: &&Arc<ReleaseContent>| {
+                release.version.app == *app && release.version.version == version
+            };
             let mut releases = needs.releases.iter().filter(is_it).peekable();
             if releases.peek().is_none() {
                 let why = format!("0 % of the content of {app} {version}: no hub holds it");
-                return Some(Refusal(PREFETCHING, why));
+                return Some(ApplyObstacle(PREFETCHING, why));
             }
             releases.find_map(|release| needs.delay(release, &holdings))
         })
@@ -264,11 +292,13 @@ impl Keeper {
     /// Returns the state and the size of the content that the site needs, or `None` if it needs none.
     pub(super) fn report(&self) -> Option<Value> {
         let holdings = self.holdings.borrow().clone()?;
-        let needed: Vec<&Holding> = holdings.iter().filter(|holding| holding.need < Need::Before).collect();
-        let (complete, incomplete): (Vec<&Holding>, Vec<_>) =
+        let needed: Vec<&ReleaseContentStatus> =
+            holdings.iter().filter(|holding| holding.need < ReleaseNeed::Before).collect();
+        let (complete, incomplete): (Vec<&ReleaseContentStatus>, Vec<_>) =
             needed.iter().partition(|found| found.is_complete());
-        let fails =
-            |found: &&&Holding| matches!(found.obstacle, Some(Obstacle::NoRoom(_) | Obstacle::Invalid(_)));
+        let fails = |found: &&&ReleaseContentStatus| {
+            matches!(found.obstacle, Some(Obstacle::NoRoom(_) | Obstacle::Invalid(_)))
+        };
         let worst = incomplete.iter().find(fails).or(incomplete.first()).or(needed.first())?;
         // A replaced release and its successor share a name, which is complete only if both are.
         let names = complete.iter().map(|holding| &holding.release.name);
@@ -296,9 +326,9 @@ impl Keeper {
 }
 
 /// Returns the versions in the `apps` of a configuration.
-fn versions(place: &Place, apps: &Value) -> BTreeSet<Version> {
+fn versions(place: &SiteIdentity, apps: &Value) -> BTreeSet<AppVersion> {
     let version = |(app, run): (&String, &Value)| {
-        Some(Version {
+        Some(AppVersion {
             namespace: place.namespace.clone(),
             app: app.clone(),
             version: run["version"].as_str()?.to_owned(),

@@ -9,44 +9,44 @@ use std::time::Duration;
 use driftless_core::name::Scope;
 use driftless_core::resolve::Resolution;
 use driftless_core::store::StoreError;
-use driftless_fleet::desired::goal::Goal;
-use driftless_fleet::desired::{Survey, survey_in};
+use driftless_fleet::desired::goal::DesiredClusterState;
+use driftless_fleet::desired::{SiteSurvey, survey_in};
 use driftless_fleet::drift::Modes;
-use driftless_fleet::held::Held;
-use driftless_fleet::inputs::Relevant;
+use driftless_fleet::inputs::RelevantObjects;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::override_expiry::Expiries;
-use driftless_fleet::rollout::Admission;
+use driftless_fleet::rollout::RolloutAdmission;
 use driftless_fleet::site_reports::OUTSIDE_WINDOW;
 use driftless_fleet::window::{WINDOW, Windows};
 use driftless_format::time::parse_rfc3339;
-use driftless_identity::principal::Place;
+use driftless_identity::principal::SiteIdentity;
 use serde_json::{Map, Value, json};
 
-use super::active::Config;
-use super::content::{Keeper, Needs};
-use super::target::Refusal;
-use crate::edge::status::Condition;
+use super::active::SiteConfig;
+use super::content::{ContentChannel, ContentNeeds};
+use super::target::ApplyObstacle;
+use crate::edge::status::EdgeCondition;
 
 /// Maximum sleep before rechecking the expiry of a hold or an override, because the wall clock may be adjusted.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const RECHECK_MAX: Duration = Duration::from_secs(60);
 
 /// Result of resolving an edge's site: its desired configuration, and what may delay it.
 #[derive(Debug, Default)]
-pub(in crate::edge) struct Wanted {
-    outcome: Outcome,
+pub(in crate::edge) struct DesiredState {
+    outcome: ResolveOutcome,
     hold: Option<Hold>,
     /// Expiry times of the overrides that select the site.
     expiries: Expiries,
     windows: Option<Result<Windows, String>>,
-    pub(super) admission: Admission,
+    pub(super) admission: RolloutAdmission,
     pub(super) modes: Modes,
-    pub(super) content: Needs,
+    pub(super) content: ContentNeeds,
     /// Desired cluster state, if the node manages a cluster.
-    pub(super) goal: Option<Config>,
+    pub(super) goal: Option<SiteConfig>,
 }
 
 #[derive(Debug, Default)]
-enum Outcome {
+enum ResolveOutcome {
     /// The site has not been resolved yet, or this node has not received its `Site` document.
     #[default]
     NoSite,
@@ -55,7 +55,7 @@ enum Outcome {
     /// Resolution failed, with a reason and a message.
     Failed(&'static str, String),
     /// The site has a desired configuration.
-    Desired(Config),
+    Desired(SiteConfig),
 }
 
 /// The site's `spec.hold`, which freezes its configuration.
@@ -68,65 +68,74 @@ struct Hold {
 
 /// Resolves the site's desired configuration from the last complete state. Also returns the scopes that the node needs
 /// to replicate, unless the store failed.
-pub(in crate::edge) fn look(
-    held: &Held,
-    place: &Place,
-    relevant: &mut Relevant,
+pub(in crate::edge) fn resolve_site(
+    held: &NodeReplica,
+    place: &SiteIdentity,
+    relevant: &mut RelevantObjects,
     has_cluster: bool,
-) -> (Wanted, Option<BTreeSet<Scope>>) {
+) -> (DesiredState, Option<BTreeSet<Scope>>) {
     match read(held, place, relevant, has_cluster) {
         Ok((wanted, interest)) => (wanted, Some(interest)),
         Err(error) => {
-            let outcome = Outcome::Failed("StoreFailed", error.to_string());
-            (Wanted { outcome, ..Wanted::default() }, None)
+            let outcome = ResolveOutcome::Failed("StoreFailed", error.to_string());
+            (DesiredState { outcome, ..DesiredState::default() }, None)
         }
     }
 }
 
 fn read(
-    held: &Held,
-    place: &Place,
-    relevant: &mut Relevant,
+    held: &NodeReplica,
+    place: &SiteIdentity,
+    relevant: &mut RelevantObjects,
     has_cluster: bool,
-) -> Result<(Wanted, BTreeSet<Scope>), StoreError> {
+) -> Result<(DesiredState, BTreeSet<Scope>), StoreError> {
     let complete = &held.complete();
-    let (Survey { site, interest }, background) =
+    let (SiteSurvey { site, interest }, background) =
         survey_in(complete, &place.namespace, &place.site, relevant)?;
     let expiries = Expiries::of_site_in(complete, place, relevant.documents())?;
     let Some(((facts, resolution), background)) = site.zip(background) else {
-        return Ok((Wanted::default(), interest));
+        return Ok((DesiredState::default(), interest));
     };
     let inputs = &background.inputs;
     let spec = &facts.resource["spec"];
     let profiles = inputs.profiles(resolution.profiles.iter().rev().map(|profile| &*profile.name));
     let deciding: Vec<&Value> =
         [&facts.resource].into_iter().chain(&profiles).map(|resource| &**resource).collect();
-    let goal = has_cluster.then(|| Goal::of_view(complete, place, &resolution, &background)).flatten();
+    let goal = has_cluster
+        .then(|| DesiredClusterState::of_view(complete, place, &resolution, &background))
+        .flatten();
     // Honour a provisional hold too: it only keeps the site on a complete state, and operators can already see it.
     let latest = held.get(&facts.document)?.and_then(|site| read_hold(&site.resource["spec"]["hold"]));
     let holds = read_hold(&spec["hold"]).into_iter().chain(latest);
     let hold = holds.max_by_key(|hold| hold.until_ms.unwrap_or(u64::MAX));
-    let wanted = Wanted {
+    let wanted = DesiredState {
         goal: goal.map(|goal| Arc::new(json!(goal)).into()),
         windows: Windows::of(&deciding, WINDOW),
-        content: Needs::of(held, place, &background, &deciding)?,
-        admission: Admission::of(inputs, &facts, &resolution),
+        content: ContentNeeds::of(held, place, &background, &deciding)?,
+        admission: RolloutAdmission::of(inputs, &facts, &resolution),
         modes: Modes::of(&profiles),
-        outcome: judge(place, &resolution, background.cluster.objects, spec["allowEmpty"] == true),
+        outcome: classify(place, &resolution, background.cluster.objects, spec["allowEmpty"] == true),
         hold,
         expiries,
     };
     Ok((wanted, interest))
 }
 
-fn judge(place: &Place, resolution: &Resolution, objects: Map<String, Value>, allow_empty: bool) -> Outcome {
+fn classify(
+    place: &SiteIdentity,
+    resolution: &Resolution,
+    objects: Map<String, Value>,
+    allow_empty: bool,
+) -> ResolveOutcome {
     if let Some(failure) = &resolution.failed {
-        return Outcome::Failed("ResolutionFailed", failure.to_string());
+        return ResolveOutcome::Failed("ResolutionFailed", failure.to_string());
     }
     match resolution.conditions.iter().find(|condition| condition.type_ == "NoProfile") {
-        Some(condition) if !allow_empty => Outcome::NoProfile(condition.message.clone()),
-        _ if objects.is_empty() => Outcome::Desired(Config::new(place, resolution)),
-        _ => Outcome::Desired(Config::new(place, resolution).with("objects", &Value::Object(objects))),
+        Some(condition) if !allow_empty => ResolveOutcome::NoProfile(condition.message.clone()),
+        _ if objects.is_empty() => ResolveOutcome::Desired(SiteConfig::new(place, resolution)),
+        _ => ResolveOutcome::Desired(
+            SiteConfig::new(place, resolution).with("objects", &Value::Object(objects)),
+        ),
     }
 }
 
@@ -139,12 +148,12 @@ fn read_hold(hold: &Value) -> Option<Hold> {
     })
 }
 
-impl Wanted {
+impl DesiredState {
     /// Returns the desired configuration, even during a hold.
-    pub(in crate::edge) fn desired(&self) -> Option<&Config> {
+    pub(in crate::edge) fn desired(&self) -> Option<&SiteConfig> {
         match &self.outcome {
-            Outcome::Desired(config) => Some(config),
-            Outcome::NoSite | Outcome::NoProfile(_) | Outcome::Failed(..) => None,
+            ResolveOutcome::Desired(config) => Some(config),
+            ResolveOutcome::NoSite | ResolveOutcome::NoProfile(_) | ResolveOutcome::Failed(..) => None,
         }
     }
 
@@ -153,13 +162,13 @@ impl Wanted {
     /// A site's first configuration and the undo of a rollout ignore maintenance windows.
     pub(super) fn delay(
         &self,
-        active: Option<&Config>,
-        desired: Option<&Config>,
-        keeper: Option<&Keeper>,
+        active: Option<&SiteConfig>,
+        desired: Option<&SiteConfig>,
+        keeper: Option<&ContentChannel>,
         now_ms: u64,
-    ) -> Option<Refusal> {
-        if self.held(now_ms).is_some() {
-            return Some(Refusal("Held", "a hold freezes the configuration".to_owned()));
+    ) -> Option<ApplyObstacle> {
+        if self.active_hold(now_ms).is_some() {
+            return Some(ApplyObstacle("Held", "a hold freezes the configuration".to_owned()));
         }
         let desired = desired?;
         if let Some(missing) = keeper.and_then(|keeper| keeper.delay(&self.content, active, desired)) {
@@ -171,10 +180,11 @@ impl Wanted {
         }
         match self.windows.as_ref()? {
             Ok(windows) if windows.is_open(now_ms) => None,
-            Ok(windows) => {
-                Some(Refusal(OUTSIDE_WINDOW, format!("the change waits for the window {}", windows.text())))
-            }
-            Err(why) => Some(Refusal("InvalidWindow", why.clone())),
+            Ok(windows) => Some(ApplyObstacle(
+                OUTSIDE_WINDOW,
+                format!("the change waits for the window {}", windows.text()),
+            )),
+            Err(why) => Some(ApplyObstacle("InvalidWindow", why.clone())),
         }
     }
 
@@ -193,12 +203,12 @@ impl Wanted {
 
     /// Returns the time until a hold or an override next expires, when the site must be resolved again even without a
     /// change in the replica.
-    pub(in crate::edge) fn look_again(&self, now_ms: u64) -> Option<Duration> {
-        let hold = self.held(now_ms).and_then(|hold| hold.until_ms);
+    pub(in crate::edge) fn next_recheck(&self, now_ms: u64) -> Option<Duration> {
+        let hold = self.active_hold(now_ms).and_then(|hold| hold.until_ms);
         let hold =
-            hold.map(|until_ms| Duration::from_millis(until_ms.saturating_sub(now_ms)).min(LOOK_AGAIN));
+            hold.map(|until_ms| Duration::from_millis(until_ms.saturating_sub(now_ms)).min(RECHECK_MAX));
         let expiry = self.expiries.next_ms(now_ms);
-        let expiry = expiry.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms)).min(LOOK_AGAIN));
+        let expiry = expiry.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms)).min(RECHECK_MAX));
         hold.into_iter().chain(expiry).min()
     }
 
@@ -208,7 +218,7 @@ impl Wanted {
         passed.map(|(document, at)| (document.name().to_owned(), at.to_owned())).collect()
     }
 
-    fn held(&self, now_ms: u64) -> Option<&Hold> {
+    fn active_hold(&self, now_ms: u64) -> Option<&Hold> {
         self.hold.as_ref().filter(|hold| hold.until_ms.is_none_or(|until_ms| now_ms < until_ms))
     }
 
@@ -219,62 +229,67 @@ impl Wanted {
     /// cluster has not applied it.
     pub(super) fn conditions(
         &self,
-        active: Option<(&Config, bool)>,
+        active: Option<(&SiteConfig, bool)>,
         failure: Option<(&'static str, &str)>,
-        [delay, lack]: [Option<&Refusal>; 2],
+        [delay, lack]: [Option<&ApplyObstacle>; 2],
         now_ms: u64,
-    ) -> Vec<Condition> {
-        let hold = self.held(now_ms);
+    ) -> Vec<EdgeCondition> {
+        let hold = self.active_hold(now_ms);
         let mut conditions = match (self.applied(active, failure, delay), lack) {
-            (applied, Some(Refusal(reason, why))) if applied.status == "True" => {
-                vec![Condition::new("Applied", "False", *reason, why)]
+            (applied, Some(ApplyObstacle(reason, why))) if applied.status == "True" => {
+                vec![EdgeCondition::new("Applied", "False", *reason, why)]
             }
             (applied, _) => vec![applied],
         };
         match &self.outcome {
-            Outcome::NoProfile(message) => {
-                conditions.push(Condition::new("NoProfile", "True", "NothingMatched", message.as_str()));
+            ResolveOutcome::NoProfile(message) => {
+                conditions.push(EdgeCondition::new("NoProfile", "True", "NothingMatched", message.as_str()));
             }
-            Outcome::Failed(reason, message) => {
-                conditions.push(Condition::new("ResolutionFailed", "True", *reason, message.as_str()));
+            ResolveOutcome::Failed(reason, message) => {
+                conditions.push(EdgeCondition::new("ResolutionFailed", "True", *reason, message.as_str()));
             }
-            Outcome::NoSite | Outcome::Desired(_) => {}
+            ResolveOutcome::NoSite | ResolveOutcome::Desired(_) => {}
         }
-        conditions.extend(hold.map(|hold| Condition::new("Held", "True", "OnHold", hold.reason.as_str())));
+        conditions
+            .extend(hold.map(|hold| EdgeCondition::new("Held", "True", "OnHold", hold.reason.as_str())));
         conditions
     }
 
     fn applied(
         &self,
-        active: Option<(&Config, bool)>,
+        active: Option<(&SiteConfig, bool)>,
         failure: Option<(&'static str, &str)>,
-        delay: Option<&Refusal>,
-    ) -> Condition {
-        let applied = |status, reason, message: &str| Condition::new("Applied", status, reason, message);
+        delay: Option<&ApplyObstacle>,
+    ) -> EdgeCondition {
+        let applied = |status, reason, message: &str| EdgeCondition::new("Applied", status, reason, message);
         let keeps =
             if active.is_some() { "the site keeps what it runs" } else { "the site runs nothing yet" };
         if let Some((reason, message)) = failure {
             return applied("False", reason, message);
         }
         match (&self.outcome, active) {
-            (Outcome::Desired(desired), Some((active, is_taken_up))) if desired.hash() == active.hash() => {
-                if is_taken_up {
+            (ResolveOutcome::Desired(desired), Some((active, is_activated)))
+                if desired.hash() == active.hash() =>
+            {
+                if is_activated {
                     applied("True", "Applied", "the site runs what it should")
                 } else {
                     applied("False", "Pending", "the application takes up its configuration again")
                 }
             }
-            (Outcome::Desired(_), _) => match delay {
-                Some(Refusal(reason, why)) => applied("False", reason, &format!("{why}; {keeps}")),
+            (ResolveOutcome::Desired(_), _) => match delay {
+                Some(ApplyObstacle(reason, why)) => applied("False", reason, &format!("{why}; {keeps}")),
                 None => applied("False", "Pending", keeps),
             },
-            (Outcome::NoSite, _) => {
+            (ResolveOutcome::NoSite, _) => {
                 applied("Unknown", "NoSite", &format!("the node does not hold its site yet; {keeps}"))
             }
-            (Outcome::NoProfile(_), _) => {
+            (ResolveOutcome::NoProfile(_), _) => {
                 applied("False", "NoProfile", &format!("no profile selects the site; {keeps}"))
             }
-            (Outcome::Failed(reason, message), _) => applied("False", reason, &format!("{message}; {keeps}")),
+            (ResolveOutcome::Failed(reason, message), _) => {
+                applied("False", reason, &format!("{message}; {keeps}"))
+            }
         }
     }
 }

@@ -7,22 +7,22 @@
 use std::time::Duration;
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
 use driftless_core::schema::objects::field_at;
 use driftless_core::store::StoreError;
-use driftless_fleet::drift::{Difference, Mode, Modes};
-use driftless_fleet::held::Held;
+use driftless_fleet::drift::{ConfigDrift, DriftMode, Modes};
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::site_reports::cluster::Drifted;
 use driftless_fleet::site_reports::{CLUSTER, COMPLIANT};
 use driftless_format::time::rfc3339;
-use driftless_identity::principal::Place;
+use driftless_identity::principal::SiteIdentity;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::active::Config;
-use super::target::{Observation, Refusal};
-use crate::edge::status::Condition;
+use super::active::SiteConfig;
+use super::target::{ApplyObstacle, Observation};
+use crate::edge::status::EdgeCondition;
 
 /// Maximum number of current differences in a report. With the limits below, a report fits within the size limit of one
 /// value.
@@ -35,20 +35,20 @@ const ITEM_BYTES_MAX: usize = 700;
 const PATH_CHARS_MAX: usize = 80;
 /// The edge stops correcting drift after this many restorations within [`RESTORATION_WINDOW`].
 const RESTORATIONS_MAX: usize = 5;
-const FIGHT: Duration = Duration::from_secs(3_600);
+const RESTORATION_WINDOW: Duration = Duration::from_secs(3_600);
 /// Interval at which the `lastSeen` time of unchanged differences is refreshed.
 const RENEW_MS: u64 = 10 * 60_000;
 
 /// A node's drift state: the report under construction and the rate limit on restorations.
 #[derive(Debug, Default)]
-pub(super) struct Drift {
-    report: Report,
+pub(super) struct DriftTracker {
+    report: DriftReportSpec,
     /// The report as last written to the replica.
-    written: Report,
+    written: DriftReportSpec,
     renewed_ms: u64,
-    unknown: Option<Refusal>,
+    unknown: Option<ApplyObstacle>,
     /// Differences at paths that are not in `Enforce` mode, which a restoration preserves.
-    pub(super) kept: Vec<Difference>,
+    pub(super) kept: Vec<ConfigDrift>,
     has_enforced: bool,
     restorations: Vec<Instant>,
     is_restoring: bool,
@@ -62,20 +62,20 @@ pub(super) struct Drift {
 /// The spec of a `DriftReport`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Report {
+struct DriftReportSpec {
     state: String,
-    items: Vec<Item>,
+    items: Vec<DriftItem>,
     total: usize,
     restored: u64,
-    past: Vec<Item>,
+    past: Vec<DriftItem>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Item {
+struct DriftItem {
     source: String,
     path: String,
-    mode: Mode,
+    mode: DriftMode,
     first_seen: String,
     last_seen: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -88,48 +88,61 @@ struct Item {
     values: serde_json::Map<String, Value>,
 }
 
-impl Drift {
+impl DriftTracker {
     /// Loads the `DriftReport` that the node wrote before its restart, or starts an empty one.
-    pub(super) fn load(held: &Held, place: &Place) -> Result<Self, StoreError> {
+    pub(super) fn load(held: &NodeReplica, place: &SiteIdentity) -> Result<Self, StoreError> {
         let stored = held.get(&document(place))?;
-        let report =
-            stored.and_then(|view| Report::deserialize(&view.resource["spec"]).ok()).unwrap_or_default();
+        let report = stored
+            .and_then(|view| DriftReportSpec::deserialize(&view.resource["spec"]).ok())
+            .unwrap_or_default();
         Ok(Self { written: report.clone(), report, ..Self::default() })
     }
 
     /// Updates the report from an observation, classifying each difference by the drift mode of its path.
-    pub(super) fn note(&mut self, found: Observation, modes: &Modes, active: Option<&Config>, now_ms: u64) {
-        let hash = active.map_or("", Config::hash);
+    pub(super) fn record_observation(
+        &mut self,
+        observation: Observation,
+        modes: &Modes,
+        active: Option<&SiteConfig>,
+        now_ms: u64,
+    ) {
+        let hash = active.map_or("", SiteConfig::hash);
         if self.hash != hash {
             self.hash = hash.to_owned();
             self.restorations.clear();
             self.has_given_up = false;
         }
-        let lost = found.lost.iter().map(|source| (Difference::whole(source), Mode::Enforce));
-        let judged = found.differences.into_iter().map(|difference| match modes.at(&difference.keys) {
-            Mode::Enforce if found.may_be_own => (Difference::whole(difference.source), Mode::Enforce),
+        let lost = observation.lost.iter().map(|source| (ConfigDrift::whole(source), DriftMode::Enforce));
+        let judged = observation.differences.into_iter().map(|difference| match modes.at(&difference.keys) {
+            DriftMode::Enforce if observation.may_be_from_hook => {
+                (ConfigDrift::whole(difference.source), DriftMode::Enforce)
+            }
             mode => (difference, mode),
         });
-        let mut all: Vec<(Difference, Mode)> = lost.chain(judged).collect();
-        self.kept =
-            all.iter().filter(|(_, mode)| *mode != Mode::Enforce).map(|(kept, _)| kept.clone()).collect();
+        let mut all: Vec<(ConfigDrift, DriftMode)> = lost.chain(judged).collect();
+        self.kept = all
+            .iter()
+            .filter(|(_, mode)| *mode != DriftMode::Enforce)
+            .map(|(kept, _)| kept.clone())
+            .collect();
         self.has_enforced = self.kept.len() < all.len();
-        self.has_given_up &= self.has_enforced || found.unknown.is_some();
-        all.retain(|(_, mode)| *mode != Mode::Ignore);
+        self.has_given_up &= self.has_enforced || observation.unknown.is_some();
+        all.retain(|(_, mode)| *mode != DriftMode::Ignore);
         // The same edited value in several files counts as one difference.
         all.sort_by(|(a, _), (b, _)| a.keys.cmp(&b.keys));
         all.dedup_by(|(a, _), (b, _)| {
             (&a.keys, &a.observed) == (&b.keys, &b.observed) && (!a.keys.is_empty() || a.source == b.source)
         });
-        self.unknown = found.unknown;
-        self.is_fighting = found.is_fighting;
+        self.unknown = observation.unknown;
+        self.is_fighting = observation.is_fighting;
         let now = rfc3339(now_ms);
-        let own = all.iter().map(|(difference, mode)| Item::of(difference, *mode, &now));
-        let all: Vec<Item> =
-            own.chain(found.judged.iter().map(|drifted| Item::in_cluster(drifted, &now))).collect();
-        self.report.restored += found.restored.len() as u64;
-        let restored = found.restored.iter().map(|drifted| Item::in_cluster(drifted, &now));
-        self.report.past.extend(restored.map(|item| Item { outcome: "Restored".to_owned(), ..item }));
+        let own = all.iter().map(|(difference, mode)| DriftItem::of(difference, *mode, &now));
+        let all: Vec<DriftItem> = own
+            .chain(observation.classified.iter().map(|drifted| DriftItem::in_cluster(drifted, &now)))
+            .collect();
+        self.report.restored += observation.restored.len() as u64;
+        let restored = observation.restored.iter().map(|drifted| DriftItem::in_cluster(drifted, &now));
+        self.report.past.extend(restored.map(|item| DriftItem { outcome: "Restored".to_owned(), ..item }));
         self.report.past.drain(..self.report.past.len().saturating_sub(PAST_MAX));
         self.report.state = match (all.is_empty(), &self.unknown) {
             (false, _) => "NonCompliant",
@@ -139,13 +152,13 @@ impl Drift {
         .to_owned();
         // An incomplete observation cannot prove that a difference is gone.
         if self.report.state != "Unknown" {
-            self.list(&all, active.map_or(&Value::Null, |active| active.value()), now_ms);
+            self.update_items(&all, active.map_or(&Value::Null, |active| active.value()), now_ms);
         }
     }
 
     /// Decides whether to restore the configuration now, and if so counts the restoration against the rate limit.
-    pub(super) fn restores(&mut self) -> bool {
-        self.restorations.retain(|at| at.elapsed() < FIGHT);
+    pub(super) fn begin_restoration(&mut self) -> bool {
+        self.restorations.retain(|at| at.elapsed() < RESTORATION_WINDOW);
         self.has_given_up |= self.has_enforced && self.restorations.len() >= RESTORATIONS_MAX;
         if !self.has_enforced || self.has_given_up {
             return false;
@@ -157,35 +170,37 @@ impl Drift {
     }
 
     /// Returns the `Compliant` condition for the site's status.
-    pub(super) fn condition(&self) -> Condition {
+    pub(super) fn condition(&self) -> EdgeCondition {
         let report = &self.report;
-        let place = |item: &Item| format!("{} {}", item.source, item.path).trim_end().to_owned();
+        let location = |item: &DriftItem| format!("{} {}", item.source, item.path).trim_end().to_owned();
         if let Some(first) = report.items.first().filter(|_| report.state == "NonCompliant") {
-            let differs = format!("differences: {}, first at {}", report.total, place(first));
+            let differs = format!("differences: {}, first at {}", report.total, location(first));
             if self.has_given_up || self.is_fighting {
                 let message =
                     format!("{differs}; the edge stopped after {RESTORATIONS_MAX} restorations in an hour");
-                return Condition::new(COMPLIANT, "False", "Fighting", message);
+                return EdgeCondition::new(COMPLIANT, "False", "Fighting", message);
             }
-            return Condition::new(COMPLIANT, "False", "Drifted", differs);
+            return EdgeCondition::new(COMPLIANT, "False", "Drifted", differs);
         }
         match (&self.unknown, report.past.last().filter(|last| last.outcome == "Restored")) {
-            (Some(Refusal(reason, message)), _) => Condition::new(COMPLIANT, "Unknown", *reason, message),
+            (Some(ApplyObstacle(reason, message)), _) => {
+                EdgeCondition::new(COMPLIANT, "Unknown", *reason, message)
+            }
             (None, Some(last)) => {
                 let message = format!(
                     "restorations: {}, last of {} at {}",
                     report.restored,
-                    place(last),
+                    location(last),
                     last.last_seen
                 );
-                Condition::new(COMPLIANT, "True", "Restored", message)
+                EdgeCondition::new(COMPLIANT, "True", "Restored", message)
             }
-            (None, None) => Condition::new(COMPLIANT, "True", "Compliant", ""),
+            (None, None) => EdgeCondition::new(COMPLIANT, "True", "Compliant", ""),
         }
     }
 
     /// Returns the `DriftReport` spec to write, or `None` if it is unchanged or there has never been drift.
-    pub(super) fn news(&self) -> Option<Value> {
+    pub(super) fn pending_spec(&self) -> Option<Value> {
         let report = &self.report;
         if *report == self.written || (report.items.is_empty() && report.past.is_empty()) {
             return None;
@@ -199,19 +214,19 @@ impl Drift {
     }
 
     /// Records that the current report has been written to the replica.
-    pub(super) fn is_written(&mut self) {
+    pub(super) fn mark_written(&mut self) {
         self.written = self.report.clone();
     }
 
     /// Replaces the report's current differences with `all`, and moves those that disappeared into its history.
-    fn list(&mut self, all: &[Item], active: &Value, now_ms: u64) {
+    fn update_items(&mut self, all: &[DriftItem], active: &Value, now_ms: u64) {
         let renews = now_ms.abs_diff(self.renewed_ms) >= RENEW_MS;
         if renews {
             self.renewed_ms = now_ms;
         }
         let mut before = std::mem::take(&mut self.report.items);
         for mut item in all.iter().take(ITEMS_MAX).cloned() {
-            let is_same = |known: &Item| {
+            let is_same = |known: &DriftItem| {
                 known.path == item.path && (!item.path.is_empty() || known.source == item.source)
             };
             if let Some(known) = before.iter().position(is_same).map(|at| before.remove(at)) {
@@ -227,18 +242,18 @@ impl Drift {
         for ended in before.into_iter().filter(|_| all.len() <= ITEMS_MAX) {
             let outcome = match ended.mode {
                 _ if ended.is_part_of(active) => "Accepted",
-                Mode::Enforce if is_restoring => "Restored",
+                DriftMode::Enforce if is_restoring => "Restored",
                 _ => "Gone",
             };
-            self.report.past.push(Item { outcome: outcome.to_owned(), ..ended });
+            self.report.past.push(DriftItem { outcome: outcome.to_owned(), ..ended });
         }
         self.report.past.drain(..self.report.past.len().saturating_sub(PAST_MAX));
         self.report.total = all.len();
     }
 }
 
-impl Item {
-    fn of(difference: &Difference, mode: Mode, now: &str) -> Self {
+impl DriftItem {
+    fn of(difference: &ConfigDrift, mode: DriftMode, now: &str) -> Self {
         let values = [("desired", &difference.desired), ("observed", &difference.observed)].into_iter();
         let mut item = Self {
             source: difference.source.to_owned(),
@@ -250,10 +265,11 @@ impl Item {
             manager: String::new(),
             values: values.filter_map(|(key, value)| Some((key.to_owned(), value.clone()?))).collect(),
         };
-        let said = json!([item.path, item.values]);
-        let is_valid =
-            || driftless_core::schema::validate("DriftReport", &json!({"spec": {"items": [said]}})).is_ok();
-        if said.to_string().len() > ITEM_BYTES_MAX || !is_valid() {
+        let payload = json!([item.path, item.values]);
+        let is_valid = || {
+            driftless_core::schema::validate("DriftReport", &json!({"spec": {"items": [payload]}})).is_ok()
+        };
+        if payload.to_string().len() > ITEM_BYTES_MAX || !is_valid() {
             item.path = item.path.chars().take(PATH_CHARS_MAX).collect();
             item.values = [("truncated".to_owned(), json!(true))].into_iter().collect();
         }
@@ -261,7 +277,7 @@ impl Item {
     }
 
     fn in_cluster(drifted: &Drifted, now: &str) -> Self {
-        let difference = Difference {
+        let difference = ConfigDrift {
             source: CLUSTER,
             keys: [&["objects".to_owned()], &drifted.path[..]].concat(),
             desired: drifted.desired.clone(),
@@ -277,7 +293,7 @@ impl Item {
 
     /// Returns whether `config` now contains the observed value, which means that an operator accepted the drift.
     fn is_part_of(&self, config: &Value) -> bool {
-        let Ok(path) = driftless_core::resolve::path::Path::parse(&self.path) else { return false };
+        let Ok(path) = driftless_core::resolve::path::ValuePath::parse(&self.path) else { return false };
         let observed = self.values.get("observed");
         let is_equal = match &*self.source {
             CLUSTER => observed.is_some() && field_at(&config["objects"], path.keys()) == observed,
@@ -288,14 +304,19 @@ impl Item {
 }
 
 /// Writes `spec` to the node's `DriftReport`.
-pub(super) fn write(held: &mut Held, place: &Place, spec: Value, now_ms: u64) -> Result<(), WriteError> {
+pub(super) fn write(
+    held: &mut NodeReplica,
+    place: &SiteIdentity,
+    spec: Value,
+    now_ms: u64,
+) -> Result<(), WriteError> {
     let document = document(place);
     let mut resource = held.get(&document)?.map_or_else(|| json!({}), |view| Value::clone(&view.resource));
     resource["spec"] = spec;
-    held.write(Write::new(document, ChangeRequest::Put(resource), &place.by(), now_ms)).map(drop)
+    held.write(DocumentWrite::new(document, ChangeRequest::Put(resource), &place.by(), now_ms)).map(drop)
 }
 
-fn document(place: &Place) -> Document {
+fn document(place: &SiteIdentity) -> Document {
     let name = format!("{}.{}", place.site, place.node);
     Document::new(Kind::DriftReport, &place.namespace, &name).expect("a node's Member has this name too")
 }

@@ -14,7 +14,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use driftless_fleet::drift::Difference;
+use driftless_fleet::drift::ConfigDrift;
 use driftless_format::config::{plain, read_back, read_env_back, to_env, to_json};
 use driftless_format::limit::{self, FILE_BYTES_MAX};
 use driftless_format::text;
@@ -36,7 +36,7 @@ pub struct RenderError {
 
 /// Fault-injection hook, called before each externally visible file operation. An error simulates a crash at that
 /// point.
-pub(in crate::edge) type Step = fn() -> io::Result<()>;
+pub(in crate::edge) type CrashPoint = fn() -> io::Result<()>;
 
 /// Writes a configuration (`{site, namespace, configHash, values, apps}`) to a directory, and creates the
 /// directory if needed. The files are durable when this returns.
@@ -55,11 +55,11 @@ pub(in crate::edge) fn contents(config: &Value) -> [String; FILES.len()] {
 pub(in crate::edge) fn replace(
     dir: &Path,
     contents: &[String; FILES.len()],
-    step: Step,
+    step: CrashPoint,
 ) -> Result<(), RenderError> {
     fs::create_dir_all(dir).map_err(|source| failed(dir, source))?;
     for (name, content) in FILES.iter().zip(contents) {
-        let beside = beside(dir, name);
+        let beside = temporary_path(dir, name);
         write_synced(&beside, content.as_bytes()).map_err(|source| failed(&beside, source))?;
     }
     for name in FILES {
@@ -67,7 +67,9 @@ pub(in crate::edge) fn replace(
             sync_directory(dir)?;
         }
         let path = dir.join(name);
-        step().and_then(|()| fs::rename(beside(dir, name), &path)).map_err(|source| failed(&path, source))?;
+        step()
+            .and_then(|()| fs::rename(temporary_path(dir, name), &path))
+            .map_err(|source| failed(&path, source))?;
     }
     sync_directory(dir)
 }
@@ -82,10 +84,10 @@ pub(super) fn differences(
     name: &'static str,
     config: &Value,
     is_as_rendered: bool,
-) -> Option<Vec<Difference>> {
+) -> Option<Vec<ConfigDrift>> {
     let bytes = match limit::read_file(dir.join(name), FILE_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
-            return Some(vec![Difference::whole(name)]);
+            return Some(vec![ConfigDrift::whole(name)]);
         }
         read => read.ok().filter(|bytes| !bytes.is_empty())?,
     };
@@ -98,8 +100,8 @@ pub(super) fn differences(
     if read.as_ref().is_some_and(|read| read["configHash"] != config["configHash"]) {
         return None;
     }
-    let found = read.map(|read| Difference::between(name, config, &read)).filter(|found| !found.is_empty());
-    Some(found.unwrap_or_else(|| vec![Difference::whole(name)]))
+    let found = read.map(|read| ConfigDrift::between(name, config, &read)).filter(|found| !found.is_empty());
+    Some(found.unwrap_or_else(|| vec![ConfigDrift::whole(name)]))
 }
 
 /// Returns the hash of the configuration in a directory; `None` unless all files exist.
@@ -123,7 +125,7 @@ pub fn clear(dir: &Path) -> Result<(), RenderError> {
     Ok(())
 }
 
-pub(in crate::edge) fn beside(dir: &Path, name: &str) -> PathBuf {
+pub(in crate::edge) fn temporary_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!(".{name}.new"))
 }
 
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_files_agree_and_are_replaced_together() {
+    fn render_replaces_all_files_consistently() {
         let dir = tempfile::tempdir().unwrap();
         let target = dir.path().join("made/on/the/way");
         for (hash, replicas) in [("aa", 2), ("bb", 3)] {
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_with_a_file_missing_holds_nothing() {
+    fn rendered_hash_is_none_if_a_file_is_missing() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(rendered_hash(dir.path()), None);
         render(dir.path(), &config("aa", 2)).unwrap();
@@ -190,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_written_is_named_and_the_old_files_stay() {
+    fn write_error_names_the_file_and_keeps_old_files() {
         let dir = tempfile::tempdir().unwrap();
         render(dir.path(), &config("aa", 2)).unwrap();
         // A directory in the place of a file causes an error for every user, even root.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::files::{self, FILES, RenderError, Step, beside, failed, sync_directory};
+use super::files::{self, CrashPoint, FILES, RenderError, failed, sync_directory, temporary_path};
 
 /// Directory with a backup of pre-existing files, kept until the first configuration is active.
 const BEFORE: &str = ".before";
@@ -24,7 +24,7 @@ const BEFORE: &str = ".before";
 const BEFORE_PART: &str = ".before.new";
 
 /// Worst-case granularity of file timestamps: two writes within this interval may get the same timestamp.
-const TICK: Duration = Duration::from_secs(2);
+const TIMESTAMP_GRANULARITY: Duration = Duration::from_secs(2);
 
 /// Digest of each file; `None` for a missing one.
 type Digests = [Option<blake3::Hash>; FILES.len()];
@@ -33,37 +33,37 @@ type Stamps = [Option<[i128; 5]>; FILES.len()];
 
 /// The directory into which an edge renders its configuration, with the digests that detect modifications.
 #[derive(Debug, Clone)]
-pub(in crate::edge) struct Folder {
+pub(in crate::edge) struct ConfigDirectory {
     dir: PathBuf,
-    step: Step,
+    step: CrashPoint,
     /// Digests that the files should have; `None` while unknown.
-    right: Option<Digests>,
+    expected: Option<Digests>,
     /// Digests of the files as the edge last wrote them.
     written: Digests,
     /// For each file, whether the `--on-change` command modified it after the edge wrote it.
     is_rewritten: [bool; FILES.len()],
     /// Metadata of the files when their content last matched the expected digests.
-    seen: Option<Seen>,
+    verified: Option<VerifiedMetadata>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct VerifiedMetadata {
     stamps: Stamps,
     since: Instant,
     /// Whether the content was verified late enough after the last write that any further write must change a
     /// timestamp.
-    is_settled: bool,
+    is_reliable: bool,
 }
 
-impl Folder {
-    pub(in crate::edge) fn new(dir: PathBuf, step: Step) -> Self {
+impl ConfigDirectory {
+    pub(in crate::edge) fn new(dir: PathBuf, step: CrashPoint) -> Self {
         Self {
             dir,
             step,
-            right: None,
+            expected: None,
             written: Digests::default(),
             is_rewritten: Default::default(),
-            seen: None,
+            verified: None,
         }
     }
 
@@ -74,7 +74,7 @@ impl Folder {
     /// Writes the files of a configuration. They are durable when this returns.
     pub(in crate::edge) fn write(&mut self, config: &Value) -> Result<(), RenderError> {
         self.expect(config);
-        self.written = self.right.unwrap_or_default();
+        self.written = self.expected.unwrap_or_default();
         self.is_rewritten = Default::default();
         files::replace(&self.dir, &files::contents(config), self.step)
     }
@@ -82,16 +82,16 @@ impl Folder {
     /// Sets the expected digests to those of `config`, without writing any file.
     pub(in crate::edge) fn expect(&mut self, config: &Value) {
         let digest = |content: &String| Some(blake3::hash(content.as_bytes()));
-        self.right = Some(files::contents(config).each_ref().map(digest));
-        self.seen = None;
+        self.expected = Some(files::contents(config).each_ref().map(digest));
+        self.verified = None;
     }
 
     /// Adopts the `--on-change` command's modifications as the expected content, so they are not reported as drift.
     pub(in crate::edge) fn accept(&mut self) {
-        self.seen = None;
+        self.verified = None;
         for (file, digest) in self.digests().into_iter().enumerate() {
             if digest != self.written[file] {
-                self.right.get_or_insert_default()[file] = digest;
+                self.expected.get_or_insert_default()[file] = digest;
                 self.is_rewritten[file] = true;
             }
         }
@@ -99,32 +99,36 @@ impl Folder {
 
     /// Returns the files whose digest is not the expected one, each with `true` unless the `--on-change` command
     /// rewrote it.
-    pub(in crate::edge) fn wrong(&self) -> Vec<(&'static str, bool)> {
-        let right = self.right.unwrap_or_default();
+    pub(in crate::edge) fn mismatched_files(&self) -> Vec<(&'static str, bool)> {
+        let right = self.expected.unwrap_or_default();
         let wrong = self.digests().into_iter().enumerate().filter(|(file, digest)| *digest != right[*file]);
         wrong.map(|(file, _)| (FILES[file], !self.is_rewritten[file])).collect()
     }
 
     /// Returns whether the metadata proves that the files are unchanged since they were verified. Does not read them.
     pub(in crate::edge) fn is_untouched(&self) -> bool {
-        self.seen.is_some_and(|seen| seen.is_settled && seen.stamps == self.stamps())
+        self.verified.is_some_and(|seen| seen.is_reliable && seen.stamps == self.stamps())
     }
 
     /// Returns whether all files have the expected digests. Reads them unless their metadata proves them unchanged.
-    pub(in crate::edge) fn is_right(&mut self, now: Instant) -> bool {
+    pub(in crate::edge) fn verify(&mut self, now: Instant) -> bool {
         if self.is_untouched() {
             return true;
         }
         // Metadata is read first, so that the next check notices a later change.
         let stamps = self.stamps();
-        let is_right = self.right == Some(self.digests());
-        let since = self.seen.filter(|seen| seen.stamps == stamps).map_or(now, |seen| seen.since);
-        self.seen = is_right.then_some(Seen { stamps, since, is_settled: now - since >= TICK });
+        let is_right = self.expected == Some(self.digests());
+        let since = self.verified.filter(|seen| seen.stamps == stamps).map_or(now, |seen| seen.since);
+        self.verified = is_right.then_some(VerifiedMetadata {
+            stamps,
+            since,
+            is_reliable: now - since >= TIMESTAMP_GRANULARITY,
+        });
         is_right
     }
 
     /// Copies the existing files to `.before`, unless there is a copy already.
-    pub(in crate::edge) fn set_aside(&self) -> Result<(), RenderError> {
+    pub(in crate::edge) fn back_up(&self) -> Result<(), RenderError> {
         let before = self.dir.join(BEFORE);
         let part = self.dir.join(BEFORE_PART);
         if before.is_dir() {
@@ -141,15 +145,15 @@ impl Folder {
     }
 
     /// Restores the files from `.before`, if it exists.
-    pub(in crate::edge) fn put_back(&mut self) -> Result<(), RenderError> {
+    pub(in crate::edge) fn restore_backup(&mut self) -> Result<(), RenderError> {
         let before = self.dir.join(BEFORE);
         if !before.is_dir() {
             return Ok(());
         }
-        (self.right, self.seen) = (None, None);
+        (self.expected, self.verified) = (None, None);
         for name in FILES {
             let path = self.dir.join(name);
-            let beside = beside(&self.dir, name);
+            let beside = temporary_path(&self.dir, name);
             if copy(&before.join(name), &beside)? {
                 self.rename(&beside, &path)?
             } else {
@@ -158,11 +162,11 @@ impl Folder {
             }
         }
         sync_directory(&self.dir)?;
-        self.forget()
+        self.remove_backup()
     }
 
     /// Removes the backup directory `.before` atomically, if it exists.
-    pub(in crate::edge) fn forget(&self) -> Result<(), RenderError> {
+    pub(in crate::edge) fn remove_backup(&self) -> Result<(), RenderError> {
         let before = self.dir.join(BEFORE);
         let part = self.dir.join(BEFORE_PART);
         if !before.is_dir() {
@@ -185,11 +189,11 @@ impl Folder {
 
     fn stamps(&self) -> Stamps {
         FILES.map(|name| {
-            let found = fs::metadata(self.dir.join(name)).ok()?;
+            let metadata = fs::metadata(self.dir.join(name)).ok()?;
             let time = |seconds: i64, nanos: i64| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
-            let content = time(found.mtime(), found.mtime_nsec());
-            let entry = time(found.ctime(), found.ctime_nsec());
-            Some([found.dev().into(), found.ino().into(), found.size().into(), content, entry])
+            let content = time(metadata.mtime(), metadata.mtime_nsec());
+            let entry = time(metadata.ctime(), metadata.ctime_nsec());
+            Some([metadata.dev().into(), metadata.ino().into(), metadata.size().into(), content, entry])
         })
     }
 }
@@ -223,42 +227,39 @@ mod tests {
         json!({"site": "store-17", "configHash": hash, "values": {"hash": hash}, "apps": {}})
     }
 
-    fn folder(dir: &Path) -> Folder {
-        Folder::new(dir.to_owned(), || Ok(()))
+    fn folder(dir: &Path) -> ConfigDirectory {
+        ConfigDirectory::new(dir.to_owned(), || Ok(()))
     }
 
     #[test]
-    fn a_file_that_was_touched_is_read_and_one_that_changed_is_noticed() {
+    fn touched_files_are_reread_and_modifications_detected() {
         let dir = tempfile::tempdir().unwrap();
         let mut folder = folder(&dir.path().join("files"));
         folder.write(&config("aa")).unwrap();
         assert!(
-            folder.is_right(Instant::now()) && !folder.is_untouched(),
+            folder.verify(Instant::now()) && !folder.is_untouched(),
             "a change in the same moment would not show"
         );
-        let now = Instant::now() + TICK;
-        assert!(folder.is_right(now) && folder.is_untouched());
+        let now = Instant::now() + TIMESTAMP_GRANULARITY;
+        assert!(folder.verify(now) && folder.is_untouched());
         let path = folder.dir().join("config.json");
         let content = fs::read(&path).unwrap();
         fs::remove_file(&path).unwrap();
-        assert!(!folder.is_right(Instant::now()), "a file that is gone");
+        assert!(!folder.verify(Instant::now()), "a file that is gone");
         fs::write(&path, &content).unwrap();
-        assert!(
-            !folder.is_untouched() && folder.is_right(Instant::now()),
-            "the same content in another file"
-        );
+        assert!(!folder.is_untouched() && folder.verify(Instant::now()), "the same content in another file");
         fs::write(&path, &content[1..]).unwrap();
-        assert!(!folder.is_right(Instant::now()), "a file that was edited");
+        assert!(!folder.verify(Instant::now()), "a file that was edited");
         folder.accept();
-        assert!(folder.is_right(Instant::now()));
+        assert!(folder.verify(Instant::now()));
         folder.expect(&config("aa"));
-        assert!(!folder.is_right(Instant::now()));
+        assert!(!folder.verify(Instant::now()));
         fs::remove_dir_all(folder.dir()).unwrap();
-        assert!(!folder.is_right(Instant::now()), "a directory that is gone");
+        assert!(!folder.verify(Instant::now()), "a directory that is gone");
     }
 
     #[test]
-    fn earlier_files_come_back_or_go_in_one_step() {
+    fn backup_is_restored_or_removed_atomically() {
         let dir = tempfile::tempdir().unwrap();
         let mut folder = folder(dir.path());
         fs::write(dir.path().join("config.json"), "of another machine").unwrap();
@@ -269,17 +270,17 @@ mod tests {
             names
         };
         for attempt in ["aa", "bb"] {
-            folder.set_aside().unwrap();
+            folder.back_up().unwrap();
             folder.write(&config(attempt)).unwrap();
         }
-        folder.put_back().unwrap();
+        folder.restore_backup().unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("config.json")).unwrap(), "of another machine");
         assert_eq!(names(), ["config.json"]);
-        folder.set_aside().unwrap();
+        folder.back_up().unwrap();
         folder.write(&config("cc")).unwrap();
-        folder.forget().unwrap();
-        folder.put_back().unwrap();
-        assert!(folder.is_right(Instant::now()));
+        folder.remove_backup().unwrap();
+        folder.restore_backup().unwrap();
+        assert!(folder.verify(Instant::now()));
         assert_eq!(names(), ["config.env", "config.hash", "config.json", "config.yaml"]);
     }
 }

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::turn::Turn;
-use crate::edge::command::{self, CommandError, Keep, Order};
+use super::hook_lock::HookLock;
+use crate::edge::command::{self, CommandError, CommandSpec, StdoutCapture};
 
 /// Default time limit of a command.
 pub const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -72,24 +72,24 @@ impl Hook {
 
     /// Runs the command for a configuration, and waits for it.
     pub async fn run(&self, dir: Option<&Path>, config_hash: &str) -> Result<(), HookError> {
-        self.run_in_turn(None, dir, config_hash, &mut String::new()).await
+        self.run_locked(None, dir, config_hash, &mut String::new()).await
     }
 
     /// Runs the command for a configuration and waits for it to exit. If `lock` is given, the command inherits the lock
     /// file as its standard input. On failure, `printed` receives the end of its output.
-    pub(in crate::edge) async fn run_in_turn(
+    pub(in crate::edge) async fn run_locked(
         &self,
-        turn: Option<&Turn>,
+        lock: Option<&HookLock>,
         dir: Option<&Path>,
         config_hash: &str,
         printed: &mut String,
     ) -> Result<(), HookError> {
-        let stdin = turn.map(Turn::stdin).transpose().map_err(CommandError::Io)?;
+        let stdin = lock.map(HookLock::stdin).transpose().map_err(CommandError::Io)?;
         let environment = environment(dir, config_hash);
         let command = &self.command;
         let timeout = self.timeout;
-        let keep = Keep::End;
-        let order = Order { command, environment: &environment, stdin, timeout, keep };
+        let keep = StdoutCapture::End;
+        let order = CommandSpec { command, environment: &environment, stdin, timeout, keep };
         let finished = command::run(order).await?;
         let outcome = match finished.status.code() {
             Some(0) => Ok(()),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_that_hangs_is_killed_with_everything_that_it_started() {
+    async fn timeout_kills_the_whole_process_group() {
         let dir = tempfile::tempdir().unwrap();
         let command = "sleep 600 & echo $! > $DRIFTLESS_CONFIG_DIR/child; wait";
         // The limit lets the shell write the child's id even on a busy machine.
@@ -189,13 +189,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_child_left_in_the_background_does_not_hold_the_hook_up() {
+    async fn background_child_does_not_block_the_hook() {
         let hook = Hook { command: "sleep 5 & exit 0".to_owned(), timeout: Duration::from_secs(4) };
         hook.run(None, "h").await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_command_that_prints_a_lot_goes_on() {
+    async fn large_output_does_not_block_the_command() {
         let hook = Hook::new("head -c 3000000 /dev/zero; head -c 3000000 /dev/zero >&2; exit 3");
         assert!(matches!(hook.run(None, "h").await, Err(HookError::Failed(3))));
     }

@@ -6,18 +6,18 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use driftless_api::Pending;
-use driftless_fleet::drift::Difference;
+use driftless_api::BackendFuture;
+use driftless_fleet::drift::ConfigDrift;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::active::Config;
-use super::check::{self, Checking};
+use super::active::SiteConfig;
+use super::check::{self, CheckSchedule};
 use super::files::{self, RenderError};
-use super::folder::Folder;
+use super::folder::ConfigDirectory;
 use super::hook::{self, Hook};
-use super::target::{Attempt, Observation, Refusal, Target};
-use super::turn::Turn;
+use super::hook_lock::HookLock;
+use super::target::{ApplyObstacle, ApplyOutcome, ApplyTarget, Observation};
 
 /// Interval at which the edge checks whether the files were touched.
 const FILES_EVERY: Duration = Duration::from_secs(5);
@@ -25,69 +25,73 @@ const FILES_EVERY: Duration = Duration::from_secs(5);
 /// The apply target that renders files and runs commands on the edge's machine.
 #[derive(Debug, Default)]
 pub(super) struct Host {
-    pub(super) folder: Option<Folder>,
+    pub(super) folder: Option<ConfigDirectory>,
     pub(super) hook: Option<Hook>,
-    pub(super) check: Option<Checking>,
+    pub(super) check: Option<CheckSchedule>,
     /// Path of the lock file that serialises `--on-change` commands across restarts; `None` without a data directory.
     pub(super) lock: Option<PathBuf>,
     pub(super) files_every: Duration,
-    files: Files,
+    files: FilesOrigin,
     has_active: bool,
 }
 
 /// Origin of the files that are currently in the configuration directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-enum Files {
+enum FilesOrigin {
     /// Left over from before the node started.
     #[default]
     Found,
     /// Written by an attempt to apply the configuration with this hash.
     Tried(String),
     /// Rendered from the active configuration, apart from manual edits.
-    Settled,
+    Active,
 }
 
-impl Target for Host {
-    fn apply<'a>(&'a mut self, goal: &'a Config, kept: &'a [Difference]) -> Pending<'a, Attempt> {
+impl ApplyTarget for Host {
+    fn apply<'a>(
+        &'a mut self,
+        goal: &'a SiteConfig,
+        kept: &'a [ConfigDrift],
+    ) -> BackendFuture<'a, ApplyOutcome> {
         Box::pin(async move {
             let mut hook = None;
             let result = self.attempt(goal, kept, &mut hook).await;
-            self.check.iter_mut().for_each(Checking::start_over);
-            Attempt { hook, result }
+            self.check.iter_mut().for_each(CheckSchedule::start_over);
+            ApplyOutcome { hook, result }
         })
     }
 
-    fn observe<'a>(&'a mut self, active: Option<&'a Config>) -> Pending<'a, Observation> {
+    fn observe<'a>(&'a mut self, active: Option<&'a SiteConfig>) -> BackendFuture<'a, Observation> {
         Box::pin(async move {
-            let may_be_own = self.files == Files::Found && self.hook.is_some();
-            let settled = self.settle(active).await;
-            let mut found = match (active, &mut self.check) {
+            let may_be_own = self.files == FilesOrigin::Found && self.hook.is_some();
+            let settled = self.reconcile_files(active).await;
+            let mut observation = match (active, &mut self.check) {
                 (Some(active), Some(check)) => {
-                    check.observe(self.folder.as_ref().map(Folder::dir), active).await
+                    check.observe(self.folder.as_ref().map(ConfigDirectory::dir), active).await
                 }
                 (Some(_), None) if self.folder.is_some() => Observation::default(),
                 _ => Observation {
-                    unknown: Some(Refusal("NothingObserved", String::new())),
+                    unknown: Some(ApplyObstacle("NothingObserved", String::new())),
                     ..Observation::default()
                 },
             };
             let compared = match (settled, active) {
-                (Ok(()), Some(active)) => self.compare(active, &mut found).await,
+                (Ok(()), Some(active)) => self.compare(active, &mut observation).await,
                 (settled, _) => settled,
             };
             if let Err(refusal) = compared {
                 tracing::warn!(error = refusal.1, "cannot restore or verify the files of the configuration");
-                found.unknown = Some(refusal);
+                observation.unknown = Some(refusal);
             }
-            Observation { may_be_own, ..found }
+            Observation { may_be_from_hook: may_be_own, ..observation }
         })
     }
 
-    fn changed(&self) -> Pending<'_, ()> {
+    fn changed(&self) -> BackendFuture<'_, ()> {
         let files = async {
             loop {
                 sleep(self.files_every).await;
-                if !self.folder.as_ref().is_some_and(Folder::is_untouched) {
+                if !self.folder.as_ref().is_some_and(ConfigDirectory::is_untouched) {
                     return;
                 }
             }
@@ -105,7 +109,7 @@ impl Target for Host {
 
 impl Host {
     pub(super) fn new(render: Option<PathBuf>, hook: Option<Hook>) -> Self {
-        let folder = render.map(|dir| Folder::new(dir, || Ok(())));
+        let folder = render.map(|dir| ConfigDirectory::new(dir, || Ok(())));
         Self { folder, hook, files_every: FILES_EVERY, ..Self::default() }
     }
 
@@ -117,40 +121,41 @@ impl Host {
     /// Renders the files and runs the `--on-change` command, after waiting for any command that survived a restart.
     async fn attempt(
         &mut self,
-        goal: &Config,
-        kept: &[Difference],
+        goal: &SiteConfig,
+        kept: &[ConfigDrift],
         report: &mut Option<Value>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApplyObstacle> {
         let turn = match (&self.hook, &self.lock) {
             (Some(hook), Some(lock)) => {
-                let why =
-                    |error| Refusal("HookFailed", format!("{} cannot be locked: {error}", lock.display()));
-                Some(Turn::take(lock, hook.timeout).await.map_err(why)?)
+                let why = |error| {
+                    ApplyObstacle("HookFailed", format!("{} cannot be locked: {error}", lock.display()))
+                };
+                Some(HookLock::take(lock, hook.timeout).await.map_err(why)?)
             }
             (Some(_), None) | (None, _) => None,
         };
-        self.files = Files::Tried(goal.hash().to_owned());
-        let right = goal.value().clone();
-        let mut written = right.clone();
+        self.files = FilesOrigin::Tried(goal.hash().to_owned());
+        let expected = goal.value().clone();
+        let mut written = expected.clone();
         for difference in kept.iter().filter(|difference| difference.source != check::SOURCE) {
             difference.keep_in(std::sync::Arc::make_mut(&mut written));
         }
         let is_first = !self.has_active;
         self.with_files(move |folder| {
             if is_first {
-                folder.set_aside()?;
+                folder.back_up()?;
             }
             folder.write(&written)?;
             // Preserved differences must still be reported as drift.
-            if written != right {
-                folder.expect(&right);
+            if written != expected {
+                folder.expect(&expected);
             }
             Ok(())
         })
         .await?;
         let Some(hook) = &self.hook else { return Ok(()) };
-        let (dir, mut printed) = (self.folder.as_ref().map(Folder::dir), String::new());
-        let outcome = hook.run_in_turn(turn.as_ref(), dir, goal.hash(), &mut printed).await;
+        let (dir, mut printed) = (self.folder.as_ref().map(ConfigDirectory::dir), String::new());
+        let outcome = hook.run_locked(turn.as_ref(), dir, goal.hash(), &mut printed).await;
         *report = Some(hook::report(goal.hash(), &outcome));
         self.with_files(|folder| {
             folder.accept();
@@ -158,40 +163,44 @@ impl Host {
         })
         .await?;
         let end = if printed.is_empty() { printed } else { format!(", and ends with: {printed}") };
-        outcome.map_err(|error| Refusal(error.reason(), format!("{error}{end}")))
+        outcome.map_err(|error| ApplyObstacle(error.reason(), format!("{error}{end}")))
     }
 
     /// Makes the directory match the active configuration after a start or an attempt. Without an active configuration,
     /// restores the pre-existing files.
-    async fn settle(&mut self, active: Option<&Config>) -> Result<(), Refusal> {
+    async fn reconcile_files(&mut self, active: Option<&SiteConfig>) -> Result<(), ApplyObstacle> {
         self.has_active = active.is_some();
-        if self.files == Files::Settled {
+        if self.files == FilesOrigin::Active {
             return Ok(());
         }
         let files = self.files.clone();
         let active = active.cloned();
         self.with_files(move |folder| {
-            let Some(active) = active else { return folder.put_back() };
+            let Some(active) = active else { return folder.restore_backup() };
             match files {
-                Files::Found => folder.expect(active.value()),
-                Files::Tried(hash) if hash != active.hash() => folder.write(active.value())?,
-                Files::Tried(_) | Files::Settled => {}
+                FilesOrigin::Found => folder.expect(active.value()),
+                FilesOrigin::Tried(hash) if hash != active.hash() => folder.write(active.value())?,
+                FilesOrigin::Tried(_) | FilesOrigin::Active => {}
             }
-            folder.forget()
+            folder.remove_backup()
         })
         .await?;
-        self.files = Files::Settled;
+        self.files = FilesOrigin::Active;
         Ok(())
     }
 
     /// Adds to `observation` the files that were modified or lost since they were rendered.
-    async fn compare(&mut self, active: &Config, found: &mut Observation) -> Result<(), Refusal> {
-        if self.folder.as_ref().is_none_or(Folder::is_untouched) {
+    async fn compare(
+        &mut self,
+        active: &SiteConfig,
+        observation: &mut Observation,
+    ) -> Result<(), ApplyObstacle> {
+        if self.folder.as_ref().is_none_or(ConfigDirectory::is_untouched) {
             return Ok(());
         }
         let active = active.value().clone();
         let compared = self.with_files(move |folder| {
-            let wrong = if folder.is_right(Instant::now()) { vec![] } else { folder.wrong() };
+            let wrong = if folder.verify(Instant::now()) { vec![] } else { folder.mismatched_files() };
             let compare = |(name, is_as_rendered)| {
                 (name, files::differences(folder.dir(), name, &active, is_as_rendered))
             };
@@ -199,8 +208,8 @@ impl Host {
         });
         for (name, differences) in compared.await? {
             match differences {
-                Some(differences) => found.differences.extend(differences),
-                None => found.lost.push(name),
+                Some(differences) => observation.differences.extend(differences),
+                None => observation.lost.push(name),
             }
         }
         Ok(())
@@ -210,12 +219,12 @@ impl Host {
     /// files.
     async fn with_files<T: Default + Send + 'static>(
         &mut self,
-        act: impl FnOnce(&mut Folder) -> Result<T, RenderError> + Send + 'static,
-    ) -> Result<T, Refusal> {
+        act: impl FnOnce(&mut ConfigDirectory) -> Result<T, RenderError> + Send + 'static,
+    ) -> Result<T, ApplyObstacle> {
         let Some(mut folder) = self.folder.clone() else { return Ok(T::default()) };
         let acted = tokio::task::spawn_blocking(move || (act(&mut folder), folder)).await;
-        let (done, folder) = acted.map_err(|error| Refusal("RenderFailed", error.to_string()))?;
+        let (done, folder) = acted.map_err(|error| ApplyObstacle("RenderFailed", error.to_string()))?;
         self.folder = Some(folder);
-        done.map_err(|error| Refusal("RenderFailed", error.to_string()))
+        done.map_err(|error| ApplyObstacle("RenderFailed", error.to_string()))
     }
 }

@@ -11,16 +11,16 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, io};
 
-use driftless_api::testing::Bench;
-use driftless_api::{Command, Freshness, Operation, Pending, Query, StatusError};
+use driftless_api::testing::TestBackend;
+use driftless_api::{BackendFuture, Freshness, NodeOperation, ReplicaCommand, ReplicaQuery, StatusError};
 use driftless_core::testing as rig;
 use driftless_core::testing::random::{Random, seeds};
 use driftless_fleet::site_reports::reports;
-use driftless_identity::caller::Local;
+use driftless_identity::caller::ServingNode;
 use serde_json::json;
 
 use super::files::{FILES, contents};
-use super::folder::Folder;
+use super::folder::ConfigDirectory;
 use super::*;
 
 /// Hook script that passes the content of `config.env` to a fake application, using only shell built-ins.
@@ -50,21 +50,21 @@ fn is_killed() -> bool {
 }
 
 /// A backend whose writes fail once the simulated node has crashed.
-struct Mortal(Arc<Bench>);
+struct CrashingBackend(Arc<TestBackend>);
 
-impl Backend for Mortal {
-    fn read(&self, query: Query) -> Pending<'_, Result<(), Stopping>> {
+impl Backend for CrashingBackend {
+    fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>> {
         self.0.read(query)
     }
 
-    fn write(&self, command: Command) -> Pending<'_, Result<(), Stopping>> {
+    fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
         match step() {
             Ok(()) => self.0.write(command),
             Err(_) => Box::pin(std::future::ready(Err(Stopping))),
         }
     }
 
-    fn local(&self) -> &Local {
+    fn local(&self) -> &ServingNode {
         self.0.local()
     }
 
@@ -80,14 +80,14 @@ impl Backend for Mortal {
         self.0.freshness()
     }
 
-    fn operate(&self, operation: Operation) -> Pending<'_, Result<Value, StatusError>> {
+    fn operate(&self, operation: NodeOperation) -> BackendFuture<'_, Result<Value, StatusError>> {
         self.0.operate(operation)
     }
 }
 
 /// Expected state of the site.
 #[derive(Debug, Default)]
-struct Model {
+struct ApplierModel {
     /// Whether an `--on-change` command is configured; only that command changes the application.
     has_command: bool,
     /// Version that operators set last; 0 before the first.
@@ -97,19 +97,19 @@ struct Model {
     /// Version that the command last applied; 0 before the first.
     active: u64,
     /// Whether the application has the active version, and the files are untouched.
-    is_settled: bool,
+    is_converged: bool,
     /// Pre-existing files, left by another machine.
     before: BTreeMap<&'static str, String>,
 }
 
-impl Model {
+impl ApplierModel {
     /// Models one round of the applier. Returns whether the hook is expected to run.
-    fn look(&mut self) -> bool {
-        if self.wanted == 0 || (self.wanted == self.active && self.is_settled) {
+    fn round(&mut self) -> bool {
+        if self.wanted == 0 || (self.wanted == self.active && self.is_converged) {
             return false;
         }
-        self.is_settled = !self.refused.contains_key(&self.wanted);
-        if self.is_settled {
+        self.is_converged = !self.refused.contains_key(&self.wanted);
+        if self.is_converged {
             self.active = self.wanted;
         }
         self.has_command
@@ -117,17 +117,17 @@ impl Model {
 }
 
 /// The site under test, together with its model.
-struct Site {
-    bench: Arc<Bench>,
+struct ModelledSite {
+    bench: Arc<TestBackend>,
     dir: tempfile::TempDir,
-    model: Model,
+    model: ApplierModel,
 }
 
 #[test]
-fn a_site_has_what_it_should_whatever_happens() {
+fn applier_matches_the_model_under_random_faults() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for seed in seeds(60) {
-        let case = std::panic::AssertUnwindSafe(|| runtime.block_on(a_day(&mut Random::new(seed))));
+        let case = std::panic::AssertUnwindSafe(|| runtime.block_on(run_case(&mut Random::new(seed))));
         if let Err(panic) = std::panic::catch_unwind(case) {
             eprintln!("DRIFTLESS_SEED={seed} DRIFTLESS_CASES=1 runs this case again");
             std::panic::resume_unwind(panic);
@@ -135,14 +135,14 @@ fn a_site_has_what_it_should_whatever_happens() {
     }
 }
 
-async fn a_day(random: &mut Random) {
-    let mut site = Site::open(random);
+async fn run_case(random: &mut Random) {
+    let mut site = ModelledSite::open(random);
     let mut node = site.start().await;
     for event in 0..EVENTS {
         let what = random.below(9);
         match what {
             0..=2 => site.change(random.within(1..VERSIONS + 1)),
-            3 => site.judge(random),
+            3 => site.toggle_rejection(random),
             4 => node = site.start().await,
             5 => site.damage(random),
             6 | 7 => {
@@ -153,7 +153,7 @@ async fn a_day(random: &mut Random) {
                 // The model cannot know whether the command ran.
                 node = site.start().await;
                 node.round().await.unwrap();
-                site.model.look();
+                site.model.round();
                 site.check(&node, None).await;
             }
             _ => {
@@ -163,14 +163,14 @@ async fn a_day(random: &mut Random) {
                 let before = site.runs();
                 let (done, ()) = tokio::join!(node.round(), async { site.write_profile(next) });
                 done.unwrap();
-                site.model.look();
+                site.model.round();
                 site.model.wanted = next;
                 assert!(site.runs() <= before + 1);
             }
         }
         let before = (site.runs(), *site.bench.positions().borrow());
         node.round().await.unwrap();
-        let runs = u64::from(site.model.look());
+        let runs = u64::from(site.model.round());
         site.check(&node, Some(before.0 + runs)).await;
         if runs == 0 && event > 0 && matches!(what, 3 | 4) {
             assert_eq!(*site.bench.positions().borrow(), before.1, "a start with nothing new writes nothing");
@@ -178,12 +178,12 @@ async fn a_day(random: &mut Random) {
     }
 }
 
-impl Site {
+impl ModelledSite {
     fn open(random: &mut Random) -> Self {
         // The test does not cover loss of power, so memory suffices for its files.
         let memory = Path::new("/dev/shm");
         let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
-        let mut model = Model { has_command: random.chance(800), ..Model::default() };
+        let mut model = ApplierModel { has_command: random.chance(800), ..ApplierModel::default() };
         if random.chance(300) {
             fs::create_dir(dir.path().join("files")).unwrap();
             for name in FILES.into_iter().filter(|_| random.chance(700)) {
@@ -191,26 +191,26 @@ impl Site {
                 model.before.insert(name, "of another machine".to_owned());
             }
         }
-        let site = Self { bench: Arc::new(Bench::edge("acme", "store-17")), dir, model };
+        let site = Self { bench: Arc::new(TestBackend::edge("acme", "store-17")), dir, model };
         site.put(Kind::Site, "store-17", json!({}));
         site
     }
 
     /// Starts a new applier, as after a restart of the node.
-    async fn start(&self) -> Run {
-        let place = Place { namespace: "acme".into(), site: "store-17".into(), node: "n1".into() };
+    async fn start(&self) -> ApplierLoop {
+        let place = SiteIdentity { namespace: "acme".into(), site: "store-17".into(), node: "n1".into() };
         let command = self.model.has_command.then(|| Hook::new(COMMAND));
-        let (mut applier, _) = Applier::new(place, None, command, watch::channel(None).1);
-        applier.host.folder = Some(Folder::new(self.dir.path().join("files"), step));
+        let (mut applier, _) = ConfigApplier::new(place, None, command, watch::channel(None).1);
+        applier.host.folder = Some(ConfigDirectory::new(self.dir.path().join("files"), step));
         applier.retry_first = Duration::ZERO;
         applier.wait_for_earlier_runs(self.dir.path());
-        let backend = Arc::new(Mortal(Arc::clone(&self.bench)));
-        Run::begin(applier, backend, watch::channel(BTreeSet::new()).0).await.unwrap()
+        let backend = Arc::new(CrashingBackend(Arc::clone(&self.bench)));
+        ApplierLoop::begin(applier, backend, watch::channel(BTreeSet::new()).0).await.unwrap()
     }
 
     fn put(&self, kind: Kind, name: &str, resource: Value) {
         let name = name.to_owned();
-        let put = move |held: &mut Held| drop(rig::put(held, kind, "acme", &name, resource));
+        let put = move |held: &mut NodeReplica| drop(rig::put(held, kind, "acme", &name, resource));
         drop(self.bench.write(Box::new(put)));
     }
 
@@ -225,7 +225,7 @@ impl Site {
     }
 
     /// Toggles whether the hook rejects a random version.
-    fn judge(&mut self, random: &mut Random) {
+    fn toggle_rejection(&mut self, random: &mut Random) {
         if !self.model.has_command {
             return;
         }
@@ -258,7 +258,7 @@ impl Site {
                 fs::write(path, content).unwrap();
             }
         }
-        self.model.is_settled = false;
+        self.model.is_converged = false;
     }
 
     /// Returns how often the command ran.
@@ -267,7 +267,7 @@ impl Site {
     }
 
     /// Compares the site with the model.
-    async fn check(&self, node: &Run, runs: Option<u64>) {
+    async fn check(&self, node: &ApplierLoop, runs: Option<u64>) {
         assert!(!is_killed());
         let model = &self.model;
         let dir = self.dir.path();
@@ -300,7 +300,7 @@ impl Site {
         let document = Document::new(Kind::SiteStatus, "acme", "store-17").unwrap();
         let status = read(&*self.bench, move |held| held.get(&document)).await.unwrap().unwrap().unwrap();
         let report = reports(&status.resource["status"]).next().unwrap();
-        let is_applied = model.wanted != 0 && model.wanted == model.active && model.is_settled;
+        let is_applied = model.wanted != 0 && model.wanted == model.active && model.is_converged;
         assert_eq!(report.condition("Applied").unwrap()["status"] == "True", is_applied, "{model:?}");
         assert_eq!(report.active_hash(), active.map(|active| active["configHash"].as_str().unwrap()));
         if is_applied && model.has_command {

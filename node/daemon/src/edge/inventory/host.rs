@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_host_is_described_as_the_kernel_does() {
+    fn host_spec_matches_the_kernel() {
         let spec = spec(Path::new("/proc"));
         let uname = std::process::Command::new("uname").arg("-r").output().unwrap();
         assert_eq!(spec["kernelVersion"], String::from_utf8(uname.stdout).unwrap().trim());
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_proc_is_described_as_far_as_it_goes() {
+    fn unreadable_proc_entries_are_omitted() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("meminfo"), "MemFree: 1 kB\nMemTotal:       16384256 kB\n").unwrap();
         let spec = spec(dir.path());

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use driftless_api::GROUP_VERSION;
 use driftless_core::name::{Document, Kind};
-use driftless_format::import::{self, Format, ImportError, Options};
-use driftless_identity::principal::Place;
+use driftless_format::import::{self, ImportError, ImportFormat, ImportOptions};
+use driftless_identity::principal::SiteIdentity;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -38,7 +38,7 @@ pub enum MachinesError {
 
 /// The Machines parsed from an inventory command's output, and a summary of the invalid entries.
 #[derive(Debug, Default, PartialEq)]
-pub(in crate::edge) struct Printed {
+pub(in crate::edge) struct ParsedInventory {
     /// Machines by name, as resources.
     pub(in crate::edge) machines: BTreeMap<String, Value>,
     /// Number of entries that are not valid machines.
@@ -48,15 +48,15 @@ pub(in crate::edge) struct Printed {
 }
 
 /// Parses the output of a command.
-pub(in crate::edge) fn read(place: &Place, bytes: &[u8]) -> Result<Printed, MachinesError> {
+pub(in crate::edge) fn read(place: &SiteIdentity, bytes: &[u8]) -> Result<ParsedInventory, MachinesError> {
     let first = bytes.iter().find(|byte| !byte.is_ascii_whitespace()).ok_or(MachinesError::Nothing)?;
     let printed = match first {
         b'[' => read_machines(place, serde_json::from_slice(bytes)?),
         b'{' => match peek(bytes)? {
-            Shape::Nodes => read_nodes(place, bytes)?,
-            Shape::Machine => read_machines(place, vec![serde_json::from_slice(bytes)?]),
-            Shape::Machines => {
-                let list: List = serde_json::from_slice(bytes)?;
+            InventoryShape::Nodes => read_nodes(place, bytes)?,
+            InventoryShape::Machine => read_machines(place, vec![serde_json::from_slice(bytes)?]),
+            InventoryShape::Machines => {
+                let list: MachineItems = serde_json::from_slice(bytes)?;
                 read_machines(place, list.items)
             }
         },
@@ -69,20 +69,20 @@ pub(in crate::edge) fn read(place: &Place, bytes: &[u8]) -> Result<Printed, Mach
     }
 }
 
-enum Shape {
+enum InventoryShape {
     Nodes,
     Machine,
     Machines,
 }
 
 #[derive(Deserialize)]
-struct List {
+struct MachineItems {
     items: Vec<Value>,
 }
 
 fn is_yaml_of_nodes(bytes: &[u8]) -> bool {
     let head = &bytes[..bytes.len().min(import::HEAD_BYTES)];
-    matches!(import::detect("-", head), Ok(Format::KubernetesNodes))
+    matches!(import::detect("-", head), Ok(ImportFormat::KubernetesNodes))
 }
 
 /// The fields that identify a document's format; others are not kept.
@@ -97,36 +97,46 @@ struct PeekItem {
     kind: Option<String>,
 }
 
-fn peek(bytes: &[u8]) -> Result<Shape, MachinesError> {
+fn peek(bytes: &[u8]) -> Result<InventoryShape, MachinesError> {
     let Peek { kind, items } = serde_json::from_slice(bytes)?;
     let item = items.as_ref().and_then(|items| items.first()).and_then(|item| item.kind.as_deref());
     match (kind.as_deref(), &items, item) {
-        (Some("Node"), None, _) | (Some("NodeList"), Some(_), _) => Ok(Shape::Nodes),
-        (Some("List"), Some(_), Some("Node")) => Ok(Shape::Nodes),
-        (Some("Machine"), None, _) => Ok(Shape::Machine),
-        (Some("List" | "MachineList") | None, Some(_), None | Some("Machine")) => Ok(Shape::Machines),
+        (Some("Node"), None, _) | (Some("NodeList"), Some(_), _) => Ok(InventoryShape::Nodes),
+        (Some("List"), Some(_), Some("Node")) => Ok(InventoryShape::Nodes),
+        (Some("Machine"), None, _) => Ok(InventoryShape::Machine),
+        (Some("List" | "MachineList") | None, Some(_), None | Some("Machine")) => {
+            Ok(InventoryShape::Machines)
+        }
         (kind, ..) => {
             Err(MachinesError::Other(item.or(kind).unwrap_or("a document without a kind").to_owned()))
         }
     }
 }
 
-fn read_nodes(place: &Place, bytes: &[u8]) -> Result<Printed, MachinesError> {
-    let options =
-        Options { namespace: place.namespace.clone(), site: Some(place.site.clone()), ..Options::default() };
-    let mut printed = Printed::default();
-    let report =
-        import::import("the command's output", bytes, Format::KubernetesNodes, &options, &mut |machine| {
+fn read_nodes(place: &SiteIdentity, bytes: &[u8]) -> Result<ParsedInventory, MachinesError> {
+    let options = ImportOptions {
+        namespace: place.namespace.clone(),
+        site: Some(place.site.clone()),
+        ..ImportOptions::default()
+    };
+    let mut printed = ParsedInventory::default();
+    let report = import::import(
+        "the command's output",
+        bytes,
+        ImportFormat::KubernetesNodes,
+        &options,
+        &mut |machine| {
             let name = machine["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             printed.machines.insert(name, machine);
-        })?;
+        },
+    )?;
     printed.refused = report.refused;
     printed.problem = report.problems.first().map(ToString::to_string);
     Ok(printed)
 }
 
-fn read_machines(place: &Place, values: Vec<Value>) -> Printed {
-    let mut printed = Printed::default();
+fn read_machines(place: &SiteIdentity, values: Vec<Value>) -> ParsedInventory {
+    let mut printed = ParsedInventory::default();
     for (index, value) in values.into_iter().enumerate() {
         let taken = machine(place, value).and_then(|(name, machine)| {
             match printed.machines.insert(name.clone(), machine) {
@@ -144,7 +154,7 @@ fn read_machines(place: &Place, values: Vec<Value>) -> Printed {
 
 /// Validates one Machine and returns its full name and resource, keeping only labels, annotations, `spec` and `status`
 /// (without heartbeats).
-pub(in crate::edge) fn machine(place: &Place, mut value: Value) -> Result<(String, Value), String> {
+pub(in crate::edge) fn machine(place: &SiteIdentity, mut value: Value) -> Result<(String, Value), String> {
     if value.get("kind").is_some_and(|kind| kind != "Machine") {
         return Err(format!("its kind is {}, not Machine", value["kind"]));
     }
@@ -193,8 +203,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn place() -> Place {
-        Place { namespace: "acme".into(), site: "store-17".into(), node: "n1".into() }
+    fn place() -> SiteIdentity {
+        SiteIdentity { namespace: "acme".into(), site: "store-17".into(), node: "n1".into() }
     }
 
     fn names(text: &str) -> Vec<String> {
@@ -202,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_come_alone_in_an_array_or_in_a_list() {
+    fn machines_parse_from_an_object_an_array_or_a_list() {
         let one = r#"{"kind":"Machine","metadata":{"name":"till-1"},"spec":{"os":"linux"}}"#;
         assert_eq!(names(one), ["store-17.till-1"]);
         assert_eq!(names(&format!("[{one}]")), ["store-17.till-1"]);
@@ -237,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_entries_are_counted_and_the_rest_is_taken() {
+    fn invalid_entries_are_counted_and_skipped() {
         let text = r#"[{"metadata":{"name":"ok"}}, {"metadata":{"name":"a b"}}, {"metadata":{"name":"OK"}},
             {"kind":"Pod","metadata":{"name":"x"}}, {"metadata":{"name":"y","namespace":"other"}}, 3]"#;
         let printed = read(&place(), text.as_bytes()).unwrap();

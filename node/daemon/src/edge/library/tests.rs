@@ -7,7 +7,7 @@ use driftless_core::testing as rig;
 use super::*;
 use crate::{HubOptions, start_hub};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const ANY: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
 
 /// Starts a hub, and writes a token for an edge of the site `store-17` to a file.
@@ -15,7 +15,7 @@ async fn hub(dir: &std::path::Path) -> (Daemon, PathBuf) {
     let options = HubOptions { listen: ANY.into(), api: ANY.into(), ..HubOptions::new(dir.join("hub")) };
     let hub = start_hub(HubOptions { name: Some("hub-a".into()), ..options }).await.unwrap();
     let request = json!({"role": "edge", "site": "store-17"});
-    let create = Operation::TokenCreate { request, by: "tester".into() };
+    let create = NodeOperation::TokenCreate { request, by: "tester".into() };
     let minted = hub.runtime().operate(create).await.unwrap();
     let file = dir.join("token");
     std::fs::write(&file, format!("{}\n", minted["token"].as_str().unwrap())).unwrap();
@@ -31,11 +31,11 @@ async fn runs(edge: &Edge, replicas: u64) {
     let wanted = |config: &Option<Arc<Value>>| {
         config.as_ref().is_some_and(|config| config["values"]["pos"]["replicas"] == replicas)
     };
-    tokio::time::timeout(PATIENCE, config.wait_for(wanted)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, config.wait_for(wanted)).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_in_a_program_joins_follows_and_goes_on_alone() {
+async fn embedded_edge_joins_replicates_and_restarts_offline() {
     let dir = tempfile::tempdir().unwrap();
     let (hub, token) = hub(dir.path()).await;
     let spec = json!({"priority": 100, "selector": {"matchAll": true}, "enforced": ["net.policy"],
@@ -45,7 +45,7 @@ async fn an_edge_in_a_program_joins_follows_and_goes_on_alone() {
     let edge = start().token_file(&token).start().await.unwrap();
     assert_eq!(edge.place().site, "store-17");
     runs(&edge, 2).await;
-    follows_the_change(&hub, &edge).await;
+    assert_change_is_traced(&hub, &edge).await;
     let local = json!({"allow": true, "paths": ["pos.replicas"]});
     put(&hub, Kind::Site, "store-17", json!({"spec": {"region": "default", "localOverride": local}})).await;
     let mut positions = edge.backend.positions();
@@ -54,7 +54,7 @@ async fn an_edge_in_a_program_joins_follows_and_goes_on_alone() {
             positions.changed().await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE, allowed).await.unwrap();
+    tokio::time::timeout(TIMEOUT, allowed).await.unwrap();
     runs(&edge, 7).await;
     for (values, why) in [
         (json!({"pos": {"version": "9"}}), "the site allows no local override of pos.version"),
@@ -95,14 +95,14 @@ async fn an_edge_that_stops_lets_its_command_finish() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, begun).await.unwrap();
+    tokio::time::timeout(TIMEOUT, begun).await.unwrap();
     edge.stop().await.unwrap();
     assert!(dir.path().join("ended").exists());
     hub.stop().await.unwrap();
 }
 
 /// Traces a profile change at the embedded edge, at the hub, and across the fleet.
-async fn follows_the_change(hub: &Daemon, edge: &Edge) {
+async fn assert_change_is_traced(hub: &Daemon, edge: &Edge) {
     let change = ChangeName::Last(Document::new(Kind::Profile, "default", "base").unwrap());
     let mut positions = edge.backend.positions();
     let applied = async {
@@ -117,7 +117,7 @@ async fn follows_the_change(hub: &Daemon, edge: &Edge) {
             let _ = tokio::time::timeout(Duration::from_millis(200), positions.changed()).await;
         }
     };
-    let (here, there) = tokio::time::timeout(PATIENCE, applied).await.unwrap();
+    let (here, there) = tokio::time::timeout(TIMEOUT, applied).await.unwrap();
     assert_eq!((&here["event"], &there["interested"]), (&there["event"], &json!(1)));
     assert_eq!(here["hubs"][1]["state"], "Durable", "{here}");
     let peers = edge.peers().await.unwrap();

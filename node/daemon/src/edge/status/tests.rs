@@ -1,40 +1,41 @@
 #![allow(clippy::unwrap_used)]
 
 use driftless_api::Backend as _;
-use driftless_api::testing::Bench;
+use driftless_api::testing::TestBackend;
 use driftless_core::store::{MemoryStore, Store};
 use driftless_core::testing as rig;
 
 use super::*;
 
-fn place(node: &str) -> Place {
-    Place { namespace: "acme".into(), site: "store-17".into(), node: node.into() }
+fn place(node: &str) -> SiteIdentity {
+    SiteIdentity { namespace: "acme".into(), site: "store-17".into(), node: node.into() }
 }
 
-fn report(hash: &str) -> Report {
-    Report { active: Some(json!({"configHash": hash})), ..Report::default() }
+fn report(hash: &str) -> EdgeStatusReport {
+    EdgeStatusReport { active: Some(json!({"configHash": hash})), ..EdgeStatusReport::default() }
 }
 
 /// Makes a site with these nodes and their keys.
-fn site(nodes: &[(&str, u16)]) -> Bench {
-    let bench = Bench::edge("acme", "store-17");
+fn site(nodes: &[(&str, u16)]) -> TestBackend {
+    let bench = TestBackend::edge("acme", "store-17");
     for (node, key) in nodes {
         let spec = json!({"key": rig::author(*key).to_string(), "role": "edge", "node": node});
         let name = format!("store-17.{node}");
-        let put =
-            move |held: &mut Held| drop(rig::put(held, Kind::Member, "acme", &name, json!({"spec": spec})));
+        let put = move |held: &mut NodeReplica| {
+            drop(rig::put(held, Kind::Member, "acme", &name, json!({"spec": spec})))
+        };
         drop(bench.write(Box::new(put)));
     }
     bench
 }
 
 /// Writes a node's report. Returns the resulting status, and whether an event was written.
-fn say(bench: &Bench, node: &str, report: &Report) -> (Value, bool) {
+fn write_report(bench: &TestBackend, node: &str, report: &EdgeStatusReport) -> (Value, bool) {
     let place = place(node);
     let report = report.clone();
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     drop(bench.write(Box::new(move |held| {
-        let is_new = news(held, &place, &report).unwrap().is_some();
+        let is_new = updated_resource(held, &place, &report).unwrap().is_some();
         write(held, &place, &report, 1).unwrap();
         let document = Document::new(Kind::SiteStatus, "acme", "store-17").unwrap();
         let status = held.get(&document).unwrap().unwrap().resource["status"].clone();
@@ -43,23 +44,26 @@ fn say(bench: &Bench, node: &str, report: &Report) -> (Value, bool) {
     receiver.recv().unwrap()
 }
 
-fn said(status: &Value) -> Vec<(&str, &str)> {
+fn reported_hashes(status: &Value) -> Vec<(&str, &str)> {
     reports(status).map(|report| (report.node, report.active_hash().unwrap())).collect()
 }
 
 #[test]
-fn two_nodes_of_a_site_do_not_answer_each_other() {
+fn nodes_of_a_site_do_not_trigger_each_other() {
     let bench = site(&[("till", 11), ("screen", 12)]);
-    assert_eq!(said(&say(&bench, "till", &report("aa")).0), [("till", "aa")]);
-    let (status, _) = say(&bench, "screen", &report("bb"));
-    assert_eq!(said(&status), [("till", "aa"), ("screen", "bb")]);
-    assert_eq!(say(&bench, "till", &report("aa")), (status.clone(), false));
-    assert_eq!(say(&bench, "screen", &report("bb")), (status, false));
-    assert_eq!(said(&say(&bench, "till", &report("cc")).0), [("till", "cc"), ("screen", "bb")]);
+    assert_eq!(reported_hashes(&write_report(&bench, "till", &report("aa")).0), [("till", "aa")]);
+    let (status, _) = write_report(&bench, "screen", &report("bb"));
+    assert_eq!(reported_hashes(&status), [("till", "aa"), ("screen", "bb")]);
+    assert_eq!(write_report(&bench, "till", &report("aa")), (status.clone(), false));
+    assert_eq!(write_report(&bench, "screen", &report("bb")), (status, false));
+    assert_eq!(
+        reported_hashes(&write_report(&bench, "till", &report("cc")).0),
+        [("till", "cc"), ("screen", "bb")]
+    );
 }
 
 #[test]
-fn nodes_that_speak_at_the_same_time_are_both_heard() {
+fn concurrent_reports_of_two_nodes_are_both_kept() {
     let open = |key| rig::open(Box::new(MemoryStore::new()) as Box<dyn Store>, key, 1);
     let nodes = [("till", 11), ("screen", 12)];
     let mut hub = open(rig::AUTHORITY);
@@ -70,14 +74,14 @@ fn nodes_that_speak_at_the_same_time_are_both_heard() {
     }
     hub.commit().unwrap();
     let [mut till, mut screen] = nodes.map(|(_, key)| open(key));
-    let carry = |from: &Held, to: &mut Held| {
+    let carry = |from: &NodeReplica, to: &mut NodeReplica| {
         rig::carry(from, to);
         to.commit().unwrap();
     };
     carry(&hub, &mut till);
     carry(&hub, &mut screen);
-    let speak = |held: &mut Held, node: &str| {
-        let has_news = news(held, &place(node), &report(node)).unwrap().is_some();
+    let speak = |held: &mut NodeReplica, node: &str| {
+        let has_news = updated_resource(held, &place(node), &report(node)).unwrap().is_some();
         write(held, &place(node), &report(node), 1).unwrap();
         held.commit().unwrap();
         u32::from(has_news)
@@ -92,45 +96,46 @@ fn nodes_that_speak_at_the_same_time_are_both_heard() {
     let document = Document::new(Kind::SiteStatus, "acme", "store-17").unwrap();
     for held in [till, screen] {
         let view = held.get(&document).unwrap().unwrap();
-        let mut said = said(&view.resource["status"]);
+        let mut said = reported_hashes(&view.resource["status"]);
         said.sort();
         assert_eq!(said, [("screen", "screen"), ("till", "till")]);
     }
 }
 
 #[test]
-fn a_node_that_is_out_of_use_has_no_say() {
+fn report_of_a_revoked_node_is_removed() {
     let bench = site(&[("till", 11), ("screen", 12)]);
-    say(&bench, "till", &report("aa"));
-    say(&bench, "screen", &report("bb"));
+    write_report(&bench, "till", &report("aa"));
+    write_report(&bench, "screen", &report("bb"));
     let spec = json!({"key": rig::author(11).to_string(), "reason": "stolen"});
-    let revoke =
-        move |held: &mut Held| drop(rig::put(held, Kind::Revocation, "", "till", json!({"spec": spec})));
+    let revoke = move |held: &mut NodeReplica| {
+        drop(rig::put(held, Kind::Revocation, "", "till", json!({"spec": spec})))
+    };
     drop(bench.write(Box::new(revoke)));
-    let (status, _) = say(&bench, "screen", &report("bb"));
-    assert_eq!(said(&status), [("screen", "bb")]);
+    let (status, _) = write_report(&bench, "screen", &report("bb"));
+    assert_eq!(reported_hashes(&status), [("screen", "bb")]);
     assert!(status.get("nodes").is_none(), "{status}");
 }
 
 #[test]
-fn an_old_node_speaks_for_itself_and_the_others_keep_their_words() {
+fn legacy_report_format_coexists_with_other_nodes() {
     let bench = site(&[("till", 11), ("screen", 12)]);
-    say(&bench, "till", &report("aa"));
+    write_report(&bench, "till", &report("aa"));
     // Nodes of earlier versions wrote this format, without `status.nodes`.
     let old = json!({"status": {"active": {"configHash": "bb"}, "conditions": [], "node": "screen"}});
     drop(bench.write(Box::new(|held| drop(rig::put(held, Kind::SiteStatus, "acme", "store-17", old)))));
-    let (status, is_new) = say(&bench, "till", &report("aa"));
-    assert_eq!((said(&status), is_new), (vec![("screen", "bb"), ("till", "aa")], true));
+    let (status, is_new) = write_report(&bench, "till", &report("aa"));
+    assert_eq!((reported_hashes(&status), is_new), (vec![("screen", "bb"), ("till", "aa")], true));
 }
 
 #[test]
-fn an_end_that_is_none_any_more_goes_with_the_next_words() {
+fn stale_expiry_is_removed_by_the_next_report() {
     let bench = site(&[]);
     let end = |name: &str| BTreeMap::from([(name.to_owned(), "2026-11-22T14:00:00Z".to_owned())]);
-    let mut words = Report { expired: end("sale"), ends: end("sale"), ..report("aa") };
-    assert_eq!(say(&bench, "till", &words).0["expired"], json!(end("sale")));
-    (words.expired, words.ends) = Default::default();
-    assert!(!say(&bench, "till", &words).1, "a hub has said it, which is no reason to write");
+    let mut words = EdgeStatusReport { expired: end("sale"), expiry_times: end("sale"), ..report("aa") };
+    assert_eq!(write_report(&bench, "till", &words).0["expired"], json!(end("sale")));
+    (words.expired, words.expiry_times) = Default::default();
+    assert!(!write_report(&bench, "till", &words).1, "a hub has said it, which is no reason to write");
     words.active = Some(json!({"configHash": "bb"}));
-    assert!(say(&bench, "till", &words).0.get("expired").is_none());
+    assert!(write_report(&bench, "till", &words).0.get("expired").is_none());
 }

@@ -7,64 +7,69 @@ use std::time::Duration;
 
 use driftless_api::{Api, StatusError};
 use driftless_content::BlobId;
-use driftless_content::blobs::{Blobs, Quotas};
-use driftless_content::plan::Wishes;
-use driftless_content::release::{Release, Version};
+use driftless_content::blobs::{BlobStore, Quotas};
+use driftless_content::plan::PlanInputs;
+use driftless_content::release::{AppVersion, ReleaseContent};
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::LabelSelector;
 use driftless_core::store::StoreError;
-use driftless_fleet::follower::Follower;
-use driftless_fleet::held::Held;
+use driftless_fleet::follower::ChangeCursor;
 use driftless_fleet::hubs::content_quota;
+use driftless_fleet::node_replica::NodeReplica;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::{RETRY, Wanted};
+use super::{DesiredContent, RETRY};
 use crate::Runtime;
 
 /// Minimum delay between two catalog scans. After a slow scan, the delay is four times its duration, up to a limit.
-const PAUSE: Duration = Duration::from_millis(100);
+const SCAN_DELAY_MIN: Duration = Duration::from_millis(100);
 
 /// A hub's incremental view of which namespaces have content. A hub without content reads only changed releases.
 #[derive(Clone, Default)]
-struct Catalog {
-    follower: Follower,
+struct CatalogScanner {
+    follower: ChangeCursor,
     /// The namespaces that have blobs or releases with content.
     namespaces: BTreeSet<String>,
     quotas: Quotas,
     /// Namespaces that the last scan could not read, for example because of a damaged document.
     unreadable: BTreeSet<String>,
     /// The desired releases from the last scan, which are carried over for unreadable namespaces.
-    wishes: Arc<Wishes>,
+    wishes: Arc<PlanInputs>,
 }
 
 /// Follows the replica and publishes the hub's desired content, until the node stops.
-pub(crate) async fn follow(runtime: Runtime, api: Api, wanted: watch::Sender<Option<Arc<Wanted>>>) {
+pub(crate) async fn follow(runtime: Runtime, api: Api, wanted: watch::Sender<Option<Arc<DesiredContent>>>) {
     let blobs = &runtime.content().blobs;
     let mut positions = runtime.positions();
     let mut blobs_changed = blobs.changes();
-    let mut catalog = Catalog::default();
+    let mut catalog = CatalogScanner::default();
     loop {
         let begun = Instant::now();
         positions.mark_unchanged();
         let has_blobs_changed = blobs_changed.borrow_and_update().has_changed();
-        match catalog.look(&api, blobs, has_blobs_changed).await {
+        match catalog.scan(&api, blobs, has_blobs_changed).await {
             Ok(Some(wishes)) => {
                 let admitted = wishes.releases.clone();
                 let unreadable = catalog.unreadable.clone();
-                let now = Some(Arc::new(Wanted { wishes, admitted, unreadable, ..Wanted::default() }));
+                let now = Some(Arc::new(DesiredContent {
+                    wishes,
+                    admitted,
+                    unreadable,
+                    ..DesiredContent::default()
+                }));
                 wanted.send_if_modified(|last| std::mem::replace(last, now) != *last);
             }
             Ok(None) => {}
             Err(error) => {
                 tracing::warn!(%error, "the hub cannot read which content it needs, and tries again");
-                catalog = Catalog::default();
+                catalog = CatalogScanner::default();
                 sleep(RETRY).await;
                 continue;
             }
         }
-        sleep((begun.elapsed() * 4).clamp(PAUSE, RETRY)).await;
+        sleep((begun.elapsed() * 4).clamp(SCAN_DELAY_MIN, RETRY)).await;
         tokio::select! {
             grown = positions.changed() => if grown.is_err() { return },
             Ok(()) = blobs_changed.changed() => blobs_changed.mark_changed(),
@@ -74,14 +79,14 @@ pub(crate) async fn follow(runtime: Runtime, api: Api, wanted: watch::Sender<Opt
     }
 }
 
-impl Catalog {
+impl CatalogScanner {
     /// Scans the catalog and returns the desired releases, or `None` if nothing relevant has changed.
-    async fn look(
+    async fn scan(
         &mut self,
         api: &Api,
-        blobs: &Blobs,
+        blobs: &BlobStore,
         has_blobs_changed: bool,
-    ) -> Result<Option<Wishes>, StatusError> {
+    ) -> Result<Option<PlanInputs>, StatusError> {
         let mut next = self.clone();
         let read = api.read(move |held| next.take_changes(held).map(|matters| (next, matters)));
         let matters;
@@ -91,7 +96,7 @@ impl Catalog {
             return Ok(None);
         }
         self.namespaces.extend(blobs.namespaces());
-        let mut wishes = Wishes::default();
+        let mut wishes = PlanInputs::default();
         for namespace in &self.namespaces {
             let inputs = match api.desired(namespace).await {
                 Ok(inputs) => inputs,
@@ -99,8 +104,8 @@ impl Catalog {
                     if self.unreadable.insert(namespace.clone()) {
                         tracing::warn!(namespace, %error, "the hub cannot read this catalog, and keeps all of its content");
                     }
-                    let Wishes { releases, runs, .. } = &*self.wishes;
-                    let is_own = |version: &Version| version.namespace == *namespace;
+                    let PlanInputs { releases, runs, .. } = &*self.wishes;
+                    let is_own = |version: &AppVersion| version.namespace == *namespace;
                     wishes
                         .releases
                         .extend(releases.iter().filter(|release| is_own(&release.version)).cloned());
@@ -114,15 +119,15 @@ impl Catalog {
                 let first = resource["spec"]["artifacts"].get(0).unwrap_or(&resource["spec"]);
                 let first =
                     first["digest"].as_str().and_then(|text| BlobId::new(namespace, text.parse().ok()?));
-                Release::has_content(resource) || first.is_some_and(|id| blobs.size(&id).is_some())
+                ReleaseContent::has_content(resource) || first.is_some_and(|id| blobs.size(&id).is_some())
             };
             let releases = inputs.releases().filter(|resource| is_here(resource));
-            let mut releases: Vec<Release> =
-                releases.filter_map(|resource| Release::read(resource)).collect();
+            let mut releases: Vec<ReleaseContent> =
+                releases.filter_map(|resource| ReleaseContent::read(resource)).collect();
             break_ties(&mut releases);
             wishes.releases.extend(releases.into_iter().map(Arc::new));
             let named = inputs.named_versions().into_iter();
-            wishes.runs.extend(named.map(|(app, version)| Version {
+            wishes.runs.extend(named.map(|(app, version)| AppVersion {
                 namespace: namespace.clone(),
                 app,
                 version,
@@ -134,8 +139,8 @@ impl Catalog {
 
     /// Updates the quotas and the set of namespaces with content. Returns whether the desired releases may have
     /// changed.
-    fn take_changes(&mut self, held: &Held) -> Result<bool, StoreError> {
-        let Some(changed) = self.follower.look(held).documents else {
+    fn take_changes(&mut self, held: &NodeReplica) -> Result<bool, StoreError> {
+        let Some(changed) = self.follower.poll(held).documents else {
             self.quotas = read_quotas(held)?;
             self.find_content(held, held.names(Kind::Release, None, &LabelSelector::new()))?;
             return Ok(true);
@@ -157,14 +162,14 @@ impl Catalog {
         Ok(changed.iter().any(|document| self.namespaces.contains(document.namespace())))
     }
 
-    fn find_content(&mut self, held: &Held, releases: Vec<Document>) -> Result<(), StoreError> {
+    fn find_content(&mut self, held: &NodeReplica, releases: Vec<Document>) -> Result<(), StoreError> {
         for release in releases {
             if self.namespaces.contains(release.namespace()) {
                 continue;
             }
             let may_have_content = match held.get(&release) {
                 Err(StoreError::Damaged { .. }) => true,
-                view => view?.is_some_and(|view| Release::has_content(&view.resource)),
+                view => view?.is_some_and(|view| ReleaseContent::has_content(&view.resource)),
             };
             self.namespaces.extend(may_have_content.then(|| release.namespace().to_owned()));
         }
@@ -175,8 +180,8 @@ impl Catalog {
 /// Orders releases created in the same second by version, so that every hub lets the later push evict the earlier one.
 ///
 /// `creationTimestamp` has a resolution of one second, and releases of equal age never evict each other.
-fn break_ties(releases: &mut [Release]) {
-    let mut ordered: Vec<&mut Release> = releases.iter_mut().collect();
+fn break_ties(releases: &mut [ReleaseContent]) {
+    let mut ordered: Vec<&mut ReleaseContent> = releases.iter_mut().collect();
     // The length puts 1.9 before 1.10.
     ordered.sort_by_cached_key(|it| (it.created_ms, it.version.version.len(), it.version.version.clone()));
     for same_second in ordered.chunk_by_mut(|left, right| left.created_ms == right.created_ms) {
@@ -184,7 +189,7 @@ fn break_ties(releases: &mut [Release]) {
     }
 }
 
-fn read_quotas(held: &Held) -> Result<Quotas, StoreError> {
+fn read_quotas(held: &NodeReplica) -> Result<Quotas, StoreError> {
     content_quota::read(held, |namespace, why| {
         tracing::warn!(namespace, why, "a content quota is invalid, so the default applies");
     })

@@ -5,16 +5,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use driftless_content::blobs::{BlobError, Claim};
-use driftless_content::plan::{Holding, Obstacle};
-use driftless_content::transfer::{FetchError, Source};
-use driftless_content::{BlobId, Content, on_disk};
+use driftless_content::blobs::{BlobError, RetentionPriority};
+use driftless_content::plan::{Obstacle, ReleaseContentStatus};
+use driftless_content::transfer::{BlobFetcher, FetchError};
+use driftless_content::{BlobId, ContentStore, on_disk};
 use driftless_fleet::clock::now_ms;
 use driftless_sync::proto::SessionId;
 use tokio::time::{Instant, timeout};
 
-use super::Wanted;
-use crate::links::blobs::{Link, Stream};
+use super::DesiredContent;
+use crate::links::blobs::{BlobLink, Stream};
 use crate::links::random_fraction;
 
 /// Time slice for fetching before the node plans again. The link is idle for one round trip between slices.
@@ -22,65 +22,66 @@ const SLICE: Duration = Duration::from_secs(1);
 /// Minimum length of a time slice in round trips, which keeps high-latency links busy.
 const SLICE_ROUND_TRIPS: u32 = 30;
 /// Timeout for opening a stream to a peer.
-const OPENING: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Initial backoff after a failed fetch; doubles with each further failure.
-const REST_FIRST: Duration = Duration::from_secs(1);
+const BACKOFF_INITIAL: Duration = Duration::from_secs(1);
 /// Maximum backoff for a busy peer, a failed stream, or a node of the same site that lacks the blob.
-const REST_SHORT: Duration = Duration::from_secs(15);
+const BACKOFF_MAX_TRANSIENT: Duration = Duration::from_secs(15);
 /// Maximum backoff when there is no space for the blob.
-const REST_NO_ROOM: Duration = Duration::from_secs(60);
+const BACKOFF_MAX_NO_SPACE: Duration = Duration::from_secs(60);
 /// Maximum backoff for a hub that lacks a blob. It can be long because the hub announces the blob's arrival.
-const REST_LONG: Duration = Duration::from_secs(300);
+const BACKOFF_MAX_MISSING: Duration = Duration::from_secs(300);
 /// Maximum backoff after a blob failed verification, since each attempt downloads it in full.
-const REST_WRONG: Duration = Duration::from_secs(3_600);
+const BACKOFF_MAX_CORRUPT: Duration = Duration::from_secs(3_600);
 
 /// State of blob fetching: the available sources, the open stream, and the backoff per source.
 #[derive(Default)]
 pub(super) struct Fetcher {
-    wanted: Arc<Wanted>,
-    links: BTreeMap<SessionId, Link>,
-    open: Option<(SessionId, Source<Stream>)>,
+    wanted: Arc<DesiredContent>,
+    links: BTreeMap<SessionId, BlobLink>,
+    open: Option<(SessionId, BlobFetcher<Stream>)>,
     /// Id and size of the blob that the open stream was transferring when its time slice ended.
     unfinished: Option<(BlobId, u64)>,
     /// Backoff after the last failure, per session and blob (`None` for all blobs).
-    rests: BTreeMap<(SessionId, Option<BlobId>), Rest>,
+    backoffs: BTreeMap<(SessionId, Option<BlobId>), FetchBackoff>,
 }
 
-struct Rest {
+struct FetchBackoff {
     why: Obstacle,
     pause: Duration,
     until: Instant,
 }
 
 /// A missing blob to fetch.
-struct Job {
+struct FetchJob {
     id: BlobId,
     size: Option<u64>,
-    claim: Claim,
+    claim: RetentionPriority,
 }
 
 impl Fetcher {
     /// Updates the desired content and the links. If the desired releases changed, new sources may have them, so all
     /// backoffs end.
-    pub(super) fn take_news(&mut self, wanted: &Arc<Wanted>, links: BTreeMap<SessionId, Link>) {
+    pub(super) fn update(&mut self, wanted: &Arc<DesiredContent>, links: BTreeMap<SessionId, BlobLink>) {
         if self.wanted.wishes != wanted.wishes {
             let now = Instant::now();
-            self.rests.retain(|_, rest| std::mem::replace(&mut rest.until, now) + REST_LONG > now);
+            self.backoffs
+                .retain(|_, rest| std::mem::replace(&mut rest.until, now) + BACKOFF_MAX_MISSING > now);
         }
-        self.rests.retain(|(session, _), _| links.contains_key(session));
+        self.backoffs.retain(|(session, _), _| links.contains_key(session));
         self.open.take_if(|(session, _)| !links.contains_key(session));
         self.wanted = Arc::clone(wanted);
         self.links = links;
     }
 
     /// Returns why the last attempts fetched nothing of a release, if they failed.
-    pub(super) fn obstacle(&self, holding: &Holding) -> Option<Obstacle> {
+    pub(super) fn obstacle(&self, holding: &ReleaseContentStatus) -> Option<Obstacle> {
         if self.links.is_empty() {
             return Some(Obstacle::Waits("the node has no link to a peer that serves content".to_owned()));
         }
         let missing = holding.missing();
         let tries =
-            missing.iter().flat_map(|(id, _)| self.links.keys().map(|session| self.rest(*session, id)));
+            missing.iter().flat_map(|(id, _)| self.links.keys().map(|session| self.backoff(*session, id)));
         let rests: Vec<Option<&Obstacle>> = tries.map(|rest| rest.map(|rest| &rest.why)).collect();
         let no_room = rests.iter().flatten().find(|why| matches!(why, Obstacle::NoRoom(_)));
         no_room.copied().or_else(|| rests.iter().copied().collect::<Option<Vec<_>>>()?.pop()).cloned()
@@ -88,15 +89,15 @@ impl Fetcher {
 
     /// Returns the earliest time after `tried` at which a backoff ends.
     pub(super) fn next_try(&self, tried: Instant) -> Option<Instant> {
-        self.rests.values().map(|rest| rest.until).filter(|until| *until > tried).min()
+        self.backoffs.values().map(|rest| rest.until).filter(|until| *until > tried).min()
     }
 
     /// Fetches missing blobs for one time slice, in the order of `holdings`. Returns `false` if there was nothing to
     /// attempt.
     pub(super) async fn fetch(
         &mut self,
-        content: &Content,
-        holdings: impl Iterator<Item = &Holding>,
+        content: &ContentStore,
+        holdings: impl Iterator<Item = &ReleaseContentStatus>,
     ) -> bool {
         let mut until = None;
         for holding in holdings {
@@ -105,21 +106,21 @@ impl Fetcher {
                 if until.is_some_and(|until| Instant::now() >= until) {
                     return true;
                 }
-                if self.waits_for_room(&id) {
+                if self.is_waiting_for_space(&id) {
                     break;
                 }
                 let Some(session) = self.source(holding, &id) else { continue };
                 let round_trip = self.links[&session].connection.stats().path.min_rtt;
                 let until =
                     *until.get_or_insert_with(|| Instant::now() + SLICE.max(round_trip * SLICE_ROUND_TRIPS));
-                let job = Job { id, size, claim: holding.claim() };
+                let job = FetchJob { id, size, claim: holding.claim() };
                 match self.fetch_blob(content, session, &job, (round_trip, until)).await {
                     Ok(()) => {
                         has_grown = true;
-                        self.rests.remove(&(session, None));
-                        self.rests.remove(&(session, Some(job.id)));
+                        self.backoffs.remove(&(session, None));
+                        self.backoffs.remove(&(session, Some(job.id)));
                     }
-                    Err(error) => self.note_refusal(session, job.id, &error),
+                    Err(error) => self.record_failure(session, job.id, &error),
                 }
             }
             // A fetched manifest may reference further blobs, which take priority over the next release.
@@ -136,12 +137,12 @@ impl Fetcher {
 
     /// Picks the session to fetch a blob from. Prefers nodes of the site, then hubs that advertise the release, then
     /// low latency.
-    fn source(&self, holding: &Holding, id: &BlobId) -> Option<SessionId> {
+    fn source(&self, holding: &ReleaseContentStatus, id: &BlobId) -> Option<SessionId> {
         let now = Instant::now();
         let ready = self
             .links
             .iter()
-            .filter(|(session, _)| self.rest(**session, id).is_none_or(|rest| rest.until <= now));
+            .filter(|(session, _)| self.backoff(**session, id).is_none_or(|rest| rest.until <= now));
         let best = ready.min_by_key(|(_, link)| {
             let name = link.peer.to_string();
             (
@@ -155,9 +156,9 @@ impl Fetcher {
 
     async fn fetch_blob(
         &mut self,
-        content: &Content,
+        content: &ContentStore,
         session: SessionId,
-        job: &Job,
+        job: &FetchJob,
         time: (Duration, Instant),
     ) -> Result<(), FetchError> {
         let mut unfinished = self.unfinished.take().filter(|(id, _)| *id == job.id);
@@ -165,8 +166,8 @@ impl Fetcher {
             Some((_, source)) => source,
             None => {
                 unfinished = None;
-                let opened = timeout(OPENING, self.links[&session].open()).await;
-                Source::new(opened.map_err(io::Error::from)?.map_err(io::Error::from)?)
+                let opened = timeout(OPEN_TIMEOUT, self.links[&session].open()).await;
+                BlobFetcher::new(opened.map_err(io::Error::from)?.map_err(io::Error::from)?)
             }
         };
         let size = match unfinished {
@@ -197,33 +198,36 @@ impl Fetcher {
         Ok(())
     }
 
-    fn note_refusal(&mut self, session: SessionId, id: BlobId, error: &FetchError) {
+    fn record_failure(&mut self, session: SessionId, id: BlobId, error: &FetchError) {
         let peer = &self.links[&session].peer;
         let waits = || Obstacle::Waits(format!("{peer}: {error}"));
         let (blob, why, longest) = match error {
-            FetchError::Missing => (Some(id), waits(), if peer.is_hub() { REST_LONG } else { REST_SHORT }),
-            FetchError::Busy | FetchError::Link(_) => (None, waits(), REST_SHORT),
+            FetchError::Missing => {
+                (Some(id), waits(), if peer.is_hub() { BACKOFF_MAX_MISSING } else { BACKOFF_MAX_TRANSIENT })
+            }
+            FetchError::Busy | FetchError::Link(_) => (None, waits(), BACKOFF_MAX_TRANSIENT),
             FetchError::Store(error @ (BlobError::NoRoom(_) | BlobError::Disk(_))) => {
-                (Some(id), Obstacle::NoRoom(error.to_string()), REST_NO_ROOM)
+                (Some(id), Obstacle::NoRoom(error.to_string()), BACKOFF_MAX_NO_SPACE)
             }
             FetchError::Store(_) => {
                 tracing::warn!(%peer, digest = %id.digest, %error, "a fetched blob failed verification and was discarded");
-                (Some(id), waits(), REST_WRONG)
+                (Some(id), waits(), BACKOFF_MAX_CORRUPT)
             }
         };
         let key = (session, blob);
-        let pause = self.rests.get(&key).map_or(REST_FIRST, |last| (last.pause * 2).min(longest));
+        let pause = self.backoffs.get(&key).map_or(BACKOFF_INITIAL, |last| (last.pause * 2).min(longest));
         let until = Instant::now() + pause.mul_f64(0.5 + random_fraction() / 2.0);
-        self.rests.insert(key, Rest { why, pause, until });
+        self.backoffs.insert(key, FetchBackoff { why, pause, until });
     }
 
-    fn waits_for_room(&self, id: &BlobId) -> bool {
-        let mut rests = self.links.keys().filter_map(|session| self.rest(*session, id));
+    fn is_waiting_for_space(&self, id: &BlobId) -> bool {
+        let mut rests = self.links.keys().filter_map(|session| self.backoff(*session, id));
         rests.any(|rest| matches!(rest.why, Obstacle::NoRoom(_)) && rest.until > Instant::now())
     }
 
-    fn rest(&self, session: SessionId, id: &BlobId) -> Option<&Rest> {
-        let rests = [None, Some(id.clone())].into_iter().filter_map(|blob| self.rests.get(&(session, blob)));
+    fn backoff(&self, session: SessionId, id: &BlobId) -> Option<&FetchBackoff> {
+        let rests =
+            [None, Some(id.clone())].into_iter().filter_map(|blob| self.backoffs.get(&(session, blob)));
         rests.max_by_key(|rest| rest.until)
     }
 }

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_content::oci::{Descriptor, Reference};
-use driftless_content::registry::{Key, Link, Name, names_of, tags};
-use driftless_content::release::{Artifact, Release};
-use driftless_content::signatures::{Keys, Verdict};
-use driftless_content::{BlobId, Content, on_disk};
+use driftless_content::registry::{RepositoryKey, RepositoryLink, RepositoryName, names_of, tags};
+use driftless_content::release::{Artifact, ReleaseContent};
+use driftless_content::signatures::{SignatureVerdict, TrustedSigningKeys};
+use driftless_content::{BlobId, ContentStore, on_disk};
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, LabelSelector, Replica, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, LabelSelector, Replica};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_ms;
-use driftless_fleet::follower::Follower;
+use driftless_fleet::follower::ChangeCursor;
 use driftless_fleet::hubs::content::moved_tag;
 use driftless_format::import::name_suffix;
 use serde_json::{Value, json};
@@ -25,25 +25,25 @@ use super::RETRY;
 use crate::Runtime;
 
 /// Minimum delay between two scans. After a slow scan, the delay is four times its duration, up to a limit.
-const PAUSE: Duration = Duration::from_millis(500);
+const SCAN_DELAY_MIN: Duration = Duration::from_millis(500);
 
 /// The `releaseFrom` of one app.
-struct Policy {
+struct ReleaseFromPolicy {
     app: Document,
     image: Reference,
     patterns: String,
-    keys: Option<Keys>,
+    keys: Option<TrustedSigningKeys>,
     /// The releases that the app has.
     released: BTreeSet<Document>,
 }
 
-type Policies = BTreeMap<Document, Arc<Policy>>;
+type Policies = BTreeMap<Document, Arc<ReleaseFromPolicy>>;
 
 /// Creates releases for matching tags whenever apps, tags or blobs change, until the hub stops.
 pub(crate) async fn follow(runtime: Runtime) {
     let (mut positions, mut pushes) = (runtime.positions(), runtime.content().repositories.last());
     let mut blobs = runtime.content().blobs.changes();
-    let (mut follower, mut policies) = (Follower::default(), Policies::new());
+    let (mut follower, mut policies) = (ChangeCursor::default(), Policies::new());
     let mut obstacles = BTreeMap::new();
     loop {
         let begun = Instant::now();
@@ -66,7 +66,7 @@ pub(crate) async fn follow(runtime: Runtime) {
                 tracing::warn!(image, why, "the hub makes no release of a tag");
             }
         }
-        sleep((begun.elapsed() * 4).clamp(PAUSE, RETRY)).await;
+        sleep((begun.elapsed() * 4).clamp(SCAN_DELAY_MIN, RETRY)).await;
         tokio::select! {
             grown = positions.changed() => if grown.is_err() { return },
             Ok(()) = pushes.changed() => pushes.mark_changed(),
@@ -76,13 +76,17 @@ pub(crate) async fn follow(runtime: Runtime) {
 }
 
 /// Reloads the `releaseFrom` policies of apps that changed or whose releases changed. Returns whether any was reloaded.
-fn update(replica: &Replica, follower: &mut Follower, policies: &mut Policies) -> Result<bool, StoreError> {
+fn update(
+    replica: &Replica,
+    follower: &mut ChangeCursor,
+    policies: &mut Policies,
+) -> Result<bool, StoreError> {
     let app_of = |document: &Document| match document.kind() {
         Kind::App => Some(document.clone()),
         Kind::Release => Document::new(Kind::App, document.namespace(), document.owner()?).ok(),
         _ => None,
     };
-    let apps: BTreeSet<Document> = match follower.look(replica).documents {
+    let apps: BTreeSet<Document> = match follower.poll(replica).documents {
         Some(changed) => changed.filter_map(app_of).collect(),
         None => replica
             .names(Kind::App, None, &LabelSelector::new())
@@ -94,7 +98,7 @@ fn update(replica: &Replica, follower: &mut Follower, policies: &mut Policies) -
     let unchanged = policies.len();
     replica.get_each(&Vec::from_iter(apps), &mut |app| {
         policies.extend(
-            Policy::of(replica, &app.document, &app.resource)
+            ReleaseFromPolicy::of(replica, &app.document, &app.resource)
                 .map(|found| (app.document.clone(), Arc::new(found))),
         );
         Ok(())
@@ -107,7 +111,7 @@ async fn make_releases(runtime: &Runtime, policies: Policies) -> BTreeMap<String
     let own = runtime.clone();
     let wanted = on_disk(move || {
         let hub = own.identity().display_name();
-        policies.values().flat_map(|policy| policy.wanted(own.content(), &hub)).collect::<Vec<_>>()
+        policies.values().flat_map(|policy| policy.pending_releases(own.content(), &hub)).collect::<Vec<_>>()
     });
     let mut obstacles = BTreeMap::new();
     for (image, wanted) in wanted.await {
@@ -125,27 +129,28 @@ async fn make_releases(runtime: &Runtime, policies: Policies) -> BTreeMap<String
 }
 
 /// A release that is ready to be written.
-struct Wanted {
+struct PendingRelease {
     document: Document,
-    release: Release,
+    release: ReleaseContent,
     spec: Value,
 }
 
-fn write(replica: &mut Replica, wanted: Wanted, by: &str) -> Result<(), String> {
+fn write(replica: &mut Replica, wanted: PendingRelease, by: &str) -> Result<(), String> {
     if replica.get(&wanted.document).map_err(|error| error.to_string())?.is_some() {
         return Ok(());
     }
     if let Some(why) = moved_tag(replica, &wanted.release).map_err(|error| error.to_string())? {
         return Err(why);
     }
-    let write = Write::new(wanted.document, ChangeRequest::Put(json!({"spec": wanted.spec})), by, now_ms());
+    let write =
+        DocumentWrite::new(wanted.document, ChangeRequest::Put(json!({"spec": wanted.spec})), by, now_ms());
     replica
         .write(write.because("releaseFrom of the app names its tag"))
         .map(drop)
         .map_err(|error| error.to_string())
 }
 
-impl Policy {
+impl ReleaseFromPolicy {
     fn of(replica: &Replica, app: &Document, resource: &Value) -> Option<Self> {
         let from = &resource["spec"]["releaseFrom"];
         let image = from["image"].as_str()?.parse();
@@ -156,21 +161,25 @@ impl Policy {
             app: app.clone(),
             image,
             patterns: from["tags"].as_str().unwrap_or("*").to_owned(),
-            keys: Keys::of(resource),
+            keys: TrustedSigningKeys::of(resource),
             released: all.into_iter().filter(|release| release.owner() == Some(app.name())).collect(),
         })
     }
 
     /// Returns each matching image pushed to `hub` that has no release yet, with the release to create or the reason
     /// why it cannot be.
-    fn wanted(&self, content: &Content, hub: &str) -> Vec<(String, Result<Wanted, String>)> {
+    fn pending_releases(
+        &self,
+        content: &ContentStore,
+        hub: &str,
+    ) -> Vec<(String, Result<PendingRelease, String>)> {
         let mut wanted = vec![];
         for repository in names_of(self.app.namespace(), &self.image) {
             for (tag, link) in content.repositories.tags_taken_by(&repository, hub) {
                 let name = format!("{}.{}", self.app.name(), name_suffix(&tag));
                 let document = Document::new(Kind::Release, self.app.namespace(), &name)
                     .map_err(|error| error.to_string());
-                if tags::is_chosen(&self.patterns, &tag)
+                if tags::matches_any_pattern(&self.patterns, &tag)
                     && !document.as_ref().is_ok_and(|found| self.released.contains(found))
                 {
                     let release = document
@@ -184,12 +193,12 @@ impl Policy {
 
     fn release(
         &self,
-        content: &Content,
-        (repository, tag, link): (&Name, &str, Link),
+        content: &ContentStore,
+        (repository, tag, link): (&RepositoryName, &str, RepositoryLink),
         document: Document,
-    ) -> Result<Wanted, String> {
+    ) -> Result<PendingRelease, String> {
         let image = link.digest.sha256().ok_or("a release needs a digest of SHA-256")?;
-        let artifact = |url: String, link: Link| {
+        let artifact = |url: String, link: RepositoryLink| {
             let size = BlobId::new(self.app.namespace(), link.stored).and_then(|id| content.blobs.size(&id));
             let descriptor =
                 Descriptor { media_type: link.media_type.unwrap_or_default(), digest: link.stored, size };
@@ -204,24 +213,24 @@ impl Policy {
         for link in referrers.into_iter().flatten() {
             artifacts.push(artifact(self.url(None, Some(&link)), link));
         }
-        for tag in tags::beside(image) {
-            let link = content.repositories.link(repository, &Key::Tag(tag.clone()));
+        for tag in tags::cosign_tags(image) {
+            let link = content.repositories.link(repository, &RepositoryKey::Tag(tag.clone()));
             artifacts.extend(link.map(|link| artifact(self.url(Some(&tag), None), link)));
         }
         let spec = json!({"app": self.app.name(), "version": tag, "digest": image, "artifacts": artifacts});
         let metadata = json!({"name": document.name(), "namespace": document.namespace()});
-        let release =
-            Release::read(&json!({"metadata": metadata, "spec": spec})).ok_or("it gives no valid release")?;
+        let release = ReleaseContent::read(&json!({"metadata": metadata, "spec": spec}))
+            .ok_or("it gives no valid release")?;
         // A release's artifacts are immutable, so it cannot be created before its signature has arrived.
         match self.keys.as_ref().map(|keys| keys.check(&release, &content.blobs, now_ms())) {
-            None | Some(Ok(Verdict::Signed)) => Ok(Wanted { document, release, spec }),
-            Some(Ok(Verdict::Open)) => Err("the hub is still fetching its signatures".to_owned()),
-            Some(Ok(Verdict::Refused(why))) => Err(why),
+            None | Some(Ok(SignatureVerdict::Signed)) => Ok(PendingRelease { document, release, spec }),
+            Some(Ok(SignatureVerdict::Open)) => Err("the hub is still fetching its signatures".to_owned()),
+            Some(Ok(SignatureVerdict::Refused(why))) => Err(why),
             Some(Err(error)) => Err(error.to_string()),
         }
     }
 
-    fn url(&self, tag: Option<&str>, link: Option<&Link>) -> String {
+    fn url(&self, tag: Option<&str>, link: Option<&RepositoryLink>) -> String {
         Reference { tag: tag.map(str::to_owned), digest: link.map(|link| link.stored), ..self.image.clone() }
             .to_string()
     }

@@ -11,10 +11,10 @@ use driftless_core::owner::Handle;
 use driftless_core::resolve::resolve;
 use driftless_core::store::{MemoryStore, Store};
 use driftless_core::testing::{self, author, carry, enrolled};
-use driftless_fleet::hub_answers::{Deliveries, HubName, Told};
+use driftless_fleet::hub_answers::{Deliveries, HubName, HubResponse};
 use driftless_fleet::inputs::SiteFacts;
 use driftless_sync::proto::{
-    CutTarget, EngineConfig, EventPlace, Interest, PeerInfo, PeerKind, SessionId, SiteReach,
+    CutTarget, EngineConfig, EventLocator, Interest, PeerInfo, PeerKind, SessionId, SiteReach,
 };
 use driftless_sync::quic::Outgoing;
 use serde_json::{Value, json};
@@ -22,42 +22,42 @@ use tokio::sync::{mpsc, watch};
 
 use crate::links::deliveries;
 use crate::options::SCRUB_WITHIN;
-use crate::owner::Node;
+use crate::owner::DaemonNode;
 
 pub(super) const EU: u16 = 1;
 pub(super) const US: u16 = 2;
 pub(super) const STORE_1: u16 = 11;
 pub(super) const STORE_2: u16 = 12;
 /// Timeout for every wait.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(20);
-const LOOK_AGAIN: std::time::Duration = std::time::Duration::from_millis(5);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
 
 /// An in-process test fleet, with nodes indexed by the number of their test key.
-pub(super) struct Fleet {
-    members: BTreeMap<u16, Member>,
-    links: Vec<Link>,
+pub(super) struct TraceFleet {
+    members: BTreeMap<u16, TraceFleetNode>,
+    links: Vec<GatedLink>,
 }
 
 /// A node of the fleet.
-struct Member {
-    owner: Handle<Node>,
+struct TraceFleetNode {
+    owner: Handle<DaemonNode>,
     kind: PeerKind,
-    backend: Arc<Speaker>,
+    backend: Arc<TraceFleetBackend>,
 }
 
 /// Backend for a node's API.
-struct Speaker {
-    owner: Handle<Node>,
-    local: Local,
+struct TraceFleetBackend {
+    owner: Handle<DaemonNode>,
+    local: ServingNode,
     positions: watch::Receiver<u64>,
 }
 
 /// An in-memory connection. Each end has a session, and a gate that can hold back its outgoing frames.
-struct Link {
+struct GatedLink {
     ends: [(u16, SessionId, watch::Sender<bool>); 2],
 }
 
-impl Fleet {
+impl TraceFleet {
     /// Makes an empty fleet.
     pub(super) fn new() -> Self {
         Self { members: BTreeMap::new(), links: vec![] }
@@ -102,10 +102,10 @@ impl Fleet {
                 if here == there && here.0 != [0; 32] {
                     return;
                 }
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(PATIENCE, agreeing).await.expect("each node gets the events of the other");
+        tokio::time::timeout(TIMEOUT, agreeing).await.expect("each node gets the events of the other");
     }
 
     /// Waits until a hub has no session with an edge, if the injected `cause` implies that.
@@ -119,7 +119,7 @@ impl Fleet {
         while !stays.contains(&cause)
             && self.with(hub, move |node| node.engine.is_connected(author(edge))).await
         {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -145,7 +145,7 @@ impl Fleet {
             let store: Box<dyn Store> = Box::new(MemoryStore::default());
             let mut config = EngineConfig::new(local, interest);
             adjust(&mut config);
-            Ok::<_, Stopping>(Node::new(
+            Ok::<_, Stopping>(DaemonNode::new(
                 testing::open(store, key, u64::from(key)),
                 config,
                 SCRUB_WITHIN,
@@ -161,9 +161,10 @@ impl Fleet {
                 (node.clone(), "eu".to_owned(), Some((namespace.clone(), site.clone())))
             }
         };
-        let local = Local { node, site, region, namespace: "acme".into(), fleet: testing::fleet(), log_tag };
-        let backend = Arc::new(Speaker { owner: owner.clone(), local, positions });
-        self.members.insert(key, Member { owner, kind, backend });
+        let local =
+            ServingNode { node, site, region, namespace: "acme".into(), fleet: testing::fleet(), log_tag };
+        let backend = Arc::new(TraceFleetBackend { owner: owner.clone(), local, positions });
+        self.members.insert(key, TraceFleetNode { owner, kind, backend });
     }
 
     /// Opens a session between two nodes.
@@ -193,7 +194,7 @@ impl Fleet {
             tokio::spawn(carry_frames(outgoing, gates[from].subscribe(), own, other));
         }
         let [first, second] = gates;
-        self.links.push(Link { ends: [(dialler, dialled, first), (acceptor, accepted, second)] });
+        self.links.push(GatedLink { ends: [(dialler, dialled, first), (acceptor, accepted, second)] });
     }
 
     /// Opens or closes the gate for frames from `from` to `to`.
@@ -234,7 +235,7 @@ impl Fleet {
     pub(super) async fn with<T: Send + 'static>(
         &self,
         key: u16,
-        run: impl FnOnce(&mut Node) -> T + Send + 'static,
+        run: impl FnOnce(&mut DaemonNode) -> T + Send + 'static,
     ) -> T {
         self.members[&key].owner.write_async(run).await.unwrap()
     }
@@ -299,10 +300,10 @@ impl Fleet {
                 if is_expected(&last) {
                     return;
                 }
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let is_late = tokio::time::timeout(PATIENCE, asking).await.is_err();
+        let is_late = tokio::time::timeout(TIMEOUT, asking).await.is_err();
         if is_late { Err(last) } else { Ok(()) }
     }
 }
@@ -311,8 +312,8 @@ impl Fleet {
 async fn carry_frames(
     mut outgoing: mpsc::Receiver<Outgoing>,
     mut gate: watch::Receiver<bool>,
-    own: (Handle<Node>, SessionId),
-    other: (Handle<Node>, SessionId),
+    own: (Handle<DaemonNode>, SessionId),
+    other: (Handle<DaemonNode>, SessionId),
 ) {
     while let Some(sent) = outgoing.recv().await {
         if gate.wait_for(|open| *open).await.is_err() {
@@ -335,18 +336,18 @@ async fn carry_frames(
     }
 }
 
-impl Backend for Speaker {
-    fn read(&self, query: Query) -> Pending<'_, Result<(), Stopping>> {
+impl Backend for TraceFleetBackend {
+    fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>> {
         let answer = self.owner.read_async(move |node| query(&node.replica));
         Box::pin(async { answer.await.map_err(|_| Stopping) })
     }
 
-    fn write(&self, command: Command) -> Pending<'_, Result<(), Stopping>> {
+    fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
         let answer = self.owner.write_async(move |node| command(&mut node.replica));
         Box::pin(async { answer.await.map_err(|_| Stopping) })
     }
 
-    fn local(&self) -> &Local {
+    fn local(&self) -> &ServingNode {
         &self.local
     }
 
@@ -362,22 +363,25 @@ impl Backend for Speaker {
         Freshness::default()
     }
 
-    fn operate(&self, _operation: Operation) -> Pending<'_, Result<Value, StatusError>> {
+    fn operate(&self, _operation: NodeOperation) -> BackendFuture<'_, Result<Value, StatusError>> {
         Box::pin(std::future::ready(Err(StatusError::internal("nothing of this kind is asked here"))))
     }
 
     fn deliveries(
         &self,
-        place: EventPlace,
+        place: EventLocator,
         site: Option<(String, String)>,
-    ) -> Pending<'_, Result<Deliveries, StatusError>> {
+    ) -> BackendFuture<'_, Result<Deliveries, StatusError>> {
         let own = HubName { name: self.local.node.clone(), region: self.local.region.clone() };
         Box::pin(async move {
             deliveries::deliveries(&self.owner, own, place, site).await.map_err(StatusError::internal)
         })
     }
 
-    fn reach(&self, places: Vec<EventPlace>) -> Pending<'_, Result<Vec<Told<Vec<SiteReach>>>, StatusError>> {
+    fn reach(
+        &self,
+        places: Vec<EventLocator>,
+    ) -> BackendFuture<'_, Result<Vec<HubResponse<Vec<SiteReach>>>, StatusError>> {
         let own = HubName { name: self.local.node.clone(), region: self.local.region.clone() };
         Box::pin(
             async move { deliveries::reach(&self.owner, own, places).await.map_err(StatusError::internal) },

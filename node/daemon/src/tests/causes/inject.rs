@@ -5,19 +5,21 @@ use std::sync::Arc;
 
 use driftless_api::testing::*;
 use driftless_api::*;
-use driftless_core::event::record::Record;
-use driftless_core::event::record::group::Group;
-use driftless_core::event::{ChainId, EXTENSION_CHECKPOINT, Event, Header, Operation, SCHEMA_VERSION};
+use driftless_core::event::record::LogRecord;
+use driftless_core::event::record::group::EventGroup;
+use driftless_core::event::{
+    ChainId, EXTENSION_CHECKPOINT, Event, Header, RegisterOperation, SCHEMA_VERSION,
+};
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
 use driftless_core::testing::{self, author, boot, key, put};
 use driftless_sync::proto::{CutTarget, Interest};
 use serde_json::{Value, json};
 
-use super::fleet::{EU, Fleet, STORE_1, STORE_2, US};
+use super::fleet::{EU, STORE_1, STORE_2, TraceFleet, US};
 
 /// The change to trace, and the namespace and name of the site.
-type Question = (ChangeName, &'static str, &'static str);
+type TraceSubject = (ChangeName, &'static str, &'static str);
 
 const ONE: (&str, &str) = ("acme", "store-1");
 const TWO: (&str, &str) = ("acme", "store-2");
@@ -30,12 +32,12 @@ fn base() -> ChangeName {
     last(Kind::Profile, "acme", "base")
 }
 
-fn at(change: ChangeName, site: (&'static str, &'static str)) -> Question {
+fn at(change: ChangeName, site: (&'static str, &'static str)) -> TraceSubject {
     (change, site.0, site.1)
 }
 
 /// Sets up the named cause in an empty fleet, and returns the change and site to trace.
-pub(super) async fn inject(fleet: &mut Fleet, cause: &str) -> Question {
+pub(super) async fn inject(fleet: &mut TraceFleet, cause: &str) -> TraceSubject {
     match cause {
         "sent and not acknowledged"
         | "behind others"
@@ -75,7 +77,7 @@ pub(super) async fn inject(fleet: &mut Fleet, cause: &str) -> Question {
     }
 }
 
-async fn link(fleet: &mut Fleet, cause: &str) -> Question {
+async fn link(fleet: &mut TraceFleet, cause: &str) -> TraceSubject {
     match cause {
         "the session is being opened" => {
             fleet.hubs(|_| {}).await;
@@ -112,7 +114,7 @@ async fn link(fleet: &mut Fleet, cause: &str) -> Question {
     at(base(), if hub == US { TWO } else { ONE })
 }
 
-async fn refused(fleet: &mut Fleet, cause: &str) -> Question {
+async fn refused(fleet: &mut TraceFleet, cause: &str) -> TraceSubject {
     let full = cause == "the hub has no room";
     fleet.hubs(if full { |config| config.limits.sessions_max = 1 } else { |_| {} }).await;
     fleet.profile(EU, "base", json!({})).await;
@@ -129,7 +131,7 @@ async fn refused(fleet: &mut Fleet, cause: &str) -> Question {
     at(base(), ONE)
 }
 
-async fn unknown(fleet: &mut Fleet, cause: &str) -> Question {
+async fn unknown(fleet: &mut TraceFleet, cause: &str) -> TraceSubject {
     match cause {
         "it never connected" | "no node enrolled for it" => fleet.hubs(|_| {}).await,
         _ => fleet.two_hubs().await,
@@ -155,7 +157,7 @@ async fn unknown(fleet: &mut Fleet, cause: &str) -> Question {
     }
 }
 
-async fn outside(fleet: &mut Fleet, cause: &str) -> Question {
+async fn outside(fleet: &mut TraceFleet, cause: &str) -> TraceSubject {
     fleet.two_hubs().await;
     match cause {
         "no profile names the app" => {
@@ -163,7 +165,7 @@ async fn outside(fleet: &mut Fleet, cause: &str) -> Question {
             at(last(Kind::App, "acme", "pos"), ONE)
         }
         "another site's override" => {
-            fleet.put(EU, Kind::Override, "store-2.ops", exception(json!({}))).await;
+            fleet.put(EU, Kind::Override, "store-2.ops", override_resource(json!({}))).await;
             at(last(Kind::Override, "acme", "store-2.ops"), ONE)
         }
         _ => {
@@ -178,15 +180,16 @@ async fn outside(fleet: &mut Fleet, cause: &str) -> Question {
     }
 }
 
-async fn without_effect(fleet: &mut Fleet, cause: &str) -> Question {
+async fn without_effect(fleet: &mut TraceFleet, cause: &str) -> TraceSubject {
     fleet.two_hubs().await;
-    let unknown = || Operation::Unknown { code: 77, path: "/spec/values/x".into(), argument: vec![1].into() };
+    let unknown =
+        || RegisterOperation::Unknown { code: 77, path: "/spec/values/x".into(), argument: vec![1].into() };
     let change = match cause {
         "a checkpoint of a profile" => {
-            let value = Operation::Put { path: "/spec/values/x".into(), value: "1".into() };
-            smuggle(fleet, "cut", value, [(EXTENSION_CHECKPOINT, vec![])].into()).await
+            let value = RegisterOperation::Put { path: "/spec/values/x".into(), value: "1".into() };
+            inject_forged_event(fleet, "cut", value, [(EXTENSION_CHECKPOINT, vec![])].into()).await
         }
-        "written by newer software" => smuggle(fleet, "future", unknown(), BTreeMap::new()).await,
+        "written by newer software" => inject_forged_event(fleet, "future", unknown(), BTreeMap::new()).await,
         "written by a revoked hub" => {
             fleet.profile(US, "base", json!({})).await;
             fleet.agree(EU, US, "profiles/acme").await;
@@ -197,8 +200,9 @@ async fn without_effect(fleet: &mut Fleet, cause: &str) -> Question {
                     let resource =
                         json!({"metadata": {"name": "hub-us"}, "spec": {"key": author(US).to_string()}});
                     let resource = with_identity(&document, resource);
-                    let revocation = Write::new(document, ChangeRequest::Put(resource), "mia", NOON_MS);
-                    let revocation = Write { author: Some(author(testing::AUTHORITY)), ..revocation };
+                    let revocation =
+                        DocumentWrite::new(document, ChangeRequest::Put(resource), "mia", NOON_MS);
+                    let revocation = DocumentWrite { author: Some(author(testing::AUTHORITY)), ..revocation };
                     node.replica.write(revocation).unwrap();
                 })
                 .await;
@@ -213,7 +217,7 @@ async fn without_effect(fleet: &mut Fleet, cause: &str) -> Question {
         "deleted again" => {
             let event = fleet.profile(EU, "base", json!({})).await;
             let document = Document::new(Kind::Profile, "acme", "base").unwrap();
-            let write = Write::new(document, ChangeRequest::Delete, "mia", 1);
+            let write = DocumentWrite::new(document, ChangeRequest::Delete, "mia", 1);
             fleet.with(EU, move |node| drop(node.replica.write(write).unwrap())).await;
             ChangeName::Event(event)
         }
@@ -223,7 +227,7 @@ async fn without_effect(fleet: &mut Fleet, cause: &str) -> Question {
 }
 
 /// Lets two partitioned hubs set one field, and returns the losing event.
-async fn loser(fleet: &mut Fleet) -> String {
+async fn loser(fleet: &mut TraceFleet) -> String {
     fleet.profile(EU, "base", json!({})).await;
     fleet.agree(EU, US, "profiles/acme").await;
     fleet.lose(EU, US, "the line is cut").await;
@@ -240,10 +244,10 @@ async fn loser(fleet: &mut Fleet) -> String {
 }
 
 /// Puts a forged event into the hub's replica: a profile signed with the other hub's key.
-async fn smuggle(
-    fleet: &Fleet,
+async fn inject_forged_event(
+    fleet: &TraceFleet,
     name: &str,
-    operation: Operation,
+    operation: RegisterOperation,
     extensions: BTreeMap<u32, Vec<u8>>,
 ) -> ChangeName {
     let document = Document::new(Kind::Profile, "acme", name).unwrap();
@@ -263,13 +267,13 @@ async fn smuggle(
         reason: String::new(),
         extensions,
     };
-    let group = Group::sign(&key(US), vec![Arc::new(Event::new(header, vec![operation]))]);
-    let record: Arc<[u8]> = Record::Group(group).encode().into();
+    let group = EventGroup::sign(&key(US), vec![Arc::new(Event::new(header, vec![operation]))]);
+    let record: Arc<[u8]> = LogRecord::Group(group).encode().into();
     fleet.with(EU, move |node| drop(node.replica.merge(&[record]).unwrap())).await;
     ChangeName::Last(document)
 }
 
-async fn reported(fleet: &mut Fleet, cause: &str) -> Question {
+async fn reported(fleet: &mut TraceFleet, cause: &str) -> TraceSubject {
     fleet.two_hubs().await;
     fleet.profile(EU, "base", json!({})).await;
     if cause == "the site is on hold" {
@@ -297,7 +301,7 @@ async fn reported(fleet: &mut Fleet, cause: &str) -> Question {
     at(base(), ONE)
 }
 
-async fn not_configured(fleet: &mut Fleet, cause: &str) -> Question {
+async fn not_configured(fleet: &mut TraceFleet, cause: &str) -> TraceSubject {
     fleet.two_hubs().await;
     let spec = match cause {
         "the selector leaves it out" => json!({"selector": {"matchLabels": {"class": "depot"}}}),
@@ -310,30 +314,30 @@ async fn not_configured(fleet: &mut Fleet, cause: &str) -> Question {
     let change = match cause {
         "the override selects others" => {
             let spec = json!({"selector": {"matchLabels": {"class": "depot"}}});
-            fleet.put(EU, Kind::Override, "depots", exception(spec)).await;
+            fleet.put(EU, Kind::Override, "depots", override_resource(spec)).await;
             last(Kind::Override, "acme", "depots")
         }
         "the override has expired" => {
             let spec = json!({"expiresAt": "2026-01-01T00:00:00Z", "expired": "2026-01-01T00:00:00Z"});
-            fleet.put(EU, Kind::Override, "store-1.ops", exception(spec)).await;
+            fleet.put(EU, Kind::Override, "store-1.ops", override_resource(spec)).await;
             last(Kind::Override, "acme", "store-1.ops")
         }
         "no profile selects the site" => {
-            fleet.put(EU, Kind::Override, "store-1.ops", exception(json!({}))).await;
+            fleet.put(EU, Kind::Override, "store-1.ops", override_resource(json!({}))).await;
             last(Kind::Override, "acme", "store-1.ops")
         }
         "not allowed at the site" => {
-            fleet.put(STORE_1, Kind::Override, "store-1.local", exception(json!({}))).await;
+            fleet.put(STORE_1, Kind::Override, "store-1.local", override_resource(json!({}))).await;
             last(Kind::Override, "acme", "store-1.local")
         }
         "nothing is configured by it" => last(Kind::Member, "acme", "store-1.n1"),
         "masked by an override of the site" => {
-            fleet.put(EU, Kind::Override, "store-1.ops", exception(json!({}))).await;
+            fleet.put(EU, Kind::Override, "store-1.ops", override_resource(json!({}))).await;
             base()
         }
         "masked by an override of a selector" => {
             let spec = json!({"selector": {"matchAll": true}});
-            fleet.put(EU, Kind::Override, "all-stores", exception(spec)).await;
+            fleet.put(EU, Kind::Override, "all-stores", override_resource(spec)).await;
             base()
         }
         "masked by an enforced path" => {
@@ -357,7 +361,7 @@ async fn not_configured(fleet: &mut Fleet, cause: &str) -> Question {
 }
 
 /// Returns an override of a value that the test profiles set.
-fn exception(more: Value) -> Value {
+fn override_resource(more: Value) -> Value {
     let mut spec = json!({"reason": "test", "values": {"pos": {"replicas": 7}}});
     if more.get("expiresAt").is_none() {
         spec["permanent"] = json!(true);

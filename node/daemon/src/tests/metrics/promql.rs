@@ -2,14 +2,14 @@
 
 /// A metric with its matchers.
 #[derive(Debug, PartialEq)]
-pub(super) struct Selector {
+pub(super) struct PromqlSelector {
     pub(super) metric: String,
     /// Label matchers, each with its literal values; none for a dashboard variable.
     pub(super) matchers: Vec<(String, Vec<String>)>,
 }
 
 /// Returns the selectors of Driftless's metrics and of those of the process.
-pub(super) fn selectors(expression: &str) -> Vec<Selector> {
+pub(super) fn selectors(expression: &str) -> Vec<PromqlSelector> {
     let is_of_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let mut found = vec![];
     let mut rest = expression;
@@ -24,7 +24,7 @@ pub(super) fn selectors(expression: &str) -> Vec<Selector> {
             rest = after;
         }
         if name.starts_with("driftless_") || name.starts_with("process_") {
-            found.push(Selector { metric: name.to_owned(), matchers });
+            found.push(PromqlSelector { metric: name.to_owned(), matchers });
         }
     }
     found
@@ -53,8 +53,8 @@ fn an_expression_gives_its_metrics_labels_and_values() {
         ("job".to_owned(), vec![]),
     ];
     let expected = [
-        Selector { metric: "driftless_a_total".to_owned(), matchers },
-        Selector { metric: "process_b".to_owned(), matchers: vec![] },
+        PromqlSelector { metric: "driftless_a_total".to_owned(), matchers },
+        PromqlSelector { metric: "process_b".to_owned(), matchers: vec![] },
     ];
     assert_eq!(selectors(expression), expected);
     assert_eq!(grouped_by(expression), ["job", "code", "job"]);

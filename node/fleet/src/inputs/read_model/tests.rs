@@ -2,14 +2,14 @@
 
 #![allow(clippy::unwrap_used)]
 
-use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
 use driftless_core::resolve::resolve;
 use driftless_core::store::MemoryStore;
 use driftless_core::testing::random::{Random, seeds};
 use driftless_core::testing::{self, AUTHORITY, author, carry, enrolled, open};
 use serde_json::{Value, json};
 
-use super::super::Relevant;
+use super::super::RelevantObjects;
 use super::super::tests::{NOW_MS, fleet, profile, put};
 use super::*;
 
@@ -19,7 +19,7 @@ const EVENTS: u64 = 40;
 const HUB: u16 = 1;
 
 #[test]
-fn what_is_kept_is_what_would_be_collected() {
+fn cached_inputs_equal_freshly_collected_ones() {
     let mut replica = fleet();
     let mut kept = ReadModel::default();
     let mut last = kept.of(&replica, "acme").unwrap();
@@ -41,12 +41,13 @@ fn what_is_kept_is_what_would_be_collected() {
             Some(resource) => put(&mut replica, kind, name, resource),
             None => {
                 let document = Document::new(kind, "acme", name).unwrap();
-                replica.write(Write::new(document, ChangeRequest::Delete, "mia", NOW_MS)).unwrap();
+                replica.write(DocumentWrite::new(document, ChangeRequest::Delete, "mia", NOW_MS)).unwrap();
             }
         }
         // Staged writes are visible before the commit, as a later write in the same group commit requires.
         let now = kept.of(&replica, "acme").unwrap();
-        let collected = NamespaceInputs::collect(&replica, "acme", &mut Pins::default()).unwrap();
+        let collected =
+            NamespaceInputs::collect(&replica, "acme", &mut PinnedRevisionCache::default()).unwrap();
         assert!(now.is_same(&collected) && !now.is_same(&last), "{kind} {name}");
         assert_eq!(now.local_written_ms, collected.local_written_ms);
         replica.commit().unwrap();
@@ -58,9 +59,9 @@ fn what_is_kept_is_what_would_be_collected() {
 }
 
 #[test]
-fn a_model_that_follows_equals_one_from_scratch() {
+fn incremental_model_equals_one_from_scratch() {
     for seed in seeds(60) {
-        let case = std::panic::AssertUnwindSafe(|| a_day(&mut Random::new(seed)));
+        let case = std::panic::AssertUnwindSafe(|| run_random_case(&mut Random::new(seed)));
         if let Err(panic) = std::panic::catch_unwind(case) {
             eprintln!("DRIFTLESS_SEED={seed} DRIFTLESS_CASES=1 runs this case again");
             std::panic::resume_unwind(panic);
@@ -72,13 +73,13 @@ fn a_model_that_follows_equals_one_from_scratch() {
 #[derive(Default)]
 struct Readers {
     model: ReadModel,
-    relevant: Relevant,
-    follower: Follower,
+    relevant: RelevantObjects,
+    follower: ChangeCursor,
     /// The resources as tracked through a change cursor.
     resources: BTreeMap<Document, Arc<Value>>,
 }
 
-fn a_day(random: &mut Random) {
+fn run_random_case(random: &mut Random) {
     let mut replica = enrolled(&[("hub-a", HUB)], &[]);
     let mut hub = open(MemoryStore::new(), HUB, 1);
     carry(&replica, &mut hub);
@@ -149,14 +150,15 @@ fn write(replica: &mut Replica, random: &mut Random) {
     }
     let document = Document::new(kind, namespace, &name).unwrap();
     // Errors are expected: a hub may not write a site's status or delete a missing document.
-    let _ = replica.write(Write::new(document, change, "mia", NOW_MS));
+    let _ = replica.write(DocumentWrite::new(document, change, "mia", NOW_MS));
 }
 
 impl Readers {
     fn check(&mut self, replica: &Replica, limit: usize, random: &mut Random) {
         for namespace in ["acme", "other"].into_iter().filter(|_| random.chance(700)) {
             let objects = self.model.of(replica, namespace).unwrap();
-            let scratch = NamespaceInputs::collect(replica, namespace, &mut Pins::default()).unwrap();
+            let scratch =
+                NamespaceInputs::collect(replica, namespace, &mut PinnedRevisionCache::default()).unwrap();
             assert!(objects.is_same(&scratch), "{objects:#?} {scratch:#?}");
             assert_eq!(objects.local_written_ms, scratch.local_written_ms);
             let sites = loop {
@@ -184,7 +186,7 @@ impl Readers {
             kinds.into_iter().flat_map(|kind| replica.names(kind, None, &BTreeMap::new())).collect::<Vec<_>>()
         };
         let resource = |document: &Document| replica.get(document).unwrap().map(|view| view.resource);
-        let changed = match self.follower.look(replica).documents {
+        let changed = match self.follower.poll(replica).documents {
             Some(changed) => changed.filter(|document| !document.kind().is_fleet_wide()).cloned().collect(),
             None => {
                 self.resources.clear();

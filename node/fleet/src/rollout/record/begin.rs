@@ -1,40 +1,40 @@
 //! Starting a rollout: determines its base and target, or why it cannot start.
 
-use driftless_content::release::Release;
+use driftless_content::release::ReleaseContent;
 use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{LabelSelector, Replica, View, before};
-use driftless_core::resolve::moves::{Move, State};
+use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState};
 use driftless_core::resolve::{revision, short};
 use driftless_core::store::StoreError;
 use serde_json::Value;
 
-use super::{Rollout, driving};
+use super::{Rollout, active_rollout};
 use crate::hubs;
 use crate::hubs::capabilities::{lacking, other_hubs};
 use crate::inputs::{spec_at, versions_in};
-use crate::rollout::coordinator::Wait;
+use crate::rollout::coordinator::RolloutWait;
 
 /// Maximum number of aborted rollouts per subject whose targets sites may still be running.
 const ABORTED_MAX: usize = 16;
 
 /// The first step of a rollout, and the profile specs to archive for it.
-pub(super) struct Plan {
-    pub(super) moved: Move,
+pub(super) struct RolloutStartPlan {
+    pub(super) moved: RolloutMove,
     pub(super) specs: Vec<Value>,
 }
 
 /// Result of planning a rollout: the outer error is a store failure, and the inner one a reason to wait.
-type Planned<T> = Result<Result<T, Wait>, StoreError>;
+type RolloutStartResult<T> = Result<Result<T, RolloutWait>, StoreError>;
 
 impl Rollout {
-    pub(super) fn plan(&self, replica: &Replica) -> Planned<Plan> {
+    pub(super) fn plan(&self, replica: &Replica) -> RolloutStartResult<RolloutStartPlan> {
         if let Some(wait) = self.unready(replica)? {
             return Ok(Err(wait));
         }
         let Some(subject) = &self.subject else { return refused("NoSubject", "its subject does not exist") };
         let slot = self.programme.slot();
-        if let Some(other) = driving(replica, subject.document.namespace(), &self.moves, slot)? {
+        if let Some(other) = active_rollout(replica, subject.document.namespace(), &self.moves, slot)? {
             return refused("Queued", format!("rollout {other} still moves its subject"));
         }
         let ends = if subject.document.kind() == Kind::App {
@@ -46,8 +46,11 @@ impl Rollout {
             Ok(ends) => ends,
             Err(wait) => return Ok(Err(wait)),
         };
-        let aborted =
-            self.moves.counting().filter(|found| found.slot == slot && found.state != State::Undo).count();
+        let aborted = self
+            .moves
+            .counting()
+            .filter(|found| found.slot == slot && found.state != RolloutMoveState::Undo)
+            .count();
         if from == to && aborted == 0 {
             return refused(
                 "NoChange",
@@ -67,8 +70,8 @@ impl Rollout {
         // Derive the id deterministically, so that two hubs that start the same rollout with the same base and target
         // create the same step.
         let id = blake3::hash(format!("{} {from} {to}", self.view.resource["metadata"]["uid"]).as_bytes());
-        let moved = Move { id: short(&id.to_hex()).to_owned(), from, to, ..self.new_move() };
-        Ok(Ok(Plan { moved, specs }))
+        let moved = RolloutMove { id: short(&id.to_hex()).to_owned(), from, to, ..self.new_move() };
+        Ok(Ok(RolloutStartPlan { moved, specs }))
     }
 
     /// Returns a reason to reject a new release if an unfinished rollout started with different content for its
@@ -78,7 +81,7 @@ impl Rollout {
     pub fn replaced_target(
         replica: &Replica,
         document: &Document,
-        new: &Release,
+        new: &ReleaseContent,
     ) -> Result<Option<String>, StoreError> {
         let target = (new.version.app.clone(), new.version.version.clone());
         for view in replica.list(Kind::Rollout, Some(document.namespace()), &LabelSelector::new())? {
@@ -110,21 +113,21 @@ impl Rollout {
     }
 
     /// Creates a step for this rollout that admits no sites, with the base and target from its status.
-    pub(super) fn new_move(&self) -> Move {
-        Move {
+    pub(super) fn new_move(&self) -> RolloutMove {
+        RolloutMove {
             rollout: self.view.document.name().to_owned(),
-            id: self.said("id").to_owned(),
+            id: self.status_field("id").to_owned(),
             number: self.moves.next_number(),
             slot: self.programme.slot().to_owned(),
-            from: self.said("from").to_owned(),
-            to: self.said("to").to_owned(),
+            from: self.status_field("from").to_owned(),
+            to: self.status_field("to").to_owned(),
             state: self.programme.state,
             selector: self.programme.selector.clone(),
-            ..Move::default()
+            ..RolloutMove::default()
         }
     }
 
-    fn unready(&self, replica: &Replica) -> Result<Option<Wait>, StoreError> {
+    fn unready(&self, replica: &Replica) -> Result<Option<RolloutWait>, StoreError> {
         let coordinator = &self.programme.coordinator;
         let (reason, message) = if self.status().is_null() {
             (
@@ -147,7 +150,7 @@ impl Rollout {
         } else {
             return Ok(None);
         };
-        Ok(Some(Wait::new(reason, message)))
+        Ok(Some(RolloutWait::new(reason, message)))
     }
 
     /// Returns a message if a release that the target introduces is under-replicated, unless the operator has allowed
@@ -175,7 +178,7 @@ impl Rollout {
         Ok(None)
     }
 
-    fn versions(&self, replica: &Replica, app: &View) -> Planned<(String, String, Vec<Value>)> {
+    fn versions(&self, replica: &Replica, app: &View) -> RolloutStartResult<(String, String, Vec<Value>)> {
         let from = self.moves.base(self.programme.slot());
         let to = &self.programme.subject.to;
         if from.is_empty() {
@@ -191,7 +194,11 @@ impl Rollout {
         refused("NoRelease", format!("the app has no release {to:?}, or it is yanked"))
     }
 
-    fn revisions(&self, replica: &Replica, profile: &View) -> Planned<(String, String, Vec<Value>)> {
+    fn revisions(
+        &self,
+        replica: &Replica,
+        profile: &View,
+    ) -> RolloutStartResult<(String, String, Vec<Value>)> {
         let mut specs = vec![];
         for wanted in [self.moves.base(self.programme.slot()), &self.programme.subject.to_revision] {
             match spec_at(replica, profile, wanted)? {
@@ -209,12 +216,12 @@ impl Rollout {
     }
 }
 
-fn refused<T>(reason: &'static str, message: impl Into<String>) -> Planned<T> {
-    Ok(Err(Wait::new(reason, message)))
+fn refused<T>(reason: &'static str, message: impl Into<String>) -> RolloutStartResult<T> {
+    Ok(Err(RolloutWait::new(reason, message)))
 }
 
 /// Returns whether a new release has the content that its version last had, or is the first release of that version.
-fn restores(replica: &Replica, document: &Document, new: &Release) -> Result<bool, StoreError> {
+fn restores(replica: &Replica, document: &Document, new: &ReleaseContent) -> Result<bool, StoreError> {
     let mut earlier = replica.names_ever(Kind::Release, Some(document.namespace()));
     earlier.retain(|other| other.owner() == document.owner());
     let mut of_version = vec![];
@@ -225,12 +232,12 @@ fn restores(replica: &Replica, document: &Document, new: &Release) -> Result<boo
 }
 
 /// Returns a release's current state or, if it has been deleted, its last state before that.
-fn last_state(replica: &Replica, document: &Document) -> Result<Option<Release>, StoreError> {
+fn last_state(replica: &Replica, document: &Document) -> Result<Option<ReleaseContent>, StoreError> {
     if let Some(view) = replica.get(document)? {
-        return Ok(Release::read(&view.resource));
+        return Ok(ReleaseContent::read(&view.resource));
     }
     let history = replica.history(document)?;
     // If the history has been compacted into a checkpoint, the earlier content is unknown.
     let mut past = history.iter().rev().filter_map(|entry| before(&history, &entry.event.id()).ok()?);
-    Ok(past.find_map(|past| Release::read(&past.view(document)?.resource)))
+    Ok(past.find_map(|past| ReleaseContent::read(&past.view(document)?.resource)))
 }

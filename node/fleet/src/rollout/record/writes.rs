@@ -4,23 +4,23 @@ use std::collections::BTreeSet;
 
 use driftless_core::event::NOTE_BYTES_MAX;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, LabelSelector, Replica, Write, WriteError};
-use driftless_core::resolve::moves::{Move, State};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, LabelSelector, Replica, WriteError};
+use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState};
 use driftless_core::resolve::revision;
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
-use super::begin::Plan;
-use super::{Phase, Rollout};
+use super::begin::RolloutStartPlan;
+use super::{Rollout, RolloutPhase};
 use crate::inputs::archive;
-use crate::rollout::coordinator::Decision;
+use crate::rollout::coordinator::RolloutDecision;
 
 /// Maximum number of undone steps that a subject retains when a rollout starts. They are kept so that an undo wins over
 /// a finish that arrives later.
 const UNDONE_MAX: usize = 8;
 
 /// Context for a hub's writes to rollouts and their subjects.
-pub struct Writer<'a> {
+pub struct RolloutWriter<'a> {
     /// The hub's replica.
     pub replica: &'a mut Replica,
     /// The hub's name.
@@ -31,7 +31,7 @@ pub struct Writer<'a> {
     pub now_ms: u64,
 }
 
-impl Writer<'_> {
+impl RolloutWriter<'_> {
     /// Reconciles a rollout's step and status with its spec, independently of site reports. Writes nothing if they
     /// already agree.
     ///
@@ -44,8 +44,8 @@ impl Writer<'_> {
         let slot = rollout.programme.slot();
         let mut status = json!({});
         match rollout.moved() {
-            moved if wanted == State::Undo && rollout.can_be_undone() => {
-                if moved.is_none_or(|moved| moved.state != State::Undo) {
+            moved if wanted == RolloutMoveState::Undo && rollout.can_be_undone() => {
+                if moved.is_none_or(|moved| moved.state != RolloutMoveState::Undo) {
                     status["undoneAt"] = json!(rfc3339(self.now_ms));
                     self.stop(&rollout, moved.cloned().unwrap_or_else(|| rollout.new_move()))?;
                 } else if rollout.moves.base(slot) != rollout.moves.written(slot) {
@@ -57,13 +57,17 @@ impl Writer<'_> {
                 self.stop(&rollout, moved.clone())?;
             }
             _ if !is_coordinator => return Ok(()),
-            None if rollout.phase() == Phase::Pending => {
+            None if rollout.phase() == RolloutPhase::Pending => {
                 let Ok(plan) = rollout.plan(self.replica)? else { return Ok(()) };
                 status = self.begin(&rollout, plan)?;
             }
             None => {
-                let (stale, kept): (Vec<Move>, _) =
-                    rollout.moves.all().iter().cloned().partition(|found| found.id == rollout.said("id"));
+                let (stale, kept): (Vec<RolloutMove>, _) = rollout
+                    .moves
+                    .all()
+                    .iter()
+                    .cloned()
+                    .partition(|found| found.id == rollout.status_field("id"));
                 if !stale.is_empty() {
                     status["coordinatedApart"] = json!(true);
                     self.write_moves(&rollout, &kept, json!({}), "it is over")?;
@@ -74,13 +78,13 @@ impl Writer<'_> {
             }
             Some(_) => {}
         }
-        self.describe(document, status)?;
-        if is_coordinator { self.settle(document) } else { Ok(()) }
+        self.write_status(document, status)?;
+        if is_coordinator { self.resolve_status_conflicts(document) } else { Ok(()) }
     }
 
     /// Executes the coordinator's decision. Does nothing if the rollout or its subject has changed since `rollout` was
     /// read.
-    pub fn carry_out(&mut self, rollout: &Rollout, decision: &Decision) -> Result<(), WriteError> {
+    pub fn carry_out(&mut self, rollout: &Rollout, decision: &RolloutDecision) -> Result<(), WriteError> {
         let document = &rollout.view.document;
         let versions =
             |rollout: &Rollout| (rollout.view.version, rollout.subject.as_ref().map(|view| view.version));
@@ -89,21 +93,21 @@ impl Writer<'_> {
         let Some(moved) = rollout.running().filter(|_| is_current) else { return Ok(()) };
         let mut status = json!({"failure": null});
         match decision {
-            Decision::Wait(_) => return Ok(()),
-            Decision::Move(next) => {
-                let what = if moved.state == State::Run {
+            RolloutDecision::Wait(_) => return Ok(()),
+            RolloutDecision::Move(next) => {
+                let what = if moved.state == RolloutMoveState::Run {
                     format!("step {}", next.steps)
                 } else {
                     "resumed".to_owned()
                 };
-                self.write_moves(rollout, &with(rollout, Move::clone(next)), json!({}), &what)?;
+                self.write_moves(rollout, &with(rollout, RolloutMove::clone(next)), json!({}), &what)?;
             }
-            Decision::Stop(state, why) => {
+            RolloutDecision::Stop(state, why) => {
                 self.patch(document, json!({"spec": {"state": state}, "status": {"failure": why}}), why)?;
                 return self.follow(document);
             }
-            Decision::Finish => {
-                let others: Vec<Move> =
+            RolloutDecision::Finish => {
+                let others: Vec<RolloutMove> =
                     rollout.moves.all().iter().filter(|other| other.slot != moved.slot).cloned().collect();
                 let mut patch = base_patch(rollout, &moved.to);
                 patch["status"]["since"][&moved.slot] = json!(moved.number);
@@ -111,7 +115,7 @@ impl Writer<'_> {
                 status["finishedAt"] = json!(rfc3339(self.now_ms));
             }
         }
-        self.describe(document, status)
+        self.write_status(document, status)
     }
 
     /// Makes this hub the coordinator.
@@ -123,17 +127,19 @@ impl Writer<'_> {
 
     /// Starts a rollout: archives the base and target revisions, pins the base, and writes a step that admits no sites
     /// yet. Returns the new status.
-    fn begin(&mut self, rollout: &Rollout, Plan { moved, specs }: Plan) -> Result<Value, WriteError> {
+    fn begin(
+        &mut self,
+        rollout: &Rollout,
+        RolloutStartPlan { moved, specs }: RolloutStartPlan,
+    ) -> Result<Value, WriteError> {
         let mut all = vec![moved.clone()];
-        let (undone, others): (Vec<Move>, _) =
-            rollout.moves.counting().cloned().partition(|found| found.state == State::Undo);
+        let (undone, others): (Vec<RolloutMove>, _) =
+            rollout.moves.counting().cloned().partition(|found| found.state == RolloutMoveState::Undo);
         all.extend(undone.into_iter().take(UNDONE_MAX));
         // Abort any step still in progress in this slot, because its `Rollout` has been deleted.
-        all.extend(
-            others
-                .into_iter()
-                .map(|other| if other.slot == moved.slot { ended(other, State::Abort) } else { other }),
-        );
+        all.extend(others.into_iter().map(|other| {
+            if other.slot == moved.slot { ended(other, RolloutMoveState::Abort) } else { other }
+        }));
         if let Some(profile) = rollout.subject.as_ref().filter(|_| !specs.is_empty()) {
             self.archive(&profile.document, &specs, &all)?;
         }
@@ -149,7 +155,12 @@ impl Writer<'_> {
     }
 
     /// Archives these profile specs, and deletes the archives that no rollout step needs.
-    fn archive(&mut self, profile: &Document, specs: &[Value], moves: &[Move]) -> Result<(), WriteError> {
+    fn archive(
+        &mut self,
+        profile: &Document,
+        specs: &[Value],
+        moves: &[RolloutMove],
+    ) -> Result<(), WriteError> {
         for spec in specs {
             let Some(name) = archive::name(profile, &revision(spec)) else { continue };
             match self.write(&name, ChangeRequest::Create(archive::packed(spec)), "archived for a rollout") {
@@ -158,8 +169,8 @@ impl Writer<'_> {
                 Err(error) => return Err(error),
             }
         }
-        let standing = moves.iter().filter(|found| found.state != State::Undo);
-        let needed: BTreeSet<&str> = standing.flat_map(|found| [&*found.from, &*found.to]).collect();
+        let not_undone = moves.iter().filter(|found| found.state != RolloutMoveState::Undo);
+        let needed: BTreeSet<&str> = not_undone.flat_map(|found| [&*found.from, &*found.to]).collect();
         for name in self.replica.names(Kind::Profile, Some(profile.namespace()), &LabelSelector::new()) {
             let Some((_, revision)) = archive::origin(&name).filter(|(of, _)| of == profile) else {
                 continue;
@@ -176,14 +187,14 @@ impl Writer<'_> {
     }
 
     /// Pauses, aborts or undoes a step, according to the state in the rollout's spec.
-    fn stop(&mut self, rollout: &Rollout, moved: Move) -> Result<(), WriteError> {
+    fn stop(&mut self, rollout: &Rollout, moved: RolloutMove) -> Result<(), WriteError> {
         let state = rollout.programme.state;
         let is_finished = rollout.moves.written(&moved.slot) == moved.to;
         let patch = if is_finished { base_patch(rollout, &moved.from) } else { json!({}) };
         let (moved, what) = match state {
-            State::Run | State::Pause => (Move { state, ..moved }, "paused"),
-            State::Abort => (ended(moved, state), "aborted"),
-            State::Undo => (ended(moved, state), "undone"),
+            RolloutMoveState::Run | RolloutMoveState::Pause => (RolloutMove { state, ..moved }, "paused"),
+            RolloutMoveState::Abort => (ended(moved, state), "aborted"),
+            RolloutMoveState::Undo => (ended(moved, state), "undone"),
         };
         self.write_moves(rollout, &with(rollout, moved), patch, what)
     }
@@ -193,7 +204,7 @@ impl Writer<'_> {
     fn write_moves(
         &mut self,
         rollout: &Rollout,
-        all: &[Move],
+        all: &[RolloutMove],
         mut patch: Value,
         what: &str,
     ) -> Result<(), WriteError> {
@@ -218,7 +229,7 @@ impl Writer<'_> {
     }
 
     /// Merges these fields into the rollout's status, along with the resulting phase and conditions.
-    fn describe(&mut self, document: &Document, mut status: Value) -> Result<(), WriteError> {
+    fn write_status(&mut self, document: &Document, mut status: Value) -> Result<(), WriteError> {
         let Some(mut rollout) = Rollout::read(self.replica, document)? else { return Ok(()) };
         if !rollout.status().is_object() {
             return Ok(());
@@ -229,10 +240,10 @@ impl Writer<'_> {
             &status,
         );
         let phase = rollout.phase();
-        let is_finished = if phase == Phase::Finished { "True" } else { "False" };
-        let conflict = rollout.conflict().filter(|_| phase == Phase::Blocked);
+        let is_finished = if phase == RolloutPhase::Finished { "True" } else { "False" };
+        let conflict = rollout.conflict().filter(|_| phase == RolloutPhase::Blocked);
         let message =
-            conflict.map_or_else(|| rollout.said("failure").to_owned(), |conflict| conflict.message);
+            conflict.map_or_else(|| rollout.status_field("failure").to_owned(), |conflict| conflict.message);
         status["phase"] = json!(phase);
         status["conditions"] =
             json!([{"type": "Finished", "status": is_finished, "reason": phase, "message": message}]);
@@ -246,7 +257,7 @@ impl Writer<'_> {
     }
 
     /// Resolves conflicts from concurrent status writes by hubs. Readers merge such writes, so no operator is needed.
-    fn settle(&mut self, document: &Document) -> Result<(), WriteError> {
+    fn resolve_status_conflicts(&mut self, document: &Document) -> Result<(), WriteError> {
         let Some(rollout) = Rollout::read(self.replica, document)? else { return Ok(()) };
         let own = format!("/status/moves/{}/", document.name());
         for document in rollout.subject.iter().map(|subject| &subject.document).chain([document]) {
@@ -257,7 +268,7 @@ impl Writer<'_> {
                 paths.partition(|path| path.starts_with("/status/moves/"));
             // Never write another hub's register, which may by now contain an undo.
             if let Some(moved) = rollout.moved().filter(|_| moves.iter().any(|path| path.starts_with(&own))) {
-                let joined = Move { hubs: BTreeSet::new(), ..moved.clone() };
+                let joined = RolloutMove { hubs: BTreeSet::new(), ..moved.clone() };
                 self.write_moves(&rollout, &with(&rollout, joined), json!({}), "hubs wrote apart")?;
             }
             if !others.is_empty() {
@@ -275,22 +286,22 @@ impl Writer<'_> {
         let fitting = reason.char_indices().take_while(|(at, c)| at + c.len_utf8() <= NOTE_BYTES_MAX);
         let reason: String = fitting.map(|(_, c)| c).collect();
         self.replica
-            .write(Write::new(document.clone(), change, self.by, self.now_ms).because(&reason))
+            .write(DocumentWrite::new(document.clone(), change, self.by, self.now_ms).because(&reason))
             .map(drop)
     }
 }
 
 /// Returns the subject's rollout steps, with `moved` replacing its earlier version.
-fn with(rollout: &Rollout, moved: Move) -> Vec<Move> {
-    let mut all: Vec<Move> =
+fn with(rollout: &Rollout, moved: RolloutMove) -> Vec<RolloutMove> {
+    let mut all: Vec<RolloutMove> =
         rollout.moves.all().iter().filter(|other| other.id != moved.id).cloned().collect();
-    all.push(Move { generation: rollout.generation().max(moved.generation), ..moved });
+    all.push(RolloutMove { generation: rollout.generation().max(moved.generation), ..moved });
     all
 }
 
 /// Returns a step in a terminal state. It admits no more sites, so its waves are dropped.
-fn ended(moved: Move, state: State) -> Move {
-    Move { state, waves: vec![], held_back: BTreeSet::new(), ..moved }
+fn ended(moved: RolloutMove, state: RolloutMoveState) -> RolloutMove {
+    RolloutMove { state, waves: vec![], held_back: BTreeSet::new(), ..moved }
 }
 
 /// Returns the patch that sets the base of the rollout's slot.

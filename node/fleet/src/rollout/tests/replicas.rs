@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Replica, Write, merge_patch};
-use driftless_core::resolve::moves::Rank;
+use driftless_core::replica::{ChangeRequest, DocumentWrite, Replica, merge_patch};
+use driftless_core::resolve::moves::SiteRank;
 use driftless_core::resolve::{resolve, revision, short};
 use driftless_core::store::MemoryStore;
 use driftless_core::testing::random::{Random, seeds};
@@ -12,20 +12,23 @@ use driftless_core::testing::{carry, enrolled, open, put};
 use serde_json::{Value, json};
 
 use crate::desired::survey_with_inputs;
-use crate::inputs::{NamespaceInputs, Pins, Relevant, SiteFacts};
+use crate::inputs::{NamespaceInputs, PinnedRevisionCache, RelevantObjects, SiteFacts};
 use crate::rollout::simulation::hub_replica;
-use crate::rollout::{Admission, Coordinator, Phase, Progress, Rollout, Site, Writer, keep_status};
+use crate::rollout::{
+    Coordinator, Rollout, RolloutAdmission, RolloutPhase, RolloutSite, RolloutWriter, SiteRolloutProgress,
+    keep_status,
+};
 
 const HUBS: [&str; 3] = ["a", "b", "c"];
 const SITES: [&str; 4] = ["w", "x", "y", "z"];
 
 #[test]
-fn admission_keeps_its_laws_in_any_order_of_arrival() {
+fn admission_invariants_hold_in_any_delivery_order() {
     let mut phases = BTreeSet::new();
     for seed in seeds(40) {
         eprintln!("DRIFTLESS_SEED={seed} DRIFTLESS_CASES=1 runs this case again");
         let mut random = Random::new(seed);
-        let mut fleet = Fleet::new(if random.chance(500) { Kind::App } else { Kind::Profile });
+        let mut fleet = RolloutTestFleet::new(if random.chance(500) { Kind::App } else { Kind::Profile });
         let may_undo = random.chance(500);
         for _ in 0..80 {
             fleet.anything(&mut random, may_undo);
@@ -47,7 +50,7 @@ fn admission_keeps_its_laws_in_any_order_of_arrival() {
 #[test]
 fn an_undo_wins_over_a_concurrent_finish() {
     for kind in [Kind::Profile, Kind::App] {
-        let mut fleet = Fleet::new(kind);
+        let mut fleet = RolloutTestFleet::new(kind);
         fleet.start(0);
         fleet.heal();
         assert!(fleet.steer(1, 1, json!({"state": "Undo"})) && fleet.steer(0, 1, json!({"promoted": "All"})));
@@ -59,16 +62,16 @@ fn an_undo_wins_over_a_concurrent_finish() {
         let rollout = fleet.rollouts(2).remove(0);
         let spec = &rollout.subject.as_ref().unwrap().resource["spec"];
         assert!(
-            [&spec["revision"], &spec["channels"]["stable"]].contains(&&json!(rollout.said("from"))),
+            [&spec["revision"], &spec["channels"]["stable"]].contains(&&json!(rollout.status_field("from"))),
             "older edges follow"
         );
-        assert_eq!((rollout.said("phase"), fleet.hubs[2].conflicted()), ("Undone", vec![]));
+        assert_eq!((rollout.status_field("phase"), fleet.hubs[2].conflicted()), ("Undone", vec![]));
     }
 }
 
 #[test]
-fn two_rollouts_of_one_subject_stand_still_until_one_ends() {
-    let mut fleet = Fleet::new(Kind::Profile);
+fn concurrent_rollouts_of_one_subject_block_until_one_ends() {
+    let mut fleet = RolloutTestFleet::new(Kind::Profile);
     fleet.start(0);
     fleet.coordinate(0);
     (0..4).for_each(|site| fleet.visit(site, 0));
@@ -78,18 +81,18 @@ fn two_rollouts_of_one_subject_stand_still_until_one_ends() {
     fleet.coordinate(1);
     fleet.heal();
     assert_eq!((desired(&fleet.hubs[1]), running.iter().sum::<usize>()), (running, 1));
-    assert!(fleet.rollouts(2).iter().all(|rollout| rollout.said("phase") == "Blocked"));
+    assert!(fleet.rollouts(2).iter().all(|rollout| rollout.status_field("phase") == "Blocked"));
     fleet.steer(2, 1, json!({"state": "Abort"}));
     for _ in 0..6 {
         fleet.heal();
         fleet.coordinate(1);
     }
-    assert_eq!((desired(&fleet.hubs[1]), fleet.rollouts(1)[1].phase()), ([2; 4], Phase::Finished));
+    assert_eq!((desired(&fleet.hubs[1]), fleet.rollouts(1)[1].phase()), ([2; 4], RolloutPhase::Finished));
 }
 
 #[test]
 fn concurrent_thresholds_join_to_the_smaller() {
-    let mut fleet = Fleet::new(Kind::App);
+    let mut fleet = RolloutTestFleet::new(Kind::App);
     fleet.start(0);
     fleet.heal();
     fleet.steer(1, 1, json!({"coordinator": "b", "waves": [{"name": "one", "upTo": 3}]}));
@@ -100,14 +103,14 @@ fn concurrent_thresholds_join_to_the_smaller() {
 }
 
 #[test]
-fn an_archive_spares_the_history_and_cannot_change_what_sites_run() {
-    let mut fleet = Fleet::new(Kind::Profile);
+fn archive_avoids_history_search_and_cannot_change_what_sites_run() {
+    let mut fleet = RolloutTestFleet::new(Kind::Profile);
     fleet.start(0);
-    let archive = format!("pos.{}", fleet.rollouts(0)[0].said("from"));
+    let archive = format!("pos.{}", fleet.rollouts(0)[0].status_field("from"));
     let searches = |hub: &Replica| {
-        let mut pins = Pins::default();
+        let mut pins = PinnedRevisionCache::default();
         NamespaceInputs::collect(hub, "acme", &mut pins).unwrap();
-        format!("{pins:?}") != format!("{:?}", Pins::default())
+        format!("{pins:?}") != format!("{:?}", PinnedRevisionCache::default())
     };
     assert!(!searches(&fleet.hubs[0]));
     fleet.patch(0, Kind::Profile, &archive, json!({"spec": {"values": {"release": "7"}}}));
@@ -115,8 +118,8 @@ fn an_archive_spares_the_history_and_cannot_change_what_sites_run() {
 }
 
 #[test]
-fn nothing_begins_beside_an_older_hub_or_by_an_upgrade() {
-    let mut fleet = Fleet::new(Kind::App);
+fn rollout_does_not_start_with_an_older_hub_or_on_upgrade() {
+    let mut fleet = RolloutTestFleet::new(Kind::App);
     put(&mut fleet.hubs[2], Kind::HubStatus, "", "c", json!({"spec": {}}));
     fleet.hubs[2].commit().unwrap();
     fleet.heal();
@@ -132,30 +135,30 @@ fn nothing_begins_beside_an_older_hub_or_by_an_upgrade() {
 }
 
 /// The profile and the app are called `pos`. Rollout `r<n>` moves one of them to release n.
-struct Fleet {
+struct RolloutTestFleet {
     kind: Kind,
     hubs: Vec<Replica<MemoryStore>>,
-    edges: Vec<Edge>,
+    edges: Vec<RolloutTestEdge>,
     releases: usize,
     /// Releases whose rollout an operator has undone.
     undone: BTreeSet<usize>,
 }
 
-struct Edge {
+struct RolloutTestEdge {
     replica: Replica<MemoryStore>,
-    relevant: Relevant,
+    relevant: RelevantObjects,
     /// The releases that the site ran, in order.
     ran: Vec<usize>,
 }
 
-impl Fleet {
+impl RolloutTestFleet {
     fn new(kind: Kind) -> Self {
         let hubs: Vec<_> = HUBS.into_iter().zip(1..).collect();
         let sites: Vec<_> = SITES.into_iter().zip(10..).map(|(site, key)| ("acme", site, key)).collect();
         let authority = enrolled(&hubs, &sites);
-        let edge = |key| Edge {
+        let edge = |key| RolloutTestEdge {
             replica: open(MemoryStore::new(), key, 1),
-            relevant: Relevant::default(),
+            relevant: RelevantObjects::default(),
             ran: vec![],
         };
         let hubs = hubs.iter().map(|(name, key)| hub_replica(&authority, name, *key)).collect();
@@ -185,7 +188,12 @@ impl Fleet {
                 let before = desired(&self.hubs[hub]);
                 if let Some(rollout) = random.pick(&self.rollouts(hub)) {
                     self.hubs[hub]
-                        .write(Write::new(rollout.view.document.clone(), ChangeRequest::Delete, "mia", 0))
+                        .write(DocumentWrite::new(
+                            rollout.view.document.clone(),
+                            ChangeRequest::Delete,
+                            "mia",
+                            0,
+                        ))
                         .unwrap();
                     self.hubs[hub].commit().unwrap();
                 }
@@ -243,14 +251,14 @@ impl Fleet {
         let Some(rollout) = Rollout::read(&self.hubs[hub], &named(Kind::Rollout, &name)).unwrap() else {
             return false;
         };
-        let is_taken =
-            !rollout.said("id").is_empty() && self.patch(hub, Kind::Rollout, &name, json!({"spec": spec}));
+        let is_taken = !rollout.status_field("id").is_empty()
+            && self.patch(hub, Kind::Rollout, &name, json!({"spec": spec}));
         self.undone.extend((is_taken && spec["state"] == "Undo").then_some(release));
         is_taken
     }
 
-    fn writer(&mut self, hub: usize) -> Writer<'_> {
-        Writer { replica: &mut self.hubs[hub], hub: HUBS[hub], by: "hub", now_ms: 0 }
+    fn writer(&mut self, hub: usize) -> RolloutWriter<'_> {
+        RolloutWriter { replica: &mut self.hubs[hub], hub: HUBS[hub], by: "hub", now_ms: 0 }
     }
 
     fn rollouts(&self, hub: usize) -> Vec<Rollout> {
@@ -271,13 +279,13 @@ impl Fleet {
         for rollout in self.rollouts(hub).iter().filter(|rollout| rollout.programme.coordinator == HUBS[hub])
         {
             let Some(moved) = rollout.running() else { continue };
-            let mut sites = facts.each_ref().map(|site| Site {
+            let mut sites = facts.each_ref().map(|site| RolloutSite {
                 subject: site.subject(),
-                rank: Rank::of(site.document.name()),
+                rank: SiteRank::of(site.document.name()),
                 is_affected: true,
                 is_online: true,
                 has_taken_up: site.taken_up().contains_key(&moved.id),
-                progress: Progress::Healthy,
+                progress: SiteRolloutProgress::Healthy,
             });
             sites.sort_by_key(|site| site.rank);
             let decision = Coordinator::default().decide(&rollout.programme, moved, &sites, 0);
@@ -294,11 +302,13 @@ impl Fleet {
 
     /// Replicates from a hub to a site, which then resolves as an edge would and reports its status.
     fn visit(&mut self, site: usize, hub: usize) {
-        let Edge { replica, relevant, ran } = &mut self.edges[site];
+        let RolloutTestEdge { replica, relevant, ran } = &mut self.edges[site];
         carry(&self.hubs[hub], replica);
         let (survey, background) = survey_with_inputs(replica, "acme", SITES[site], relevant).unwrap();
         let (facts, resolution) = survey.site.unwrap();
-        if let Some(taken_up) = Admission::of(&background.unwrap().inputs, &facts, &resolution).taken_up {
+        if let Some(taken_up) =
+            RolloutAdmission::of(&background.unwrap().inputs, &facts, &resolution).taken_up
+        {
             put(replica, Kind::SiteStatus, "acme", SITES[site], json!({"status": {"takenUp": taken_up}}));
             replica.commit().unwrap();
         }
@@ -326,7 +336,7 @@ impl Fleet {
 
 /// Returns the release that each site should run, as a replica sees it.
 fn desired(replica: &Replica) -> [usize; 4] {
-    let inputs = NamespaceInputs::collect(replica, "acme", &mut Pins::default()).unwrap();
+    let inputs = NamespaceInputs::collect(replica, "acme", &mut PinnedRevisionCache::default()).unwrap();
     facts(replica).map(|site| {
         let resolution = resolve(&inputs.inputs(&site));
         assert_eq!(resolve(&inputs.of_many().inputs(&site)), resolution);

@@ -2,21 +2,21 @@
 
 use std::cmp::Ordering;
 
-use driftless_core::schema::series::Series;
+use driftless_core::schema::series::VersionSeries;
 
 /// A semantic version (semver.org 2.0.0). As in Helm, a leading `v` is allowed, and minor or patch numbers
 /// may be missing.
 ///
 /// Equality and order follow precedence, which ignores build metadata.
 #[derive(Clone, Debug)]
-pub struct Version {
+pub struct SemanticVersion {
     numbers: [u64; 3],
-    prerelease: Vec<Identifier>,
+    prerelease: Vec<PrereleaseIdentifier>,
 }
 
 /// A prerelease identifier. Numeric identifiers sort before alphanumeric ones, as semver requires.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Identifier {
+enum PrereleaseIdentifier {
     Number(u64),
     Text(String),
 }
@@ -29,7 +29,7 @@ pub struct VersionError {
     why: &'static str,
 }
 
-impl Version {
+impl SemanticVersion {
     /// Parses a version.
     pub fn parse(text: &str) -> Result<Self, VersionError> {
         let wrong = |why| VersionError { text: text.chars().take(80).collect(), why };
@@ -57,7 +57,7 @@ impl Version {
     }
 
     /// Returns whether this version is in a version range such as `2.x`.
-    pub fn is_in(&self, series: &Series) -> bool {
+    pub fn is_in(&self, series: &VersionSeries) -> bool {
         series.contains(self.numbers, self.is_prerelease())
     }
 
@@ -67,7 +67,7 @@ impl Version {
     }
 }
 
-impl Ord for Version {
+impl Ord for SemanticVersion {
     fn cmp(&self, other: &Self) -> Ordering {
         // A release comes after all its prereleases.
         let prerelease = match (self.is_prerelease(), other.is_prerelease()) {
@@ -78,19 +78,19 @@ impl Ord for Version {
     }
 }
 
-impl PartialOrd for Version {
+impl PartialOrd for SemanticVersion {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Version {
+impl PartialEq for SemanticVersion {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Version {}
+impl Eq for SemanticVersion {}
 
 /// Encodes a version as the suffix of a `Release` name, `<app>.<suffix>`. A version that is a valid DNS name is
 /// unchanged.
@@ -100,8 +100,8 @@ impl Eq for Version {}
 ///
 /// Only this escape produces `--`, so the encoding is injective, and it depends on nothing but the version. The caller
 /// must reject names that are too long for DNS.
-pub fn release_suffix(version: &Version, text: &str) -> String {
-    debug_assert!(Version::parse(text).as_ref() == Ok(version), "the text is the version's");
+pub fn release_suffix(version: &SemanticVersion, text: &str) -> String {
+    debug_assert!(SemanticVersion::parse(text).as_ref() == Ok(version), "the text is the version's");
     name_suffix(text)
 }
 
@@ -126,10 +126,10 @@ pub fn name_suffix(text: &str) -> String {
     name
 }
 
-fn identifier(text: &str) -> Identifier {
+fn identifier(text: &str) -> PrereleaseIdentifier {
     match text.parse() {
-        Ok(number) if text.bytes().all(|byte| byte.is_ascii_digit()) => Identifier::Number(number),
-        _ => Identifier::Text(text.to_owned()),
+        Ok(number) if text.bytes().all(|byte| byte.is_ascii_digit()) => PrereleaseIdentifier::Number(number),
+        _ => PrereleaseIdentifier::Text(text.to_owned()),
     }
 }
 
@@ -142,11 +142,11 @@ mod tests {
     use super::*;
 
     fn suffix(text: &str) -> String {
-        release_suffix(&Version::parse(text).unwrap(), text)
+        release_suffix(&SemanticVersion::parse(text).unwrap(), text)
     }
 
     #[test]
-    fn precedence_is_that_of_the_specification() {
+    fn precedence_follows_semver() {
         let ascending = [
             "1.0.0-alpha",
             "1.0.0-alpha.1",
@@ -161,9 +161,9 @@ mod tests {
             "1.10.0",
             "2",
         ];
-        let versions: Vec<_> = ascending.iter().map(|text| Version::parse(text).unwrap()).collect();
+        let versions: Vec<_> = ascending.iter().map(|text| SemanticVersion::parse(text).unwrap()).collect();
         assert!(versions.is_sorted_by(|a, b| a < b), "{versions:?}");
-        assert_eq!(Version::parse("1.0.0+a").unwrap(), Version::parse("v1+b").unwrap());
+        assert_eq!(SemanticVersion::parse("1.0.0+a").unwrap(), SemanticVersion::parse("v1+b").unwrap());
         for text in [
             "",
             "v",
@@ -177,12 +177,12 @@ mod tests {
             "99999999999999999999.0.0",
             "+1",
         ] {
-            assert!(Version::parse(text).is_err(), "{text}");
+            assert!(SemanticVersion::parse(text).is_err(), "{text}");
         }
     }
 
     #[test]
-    fn names_are_the_version_where_dns_allows() {
+    fn dns_safe_versions_are_not_escaped() {
         assert_eq!(suffix("2.4.0-beta.1"), "2.4.0-beta.1");
         assert_eq!(suffix("v3.31.4-build2026"), "v3.31.4-build2026");
         assert_eq!(suffix("1.0.0+Rc"), "1.0.0x--2bx--52c");
@@ -196,7 +196,7 @@ mod tests {
             a in "v?[0-9]{1,2}(\\.[0-9]){0,2}(-[xX0-2A-]{1,4}(\\.[xX2b-]{1,4}){0,2})?(\\+[xX0b.2-]{1,5})?",
             b in "v?[0-9]{1,2}(\\.[0-9]){0,2}(-[xX0-2A-]{1,4}(\\.[xX2b-]{1,4}){0,2})?(\\+[xX0b.2-]{1,5})?",
         ) {
-            let (Ok(first), Ok(second)) = (Version::parse(&a), Version::parse(&b)) else { return Ok(()) };
+            let (Ok(first), Ok(second)) = (SemanticVersion::parse(&a), SemanticVersion::parse(&b)) else { return Ok(()) };
             let first = release_suffix(&first, &a);
             let second = release_suffix(&second, &b);
             prop_assert_eq!(a == b, first == second);

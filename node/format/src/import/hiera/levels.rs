@@ -4,8 +4,8 @@ use std::path::{Component, Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::template::Template;
-use crate::import::{HieraOptions, Import, ImportError};
+use super::template::HieraPathTemplate;
+use crate::import::{HieraOptions, ImportContext, ImportError};
 use crate::yaml::{Dialect, parse_as};
 
 pub(super) const HIERARCHY: &str = "Hiera configuration";
@@ -24,7 +24,7 @@ pub(super) struct Level {
     pub(super) paths: Option<usize>,
     pub(super) directory: PathBuf,
     /// Template for the level's file names, relative to `directory`.
-    pub(super) template: Template,
+    pub(super) template: HieraPathTemplate,
     pub(super) is_json: bool,
 }
 
@@ -35,34 +35,35 @@ pub(super) struct Levels {
     pub(super) entries: usize,
 }
 
-pub(super) fn read(import: &mut Import<'_>, text: &str) -> Result<Levels, ImportError> {
+pub(super) fn read(import: &mut ImportContext<'_>, text: &str) -> Result<Levels, ImportError> {
     let hiera = parse_as(import.name, text.as_bytes(), Dialect::Ruby)?
         .into_iter()
         .next()
         .map(|document| document.value);
-    let hiera =
-        hiera.filter(Value::is_object).ok_or_else(|| import.not_that(HIERARCHY, "it is not a mapping"))?;
+    let hiera = hiera
+        .filter(Value::is_object)
+        .ok_or_else(|| import.format_mismatch(HIERARCHY, "it is not a mapping"))?;
     let usual = json!([{"name": "Common", "path": "common.yaml"}]);
     let entries = hiera.get("hierarchy").unwrap_or(&usual).as_array();
     let Some(entries) = entries.filter(|entries| entries.iter().all(Value::is_object)) else {
-        return Err(import.not_that(
+        return Err(import.format_mismatch(
             HIERARCHY,
             "its hierarchy is no list of levels with names and paths, as in version 5",
         ));
     };
     let (mut all, mut unread) = (vec![], vec![]);
     for (at, entry) in entries.iter().enumerate() {
-        match of_entry(import, at, entry, &hiera["defaults"]) {
+        match levels_of_entry(import, at, entry, &hiera["defaults"]) {
             Ok(levels) => all.extend(levels),
             Err(why) => unread.push((format!("level {}", entry.get("name").unwrap_or(&json!(at + 1))), why)),
         }
     }
     if all.is_empty() {
         let why = unread.iter().map(|(level, why)| format!("; {level}: {why}")).collect::<String>();
-        return Err(import.not_that(HIERARCHY, format!("no level of its hierarchy can be read{why}")));
+        return Err(import.format_mismatch(HIERARCHY, format!("no level of its hierarchy can be read{why}")));
     }
     if all.len() > LEVELS_MAX {
-        return Err(import.not_that(HIERARCHY, "it has more than 1,000 levels"));
+        return Err(import.format_mismatch(HIERARCHY, "it has more than 1,000 levels"));
     }
     for (level, why) in unread {
         import.refuse(1, level, format!("{why}, so its keys are left out, and lower levels decide them"));
@@ -70,7 +71,12 @@ pub(super) fn read(import: &mut Import<'_>, text: &str) -> Result<Levels, Import
     Ok(Levels { all, entries: entries.len() })
 }
 
-fn of_entry(import: &Import<'_>, at: usize, entry: &Value, defaults: &Value) -> Result<Vec<Level>, String> {
+fn levels_of_entry(
+    import: &ImportContext<'_>,
+    at: usize,
+    entry: &Value,
+    defaults: &Value,
+) -> Result<Vec<Level>, String> {
     let mut keys = [entry, defaults].into_iter().filter_map(Value::as_object).flat_map(|map| map.keys());
     if let Some(key) = keys.find(|key| !BACKEND_KEYS.iter().chain(&OTHER_KEYS).any(|known| known == key)) {
         return Err(format!("Hiera knows no key {key:?}"));
@@ -95,13 +101,13 @@ fn of_entry(import: &Import<'_>, at: usize, entry: &Value, defaults: &Value) -> 
     let (paths, globs) = (texts("path", "paths"), texts("glob", "globs"));
     let mut templates = vec![];
     for path in &paths {
-        templates.push(Template::path(&below(&within, path)?)?);
+        templates.push(HieraPathTemplate::path(&below(&within, path)?)?);
     }
     for glob in &globs {
-        templates.extend(Template::globs(&below(&within, glob)?)?);
+        templates.extend(HieraPathTemplate::globs(&below(&within, glob)?)?);
     }
     if let [list, each, path] = texts("", "mapped_paths")[..] {
-        templates.push(Template::path(&below(&within, path)?)?.mapped(each, list));
+        templates.push(HieraPathTemplate::path(&below(&within, path)?)?.mapped(each, list));
     }
     if templates.is_empty() {
         return Err("it has no path, glob or mapped_paths".to_owned());
@@ -118,7 +124,7 @@ fn of_entry(import: &Import<'_>, at: usize, entry: &Value, defaults: &Value) -> 
 ///
 /// An absolute `datadir` is never read implicitly, because it may contain secrets that would then be replicated to
 /// every node.
-fn directory(import: &Import<'_>, datadir: &str) -> Result<(PathBuf, String), String> {
+fn directory(import: &ImportContext<'_>, datadir: &str) -> Result<(PathBuf, String), String> {
     let beside = Path::new(import.name).parent().unwrap_or(Path::new(""));
     let data = &import.options.hiera.data;
     let (fixed, within) = match datadir.find("%{") {

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::layers::{Layer, Layers};
-use super::merge::{Rule, Strategy};
+use super::layers::{HieraLayer, Layers};
+use super::merge::{LookupOption, Strategy};
 use super::template::variable;
-use crate::yaml::UNKEPT;
+use crate::yaml::UNREPRESENTABLE;
 
 /// Maximum depth of recursive lookups.
 const DEPTH_MAX: usize = 32;
@@ -27,14 +27,14 @@ const NESTING_MAX: usize = 96;
 pub(super) type Claims<'l> = BTreeMap<&'l str, Option<&'l str>>;
 
 /// Reason why a Hiera lookup ended without a result.
-pub(super) enum Stop<'l> {
+pub(super) enum LookupInterrupt<'l> {
     /// The result depends on this claim, for which no value has been assumed yet.
     Claim(&'l str),
     /// The value cannot be imported, for the given reason.
     Refused(String),
 }
 
-impl From<String> for Stop<'_> {
+impl From<String> for LookupInterrupt<'_> {
     fn from(why: String) -> Self {
         Self::Refused(why)
     }
@@ -48,9 +48,9 @@ pub(super) struct Lookup<'l, 'a> {
     variable: &'a dyn Fn(&str) -> Option<&'a str>,
     claims: &'a Claims<'l>,
     /// Reasons why Puppet might return a different value on the real node.
-    pub(super) doubts: BTreeSet<String>,
+    pub(super) warnings: BTreeSet<String>,
     /// Stack of the keys currently being looked up, for cycle detection.
-    open: Vec<String>,
+    stack: Vec<String>,
     nesting: usize,
     work_bytes: usize,
 }
@@ -67,26 +67,26 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
             read,
             variable,
             claims,
-            doubts: BTreeSet::new(),
-            open: vec![],
+            warnings: BTreeSet::new(),
+            stack: vec![],
             nesting: 0,
             work_bytes: 0,
         }
     }
 
     /// Returns the value of a key; `None` if no layer of the node has it.
-    pub(super) fn key(&mut self, key: &str) -> Result<Option<Value>, Stop<'l>> {
-        if self.open.iter().any(|open| open == key) || self.open.len() >= DEPTH_MAX {
+    pub(super) fn key(&mut self, key: &str) -> Result<Option<Value>, LookupInterrupt<'l>> {
+        if self.stack.iter().any(|open| open == key) || self.stack.len() >= DEPTH_MAX {
             return Err(format!("its lookups run in a circle, or {DEPTH_MAX} deep").into());
         }
-        self.open.push(key.to_owned());
+        self.stack.push(key.to_owned());
         let found = self.strategy(key).and_then(|strategy| self.merged(key, strategy));
-        self.open.pop();
+        self.stack.pop();
         found
     }
 
     /// Returns whether `layer` applies under the assumed claims, or the claim that must be decided first.
-    pub(super) fn reads(&self, layer: &'l Layer) -> Result<bool, Stop<'l>> {
+    pub(super) fn reads(&self, layer: &'l HieraLayer) -> Result<bool, LookupInterrupt<'l>> {
         let decided = |name: &str| self.claims.get(name).copied();
         if layer.claims.iter().any(|(name, value)| decided(name).is_some_and(|own| own != Some(value))) {
             return Ok(false);
@@ -95,15 +95,15 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
             .claims
             .keys()
             .find(|name| decided(name).is_none())
-            .map_or(Ok(true), |name| Err(Stop::Claim(name)))
+            .map_or(Ok(true), |name| Err(LookupInterrupt::Claim(name)))
     }
 
     /// Returns the merge strategy for `key`. An exact `lookup_options` entry takes precedence over the first matching
     /// pattern.
     ///
     /// Patterns of lower layers are tried first. If several layers define the same entry, the highest wins.
-    pub(super) fn strategy(&self, key: &str) -> Result<&'l Strategy, Stop<'l>> {
-        let mut covering: Vec<&'l Rule> = vec![];
+    pub(super) fn strategy(&self, key: &str) -> Result<&'l Strategy, LookupInterrupt<'l>> {
+        let mut covering: Vec<&'l LookupOption> = vec![];
         for layer in self.read.iter().rev().map(|at| &self.layers.all[*at]) {
             let mut rules =
                 self.layers.files[layer.file].rules.iter().filter(|rule| rule.covers(key)).peekable();
@@ -118,7 +118,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
         }
     }
 
-    fn merged(&mut self, key: &str, strategy: &Strategy) -> Result<Option<Value>, Stop<'l>> {
+    fn merged(&mut self, key: &str, strategy: &Strategy) -> Result<Option<Value>, LookupInterrupt<'l>> {
         let (layers, read) = (self.layers, self.read);
         let level = |at: &usize| &layers.levels.all[layers.all[*at].level];
         let mut of_entries = vec![];
@@ -148,7 +148,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
     }
 
     /// Expands every `%{…}` in the strings and keys of a value.
-    pub(super) fn interpolate(&mut self, value: &Value) -> Result<Value, Stop<'l>> {
+    pub(super) fn interpolate(&mut self, value: &Value) -> Result<Value, LookupInterrupt<'l>> {
         if self.nesting >= NESTING_MAX {
             return Err(format!("its lookups nest values more than {NESTING_MAX} deep").into());
         }
@@ -158,7 +158,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
         result
     }
 
-    fn walk(&mut self, value: &Value) -> Result<Value, Stop<'l>> {
+    fn walk(&mut self, value: &Value) -> Result<Value, LookupInterrupt<'l>> {
         Ok(match value {
             Value::String(text) => self.text(text)?,
             Value::Array(items) => {
@@ -178,7 +178,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
         })
     }
 
-    fn text(&mut self, text: &str) -> Result<Value, Stop<'l>> {
+    fn text(&mut self, text: &str) -> Result<Value, LookupInterrupt<'l>> {
         let (mut result, mut rest) = (String::new(), text);
         while let Some((before, (expression, after))) =
             rest.split_once("%{").and_then(|(before, tail)| Some((before, tail.split_once('}')?)))
@@ -194,16 +194,16 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
                 other => return Err(format!("Puppet knows no function {other} in a text").into()),
             };
             self.work_bytes += value.to_string().len() + INTERPOLATION_BYTES;
-            if self.work_bytes > WORK_BYTES_MAX || self.open.len() >= DEPTH_MAX {
+            if self.work_bytes > WORK_BYTES_MAX || self.stack.len() >= DEPTH_MAX {
                 return Err("its interpolations run in a circle, or grow beyond 8 MiB".to_owned().into());
             }
             if function == "alias" {
                 return Ok(value);
             }
             // Puppet interpolates the result once more.
-            self.open.push(String::new());
+            self.stack.push(String::new());
             let value = self.interpolate(&value);
-            self.open.pop();
+            self.stack.pop();
             result.extend([before, &printed(&value?)?]);
             rest = after;
         }
@@ -213,13 +213,14 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
     fn scope(&mut self, name: &str) -> Value {
         let known = (self.variable)(name).or_else(|| *self.claims.get(name)?);
         if known.is_none() && !name.is_empty() {
-            self.doubts.insert(format!("it takes %{{{name}}} as empty; give the table of nodes that column"));
+            self.warnings
+                .insert(format!("it takes %{{{name}}} as empty; give the table of nodes that column"));
         }
         Value::from(known.unwrap_or_default())
     }
 
     /// Looks up a dotted key such as `servers.0`, whose later segments index into the value.
-    fn dotted(&mut self, written: &str) -> Result<Value, Stop<'l>> {
+    fn dotted(&mut self, written: &str) -> Result<Value, LookupInterrupt<'l>> {
         let segments = segments(written).ok_or_else(|| format!("Puppet refuses the key {written:?}"))?;
         let mut found = self.key(segments[0])?;
         for segment in &segments[1..] {
@@ -238,7 +239,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
             };
         }
         Ok(found.unwrap_or_else(|| {
-            self.doubts
+            self.warnings
                 .insert(format!("it takes {written} as empty, because no level here has that; a module may"));
             Value::from("")
         }))
@@ -286,7 +287,7 @@ fn printed(value: &Value) -> Result<String, String> {
     match value {
         Value::Null => Ok(String::new()),
         Value::String(text) => {
-            text.strip_prefix(UNKEPT).map_or(Ok(text.clone()), |what| Err(format!("it uses {what}")))
+            text.strip_prefix(UNREPRESENTABLE).map_or(Ok(text.clone()), |what| Err(format!("it uses {what}")))
         }
         Value::Bool(_) => Ok(value.to_string()),
         Value::Number(number)

@@ -9,7 +9,7 @@ use regex::Regex;
 use serde_json::Value;
 
 /// An entry of `lookup_options`.
-pub(super) struct Rule {
+pub(super) struct LookupOption {
     pub(super) key: String,
     /// The compiled regular expression, if `key` starts with `^`.
     pub(super) pattern: Option<Regex>,
@@ -26,11 +26,11 @@ pub(super) enum Strategy {
     /// Maps are merged at the top level only.
     Hash,
     /// Maps are merged recursively, and lists are combined by union.
-    Deep(Deep),
+    Deep(DeepMergeOptions),
 }
 
 #[derive(Default)]
-pub(super) struct Deep {
+pub(super) struct DeepMergeOptions {
     /// The `knockout_prefix`, which marks values to remove, and its compiled pattern.
     knockout: Option<(String, Regex)>,
     sorts: bool,
@@ -40,14 +40,14 @@ pub(super) struct Deep {
 /// Whether the two operands of a deep merge alias each other in Ruby. The `deep_merge` gem merges a new value with a
 /// shallow copy of itself, which affects the result.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Sides {
+enum OperandAliasing {
     Separate,
     Copies,
     /// Both operands are the same Ruby object, so mutating one mutates the other.
     Same,
 }
 
-impl Rule {
+impl LookupOption {
     pub(super) fn read(key: &str, options: &Value) -> Result<Self, String> {
         let unknown = |_| {
             "the import does not know this form of pattern, so the keys that it matches may differ".to_owned()
@@ -89,7 +89,10 @@ impl Strategy {
             Some("unique") => Self::Unique,
             Some("hash") => Self::Hash,
             Some("deep") => {
-                return more().try_fold(Deep::default(), Deep::with).map(Self::Deep).ok_or_else(refused);
+                return more()
+                    .try_fold(DeepMergeOptions::default(), DeepMergeOptions::with)
+                    .map(Self::Deep)
+                    .ok_or_else(refused);
             }
             Some(other @ ("unconstrained_deep" | "reverse_deep")) => {
                 return Err(format!("only Puppet knows the strategy {other}"));
@@ -101,12 +104,12 @@ impl Strategy {
 
     /// Merges the values in `found`, highest priority first. `locations` is the number of locations that Puppet
     /// searched, which affects the `unique` strategy.
-    pub(super) fn of(&self, found: Vec<Value>, places: usize) -> Result<Option<Value>, String> {
+    pub(super) fn of(&self, found: Vec<Value>, locations: usize) -> Result<Option<Value>, String> {
         let mut found = found.into_iter();
         let first = match (self, found.next()) {
             (_, None) => return Ok(None),
-            (Self::Unique, Some(Value::Array(items))) if places == 1 => Value::Array(unique(items)),
-            (Self::Unique, Some(value)) if places > 1 => Value::Array(flat(value)),
+            (Self::Unique, Some(Value::Array(items))) if locations == 1 => Value::Array(unique(items)),
+            (Self::Unique, Some(value)) if locations > 1 => Value::Array(flat(value)),
             (_, Some(value)) => value,
         };
         found.try_fold(first, |higher, lower| self.merge(higher, lower)).map(Some)
@@ -123,12 +126,12 @@ impl Strategy {
                 Ok(lower.into_iter().chain(higher).collect())
             }
             (Self::Hash, ..) => Err("Puppet refuses a value that is no map in a hash merge".to_owned()),
-            (Self::Deep(deep), higher, lower) => deep.merge(higher, lower, Sides::Separate),
+            (Self::Deep(deep), higher, lower) => deep.merge(higher, lower, OperandAliasing::Separate),
         }
     }
 }
 
-impl Deep {
+impl DeepMergeOptions {
     fn with(self, (key, value): (&String, &Value)) -> Option<Self> {
         Some(match (key.as_str(), value) {
             ("knockout_prefix" | "sort_merged_arrays" | "merge_hash_arrays", Value::Null)
@@ -142,8 +145,12 @@ impl Deep {
         })
     }
 
-    fn merge(&self, higher: Value, lower: Value, sides: Sides) -> Result<Value, String> {
-        let inner = if sides == Sides::Separate { Sides::Separate } else { Sides::Same };
+    fn merge(&self, higher: Value, lower: Value, sides: OperandAliasing) -> Result<Value, String> {
+        let inner = if sides == OperandAliasing::Separate {
+            OperandAliasing::Separate
+        } else {
+            OperandAliasing::Same
+        };
         Ok(match (higher, lower) {
             (Value::Null, lower) => lower,
             (higher, Value::Null | Value::Bool(false)) => higher,
@@ -151,7 +158,7 @@ impl Deep {
                 for (key, value) in higher {
                     let merged = match lower.remove(&key) {
                         None | Some(Value::Null | Value::Bool(false)) => {
-                            self.merge(value.clone(), value, Sides::Copies)?
+                            self.merge(value.clone(), value, OperandAliasing::Copies)?
                         }
                         Some(below) => self.merge(value, below, inner)?,
                     };
@@ -163,7 +170,7 @@ impl Deep {
             // The gem takes the first key as it is, and merges the others with themselves.
             (Value::Object(higher), _) => {
                 let (is_one, higher) = (higher.len() == 1, Value::Object(higher));
-                if !is_one && self.merge(higher.clone(), higher.clone(), Sides::Same)? != higher {
+                if !is_one && self.merge(higher.clone(), higher.clone(), OperandAliasing::Same)? != higher {
                     return Err("a map replaces another kind of value, and Puppet's result depends on the order of its keys".to_owned());
                 }
                 higher
@@ -181,14 +188,14 @@ impl Deep {
         &self,
         mut higher: Vec<Value>,
         mut lower: Vec<Value>,
-        sides: Sides,
+        sides: OperandAliasing,
     ) -> Result<Vec<Value>, String> {
         let is_bare = |item: &Value| self.knockout.as_ref().is_some_and(|(prefix, _)| item == prefix);
         if higher.iter().any(is_bare) {
             lower.clear();
-            higher.retain(|item| sides != Sides::Same && !is_bare(item));
+            higher.retain(|item| sides != OperandAliasing::Same && !is_bare(item));
         }
-        if sides == Sides::Same {
+        if sides == OperandAliasing::Same {
             higher = self.knock_out_within(higher);
             lower.clone_from(&higher);
         } else {
@@ -201,7 +208,11 @@ impl Deep {
             higher.retain(|item| self.knocked_out(item).is_none());
         }
         let mut merged = if self.merges_hash_arrays && higher.iter().chain(&lower).all(Value::is_object) {
-            let inner = if sides == Sides::Separate { Sides::Separate } else { Sides::Same };
+            let inner = if sides == OperandAliasing::Separate {
+                OperandAliasing::Separate
+            } else {
+                OperandAliasing::Same
+            };
             let mut higher = higher.into_iter();
             let pairs =
                 lower.into_iter().map(|lower| self.merge(higher.next().unwrap_or_default(), lower, inner));

@@ -7,14 +7,14 @@ use driftless_core::name::Kind;
 use driftless_core::schema::values::{DELETE, REPLACE};
 use serde_json::{Map, Value, json};
 
-use super::layers::{File, Layer, Layers};
+use super::layers::{HieraDataFile, HieraLayer, Layers};
 use super::levels::{HIERARCHY, LEVELS_MAX};
-use super::lookup::{Claims, Lookup, Stop};
+use super::lookup::{Claims, Lookup, LookupInterrupt};
 use super::merge::Strategy;
-use super::nodes::{Node, Nodes, Source, label_value, name_of};
-use super::values::{Shape, difference, escaped, is_large, laid_over, literal, parts, storable};
-use crate::import::{Import, ImportError, LIKE_LABEL, some_of};
-use crate::yaml::UNKEPT;
+use super::nodes::{PuppetNode, PuppetNodeTable, VariableSource, label_value, name_of};
+use super::values::{ValueShape, difference, escaped, is_large, literal, overlay, parts, storable};
+use crate::import::{ImportContext, ImportError, LIKE_LABEL, join_truncated};
+use crate::yaml::UNREPRESENTABLE;
 
 /// Priority gap between adjacent levels, used if the hierarchy is short enough.
 const PRIORITY_STEP: usize = 10;
@@ -23,10 +23,15 @@ const CASES_MAX: usize = 1_000;
 /// Maximum length of a shortened profile name, before its hash suffix and part number.
 const STEM_BYTES_MAX: usize = 50;
 
-pub(super) fn emit(import: &mut Import<'_>, layers: &Layers, nodes: &Nodes) -> Result<(), ImportError> {
+pub(super) fn emit(
+    import: &mut ImportContext<'_>,
+    layers: &Layers,
+    nodes: &PuppetNodeTable,
+) -> Result<(), ImportError> {
     let profiles = Profiles::new(layers);
     profiles.emit(import, nodes)?;
-    let mut sites = Sites { profiles: &profiles, nodes, alike: BTreeMap::new(), inexact: BTreeMap::new() };
+    let mut sites =
+        HieraSiteEmitter { profiles: &profiles, nodes, alike: BTreeMap::new(), inexact: BTreeMap::new() };
     nodes.all.iter().for_each(|node| sites.emit(import, node));
     for ((key, why), (first, count)) in sites.inexact {
         let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
@@ -63,8 +68,8 @@ impl<'l> Profiles<'l> {
                 withheld.extend(rule.strategy.is_err().then_some(key));
             }
         }
-        let plain: Vec<_> = layers.all.iter().map(|layer| plain_values(layers, layer, &withheld)).collect();
-        let mut shapes: BTreeMap<&str, Shape> = BTreeMap::new();
+        let plain: Vec<_> = layers.all.iter().map(|layer| shared_values(layers, layer, &withheld)).collect();
+        let mut shapes: BTreeMap<&str, ValueShape> = BTreeMap::new();
         for (key, (value, _)) in plain.iter().flatten() {
             value.iter().for_each(|value| shapes.entry(key).or_default().add(value));
         }
@@ -97,7 +102,7 @@ impl<'l> Profiles<'l> {
         profiles
     }
 
-    fn emit(&self, import: &mut Import<'_>, nodes: &Nodes) -> Result<(), ImportError> {
+    fn emit(&self, import: &mut ImportContext<'_>, nodes: &PuppetNodeTable) -> Result<(), ImportError> {
         let of_many = || {
             self.layers
                 .all
@@ -106,11 +111,11 @@ impl<'l> Profiles<'l> {
                 .filter(|(layer, _)| !layer.is_of_node && !self.layers.files[layer.file].is_broken)
         };
         // Each file that a glob matches needs its own priority.
-        let mut places = vec![1; self.layers.levels.all.len()];
-        of_many().for_each(|(layer, _)| places[layer.level] = places[layer.level].max(layer.rank + 1));
-        let total: usize = places.iter().sum();
+        let mut slots = vec![1; self.layers.levels.all.len()];
+        of_many().for_each(|(layer, _)| slots[layer.level] = slots[layer.level].max(layer.rank + 1));
+        let total: usize = slots.iter().sum();
         if total > LEVELS_MAX {
-            return Err(import.not_that(
+            return Err(import.format_mismatch(
                 HIERARCHY,
                 "its levels and the files of its globs need more than 1,000 priorities",
             ));
@@ -119,7 +124,7 @@ impl<'l> Profiles<'l> {
         let mut taken = BTreeSet::new();
         for (layer, values) in of_many() {
             let file = &self.layers.files[layer.file].name;
-            let priority = (places[layer.level..].iter().sum::<usize>() - layer.rank) * step;
+            let priority = (slots[layer.level..].iter().sum::<usize>() - layer.rank) * step;
             let selector = selector(nodes, layer);
             let stem = format!("hiera-{}", name_of(file.rsplit_once('.').map_or(file, |(stem, _)| stem)));
             let values = values.iter().map(|(key, value)| (key.clone(), escaped(value.clone()))).collect();
@@ -146,22 +151,22 @@ impl<'l> Profiles<'l> {
 }
 
 /// Returns the values of a layer that are the same for all its nodes, each with the depth to which its maps are merged.
-fn plain_values<'l>(
+fn shared_values<'l>(
     layers: &'l Layers,
-    layer: &'l Layer,
+    layer: &'l HieraLayer,
     withheld: &BTreeSet<&String>,
 ) -> BTreeMap<&'l String, (Option<Value>, usize)> {
     if layer.is_of_node {
         return BTreeMap::new();
     }
-    let variable = |name: &str| layer.told.get(name).map(String::as_str);
+    let variable = |name: &str| layer.table_bindings.get(name).map(String::as_str);
     let read = layers.of(&variable);
     let names = read.iter().flat_map(|at| layers.all[*at].claims.keys());
     let claims: Claims<'_> =
         names.map(|name| (name.as_str(), layer.claims.get(name).map(String::as_str))).collect();
     let lookup = || Lookup::new(layers, &read, &variable, &claims);
     let entry = |(key, value): (&'l String, &Value)| {
-        let value = certain(value, &lookup).filter(|_| !withheld.contains(key));
+        let value = interpolate_known(value, &lookup).filter(|_| !withheld.contains(key));
         let value = value.and_then(|value| storable(value, &mut BTreeSet::new()));
         let found = match lookup().strategy(key) {
             Ok(Strategy::Deep(_)) => (value, usize::MAX),
@@ -175,35 +180,40 @@ fn plain_values<'l>(
 }
 
 /// Interpolates a value, omitting the entries that depend on unknown variables.
-fn certain<'l: 'a, 'a>(value: &Value, new: &dyn Fn() -> Lookup<'l, 'a>) -> Option<Value> {
+fn interpolate_known<'l: 'a, 'a>(value: &Value, new: &dyn Fn() -> Lookup<'l, 'a>) -> Option<Value> {
     let mut lookup = new();
     match (lookup.interpolate(value), value) {
-        (Ok(value), _) if lookup.doubts.is_empty() => Some(value),
+        (Ok(value), _) if lookup.warnings.is_empty() => Some(value),
         (_, Value::Object(map)) => {
-            let fixed = map.iter().filter(|(key, _)| !key.contains("%{") && !key.starts_with(UNKEPT));
-            Some(fixed.filter_map(|(key, value)| Some((key.clone(), certain(value, new)?))).collect())
+            let fixed =
+                map.iter().filter(|(key, _)| !key.contains("%{") && !key.starts_with(UNREPRESENTABLE));
+            Some(
+                fixed
+                    .filter_map(|(key, value)| Some((key.clone(), interpolate_known(value, new)?)))
+                    .collect(),
+            )
         }
         _ => None,
     }
 }
 
 /// A condition on a claim: it equals a value (`Ok`), or is none of the listed values (`Err`).
-type Term<'l> = (&'l str, Result<&'l str, Vec<&'l str>>);
+type ClaimCondition<'l> = (&'l str, Result<&'l str, Vec<&'l str>>);
 /// The override value for a key under each of several mutually exclusive sets of claim conditions.
-type Cases<'l> = Vec<(Vec<Term<'l>>, Option<Value>)>;
+type Cases<'l> = Vec<(Vec<ClaimCondition<'l>>, Option<Value>)>;
 
 /// Emits the Site and Overrides of each node, and accumulates state across nodes.
-struct Sites<'l> {
+struct HieraSiteEmitter<'l> {
     profiles: &'l Profiles<'l>,
-    nodes: &'l Nodes,
+    nodes: &'l PuppetNodeTable,
     /// For each distinct set of claim-dependent overrides, keyed by hash, the first site that needed it.
     alike: BTreeMap<String, &'l str>,
     /// Keys that could not be imported exactly, by key and reason: the first affected site and the number affected.
     inexact: BTreeMap<(&'l str, String), (&'l str, usize)>,
 }
 
-impl<'l> Sites<'l> {
-    fn emit(&mut self, import: &mut Import<'_>, node: &'l Node) {
+impl<'l> HieraSiteEmitter<'l> {
+    fn emit(&mut self, import: &mut ImportContext<'_>, node: &'l PuppetNode) {
         let (profiles, nodes) = (self.profiles, self.nodes);
         let read = profiles.layers.of(&|name| nodes.value(node, name));
         if read.iter().any(|at| profiles.layers.files[profiles.layers.all[*at].file].is_broken) {
@@ -211,10 +221,17 @@ impl<'l> Sites<'l> {
         }
         let keys: BTreeSet<&'l str> = read.iter().flat_map(|at| &profiles.special[*at]).copied().collect();
         let mut own = Map::new();
-        let mut by_claims: BTreeMap<Vec<Term<'l>>, Map<String, Value>> = BTreeMap::new();
+        let mut by_claims: BTreeMap<Vec<ClaimCondition<'l>>, Map<String, Value>> = BTreeMap::new();
         for key in keys {
-            let mut search =
-                Search { profiles, nodes, node, read: &read, key, reasons: BTreeSet::new(), cases: 0 };
+            let mut search = OverrideSearch {
+                profiles,
+                nodes,
+                node,
+                read: &read,
+                key,
+                reasons: BTreeSet::new(),
+                cases: 0,
+            };
             for (terms, value) in
                 search.cases(&Claims::new()).into_iter().filter_map(|(terms, value)| Some((terms, value?)))
             {
@@ -229,7 +246,10 @@ impl<'l> Sites<'l> {
         let mut labels = import.options.labels.clone();
         labels.extend(nodes.labels(node));
         if !by_claims.is_empty() {
-            labels.insert(LIKE_LABEL.to_owned(), self.like(import, &node.site, by_claims).to_owned());
+            labels.insert(
+                LIKE_LABEL.to_owned(),
+                self.emit_claim_overrides(import, &node.site, by_claims).to_owned(),
+            );
         }
         import.emit(
             Kind::Site,
@@ -238,26 +258,27 @@ impl<'l> Sites<'l> {
             vec![("spec", json!({}))],
         );
         let own_layers = read.iter().map(|at| &profiles.layers.all[*at]).filter(|layer| layer.is_of_node);
-        let files =
-            own_layers.map(|layer| &profiles.layers.files[layer.file]).map(|File { name, .. }| name.as_str());
+        let files = own_layers
+            .map(|layer| &profiles.layers.files[layer.file])
+            .map(|HieraDataFile { name, .. }| name.as_str());
         let reason = format!(
             "imported: {}",
-            some_of(files.chain(["what Hiera merges and interpolates for this node"]), 4)
+            join_truncated(files.chain(["what Hiera merges and interpolates for this node"]), 4)
         );
         emit_override(import, &format!("{}.hiera", node.site), &json!({"reason": reason}), own);
     }
 
     /// Emits a site's claim-dependent Overrides, unless an earlier site has identical ones. Returns the first site with
     /// this set.
-    fn like(
+    fn emit_claim_overrides(
         &mut self,
-        import: &mut Import<'_>,
+        import: &mut ImportContext<'_>,
         site: &'l str,
-        by_claims: BTreeMap<Vec<Term<'l>>, Map<String, Value>>,
+        by_claims: BTreeMap<Vec<ClaimCondition<'l>>, Map<String, Value>>,
     ) -> &'l str {
         let first = *self.alike.entry(digest(&json!(Vec::from_iter(&by_claims)))).or_insert(site);
         for (terms, values) in by_claims.into_iter().filter(|_| first == site) {
-            let term = |(key, values): &Term<'_>| match values {
+            let term = |(key, values): &ClaimCondition<'_>| match values {
                 Ok(value) => json!({"key": key, "operator": "In", "values": [value]}),
                 Err(others) => json!({"key": key, "operator": "NotIn", "values": others}),
             };
@@ -276,10 +297,10 @@ impl<'l> Sites<'l> {
 }
 
 /// Search over claim values for the overrides that one key needs on one node.
-struct Search<'l, 'a> {
+struct OverrideSearch<'l, 'a> {
     profiles: &'l Profiles<'l>,
-    nodes: &'l Nodes,
-    node: &'l Node,
+    nodes: &'l PuppetNodeTable,
+    node: &'l PuppetNode,
     read: &'a [usize],
     key: &'l str,
     /// Reasons why the key cannot be imported exactly.
@@ -287,14 +308,14 @@ struct Search<'l, 'a> {
     cases: usize,
 }
 
-impl<'l> Search<'l, '_> {
+impl<'l> OverrideSearch<'l, '_> {
     /// Computes the override for each relevant combination of claims, branching on a claim only when the result depends
     /// on it.
     fn cases(&mut self, claims: &Claims<'l>) -> Cases<'l> {
         self.cases += 1;
         let claim = match self.correction(claims) {
             Ok(value) => return vec![(vec![], value)],
-            Err(Stop::Claim(claim)) if self.cases < CASES_MAX => claim,
+            Err(LookupInterrupt::Claim(claim)) if self.cases < CASES_MAX => claim,
             Err(_) => {
                 self.reasons.insert(format!("it depends on more than {CASES_MAX} combinations of facts; give the table of nodes their columns"));
                 return vec![(vec![], Some(json!({DELETE: true})))];
@@ -324,7 +345,7 @@ impl<'l> Search<'l, '_> {
     }
 
     /// Returns the override value that turns the merged profiles' value into Puppet's, or `None` if none is needed.
-    fn correction(&mut self, claims: &Claims<'l>) -> Result<Option<Value>, Stop<'l>> {
+    fn correction(&mut self, claims: &Claims<'l>) -> Result<Option<Value>, LookupInterrupt<'l>> {
         let (layers, key, nodes, node) = (self.profiles.layers, self.key, self.nodes, self.node);
         let variable = |name: &str| nodes.value(node, name);
         let mut lookup = Lookup::new(layers, self.read, &variable, claims);
@@ -334,20 +355,20 @@ impl<'l> Search<'l, '_> {
             let Some(written) = layers.files[layer.file].keys.get(key) else { continue };
             match values.get(key) {
                 _ if !lookup.reads(layer)? => {}
-                Some(encoded) => resolved = laid_over(resolved, encoded),
+                Some(encoded) => resolved = overlay(resolved, encoded),
                 None => pinned = Some(written),
             }
         }
         let exact = match lookup.key(key) {
             Ok(value) => value.and_then(|value| storable(value, &mut self.reasons)),
-            Err(Stop::Refused(why)) => {
+            Err(LookupInterrupt::Refused(why)) => {
                 self.reasons.insert(format!("it is left out: {why}"));
                 None
             }
             Err(claim) => return Err(claim),
         };
         let is_whole = pinned.is_some() && matches!(lookup.strategy(key), Ok(Strategy::First));
-        self.reasons.extend(lookup.doubts);
+        self.reasons.extend(lookup.warnings);
         Ok(match &exact {
             Some(map @ Value::Object(_)) if is_whole && !is_large(key, map) => {
                 Some(json!({REPLACE: literal(map)}))
@@ -357,7 +378,7 @@ impl<'l> Search<'l, '_> {
     }
 }
 
-fn emit_override(import: &mut Import<'_>, name: &str, spec: &Value, values: Map<String, Value>) {
+fn emit_override(import: &mut ImportContext<'_>, name: &str, spec: &Value, values: Map<String, Value>) {
     for (at, values) in parts(values).into_iter().enumerate().filter(|(_, values)| !values.is_empty()) {
         let mut spec = spec.clone();
         (spec["values"], spec["permanent"]) = (Value::Object(values), Value::Bool(true));
@@ -365,16 +386,18 @@ fn emit_override(import: &mut Import<'_>, name: &str, spec: &Value, values: Map<
     }
 }
 
-fn selector(nodes: &Nodes, layer: &Layer) -> Value {
+fn selector(nodes: &PuppetNodeTable, layer: &HieraLayer) -> Value {
     let mut selector = json!({});
     let mut absent = vec![];
-    for (variable, value) in &layer.told {
+    for (variable, value) in &layer.table_bindings {
         match nodes.source(variable) {
-            Source::Label(key) if value.is_empty() => {
+            VariableSource::Label(key) if value.is_empty() => {
                 absent.push(json!({"key": key, "operator": "DoesNotExist"}))
             }
-            Source::Label(key) => selector["matchLabels"][key] = json!(label_value(value)),
-            Source::Name | Source::Claim => unreachable!("a shared layer is selected by labels only"),
+            VariableSource::Label(key) => selector["matchLabels"][key] = json!(label_value(value)),
+            VariableSource::Name | VariableSource::Claim => {
+                unreachable!("a shared layer is selected by labels only")
+            }
         }
     }
     let claims =

@@ -14,14 +14,14 @@ pub(super) type Bindings = BTreeMap<String, String>;
 
 /// A parsed Hiera path or glob, after brace expansion.
 #[derive(Clone)]
-pub(super) struct Template {
-    pieces: Vec<Piece>,
+pub(super) struct HieraPathTemplate {
+    pieces: Vec<TemplateToken>,
     /// The list variable of `mapped_paths`. If it is unset, the template matches no file.
     pub(super) list: Option<String>,
 }
 
 #[derive(Clone, PartialEq)]
-enum Piece {
+enum TemplateToken {
     Text(String),
     Variable(String),
     Characters,
@@ -37,7 +37,7 @@ pub(super) fn variable(written: &str) -> String {
     bare.strip_prefix("facts.").unwrap_or(&bare).to_owned()
 }
 
-impl Template {
+impl HieraPathTemplate {
     pub(super) fn path(text: &str) -> Result<Self, String> {
         Self::parse(text, false)
     }
@@ -68,13 +68,13 @@ impl Template {
                     return Err(format!("its path {text} calls a function, which Puppet refuses there"));
                 }
                 ('%', Some((inner, after))) if inner.starts_with('{') => {
-                    (Piece::Variable(variable(&inner[1..])), after)
+                    (TemplateToken::Variable(variable(&inner[1..])), after)
                 }
-                ('*', _) if is_glob && tail.starts_with("*/") => (Piece::Directories, &tail[2..]),
-                ('*', _) if is_glob => (Piece::Characters, tail.trim_start_matches('*')),
-                ('?', _) if is_glob => (Piece::Class("!".to_owned()), tail),
-                ('[', Some((class, after))) if is_glob => (Piece::Class(class.to_owned()), after),
-                _ => (Piece::Text(first.to_string()), tail),
+                ('*', _) if is_glob && tail.starts_with("*/") => (TemplateToken::Directories, &tail[2..]),
+                ('*', _) if is_glob => (TemplateToken::Characters, tail.trim_start_matches('*')),
+                ('?', _) if is_glob => (TemplateToken::Class("!".to_owned()), tail),
+                ('[', Some((class, after))) if is_glob => (TemplateToken::Class(class.to_owned()), after),
+                _ => (TemplateToken::Text(first.to_string()), tail),
             };
             push(&mut pieces, piece);
             rest = after;
@@ -85,33 +85,36 @@ impl Template {
     /// Converts the template for `mapped_paths` by substituting `list` for the loop variable `each`. A node table cell
     /// has one value, so the list is treated as having one element.
     pub(super) fn mapped(mut self, each: &str, list: &str) -> Self {
-        let each = Piece::Variable(variable(each));
+        let each = TemplateToken::Variable(variable(each));
         self.pieces
             .iter_mut()
             .filter(|piece| **piece == each)
-            .for_each(|piece| *piece = Piece::Variable(variable(list)));
+            .for_each(|piece| *piece = TemplateToken::Variable(variable(list)));
         Self { list: Some(variable(list)), ..self }
     }
 
     pub(super) fn variables(&self) -> impl Iterator<Item = &str> {
-        self.pieces
-            .iter()
-            .filter_map(|piece| if let Piece::Variable(name) = piece { Some(name.as_str()) } else { None })
+        self.pieces.iter().filter_map(|piece| {
+            if let TemplateToken::Variable(name) = piece { Some(name.as_str()) } else { None }
+        })
     }
 
     /// Substitutes the `known` values for their variables.
     pub(super) fn with(&self, known: &Bindings) -> Self {
         let mut pieces = vec![];
         for piece in &self.pieces {
-            let value = if let Piece::Variable(name) = piece { known.get(name) } else { None };
-            push(&mut pieces, value.map_or_else(|| piece.clone(), |value| Piece::Text(value.clone())));
+            let value = if let TemplateToken::Variable(name) = piece { known.get(name) } else { None };
+            push(
+                &mut pieces,
+                value.map_or_else(|| piece.clone(), |value| TemplateToken::Text(value.clone())),
+            );
         }
         Self { pieces, list: self.list.clone() }
     }
 
     /// Returns the literal prefix shared by all matching file names.
     pub(super) fn start(&self) -> &str {
-        if let Some(Piece::Text(text)) = self.pieces.first() { text } else { "" }
+        if let Some(TemplateToken::Text(text)) = self.pieces.first() { text } else { "" }
     }
 
     /// Returns every assignment of variables under which the template matches `name`. A variable never matches a `/`.
@@ -127,7 +130,7 @@ impl Template {
             };
             for length in next.lengths(name, at, &bound) {
                 let mut bound = bound.clone();
-                if let Piece::Variable(variable) = next {
+                if let TemplateToken::Variable(variable) = next {
                     bound.insert(variable.clone(), name[at..at + length].to_owned());
                 }
                 open.push((piece + 1, at + length, bound));
@@ -137,7 +140,7 @@ impl Template {
     }
 }
 
-impl Piece {
+impl TemplateToken {
     /// Returns the possible lengths, in bytes, of this token's match at offset `at` of `name`.
     fn lengths(&self, name: &str, at: usize, bound: &Bindings) -> Vec<usize> {
         let rest = &name[at..];
@@ -163,10 +166,10 @@ impl Piece {
 }
 
 /// Appends a token, concatenating adjacent literals and collapsing repeated slashes.
-fn push(pieces: &mut Vec<Piece>, piece: Piece) {
+fn push(pieces: &mut Vec<TemplateToken>, piece: TemplateToken) {
     match (pieces.last_mut(), piece) {
-        (_, Piece::Variable(name)) if name.is_empty() => {}
-        (Some(Piece::Text(before)), Piece::Text(text)) => {
+        (_, TemplateToken::Variable(name)) if name.is_empty() => {}
+        (Some(TemplateToken::Text(before)), TemplateToken::Text(text)) => {
             before.push_str(if before.ends_with('/') { text.trim_start_matches('/') } else { &text });
         }
         (_, piece) => pieces.push(piece),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use driftless_core::schema::values::{DELETE, NULL, REPLACE};
 use serde_json::{Map, Value, json};
 
-use crate::yaml::UNKEPT;
+use crate::yaml::UNREPRESENTABLE;
 
 /// Maximum total size of the paths and values in one emitted resource, in bytes. A node stores each path a second time,
 /// with its field manager.
@@ -22,7 +22,7 @@ pub(super) fn storable(value: Value, reasons: &mut BTreeSet<String>) -> Option<V
         {
             Some(map.into_iter().filter_map(|(key, value)| Some((key, storable(value, reasons)?))).collect())
         }
-        (value, reasons) => match fault(&value).or_else(|| refusal(&value)) {
+        (value, reasons) => match fault(&value).or_else(|| schema_error(&value)) {
             Some(why) => {
                 reasons.insert(format!("a value is left out: {why}"));
                 None
@@ -37,7 +37,7 @@ fn fault(value: &Value) -> Option<String> {
         Value::String(text) if text.split_once("ENC[").is_some_and(|(_, rest)| rest.contains(']')) => {
             Some("it is encrypted".to_owned())
         }
-        Value::String(text) => text.strip_prefix(UNKEPT).map(|what| format!("it is {what}")),
+        Value::String(text) => text.strip_prefix(UNREPRESENTABLE).map(|what| format!("it is {what}")),
         Value::Array(items) => items.iter().find_map(fault),
         Value::Object(map) => {
             match [DELETE, NULL, REPLACE].iter().find(|marker| map.contains_key(**marker)) {
@@ -50,7 +50,7 @@ fn fault(value: &Value) -> Option<String> {
 }
 
 /// Validates a value against the Profile schema if it might be too large or be a private key, and returns the error.
-fn refusal(value: &Value) -> Option<String> {
+fn schema_error(value: &Value) -> Option<String> {
     match value {
         Value::Null | Value::Bool(_) => return None,
         Value::String(text) if text.len() < 1_000 && !text.contains("-----") => return None,
@@ -64,13 +64,13 @@ fn refusal(value: &Value) -> Option<String> {
 
 /// Which types of value (map or other) occur at one path across all profiles.
 #[derive(Default)]
-pub(super) struct Shape {
+pub(super) struct ValueShape {
     has_map: bool,
     has_other: bool,
-    below: BTreeMap<String, Shape>,
+    below: BTreeMap<String, ValueShape>,
 }
 
-impl Shape {
+impl ValueShape {
     pub(super) fn add(&mut self, value: &Value) {
         self.has_map |= value.is_object();
         self.has_other |= !value.is_object();
@@ -94,20 +94,20 @@ impl Shape {
 }
 
 /// Merges a value with markers over a plain value, as configuration resolution does.
-pub(super) fn laid_over(lower: Option<Value>, encoded: &Value) -> Option<Value> {
+pub(super) fn overlay(lower: Option<Value>, encoded: &Value) -> Option<Value> {
     match encoded {
         Value::Object(map) if map.contains_key(DELETE) => None,
         Value::Object(map) if map.contains_key(NULL) => Some(Value::Null),
-        Value::Object(map) if map.contains_key(REPLACE) => laid_over(None, &map[REPLACE]),
+        Value::Object(map) if map.contains_key(REPLACE) => overlay(None, &map[REPLACE]),
         Value::Object(map) => {
             let mut merged = if let Some(Value::Object(lower)) = lower { lower } else { Map::new() };
             for (key, value) in map {
-                let value = laid_over(merged.remove(key), value);
+                let value = overlay(merged.remove(key), value);
                 merged.extend(value.map(|value| (key.clone(), value)));
             }
             Some(Value::Object(merged))
         }
-        Value::Array(items) => Some(items.iter().filter_map(|item| laid_over(None, item)).collect()),
+        Value::Array(items) => Some(items.iter().filter_map(|item| overlay(None, item)).collect()),
         scalar => Some(scalar.clone()),
     }
 }
@@ -182,7 +182,7 @@ pub(super) fn parts(tree: Map<String, Value>) -> Vec<Map<String, Value>> {
     }
     let mut pieces = vec![];
     tree.into_iter().for_each(|(key, value)| divide(vec![key], value, &mut pieces));
-    let part = |piece: &Piece, count: usize| piece.hash % count;
+    let part = |piece: &SubtreeChunk, count: usize| piece.hash % count;
     let fits = |count: &usize| {
         let mut sums = vec![(0, 0); *count];
         pieces.iter().for_each(|piece| {
@@ -201,14 +201,14 @@ pub(super) fn parts(tree: Map<String, Value>) -> Vec<Map<String, Value>> {
 }
 
 /// A subtree that is assigned to one resource as a unit.
-struct Piece {
+struct SubtreeChunk {
     path: Vec<String>,
     value: Value,
     bytes: usize,
     hash: usize,
 }
 
-fn divide(path: Vec<String>, value: Value, pieces: &mut Vec<Piece>) {
+fn divide(path: Vec<String>, value: Value, pieces: &mut Vec<SubtreeChunk>) {
     let joined = path.join("/");
     let bytes = bytes(joined.len(), &value);
     match value {
@@ -220,7 +220,7 @@ fn divide(path: Vec<String>, value: Value, pieces: &mut Vec<Piece>) {
         value => {
             let hash = blake3::hash(joined.as_bytes());
             let hash = usize::from(u16::from_be_bytes([hash.as_bytes()[0], hash.as_bytes()[1]]));
-            pieces.push(Piece { path, value, bytes, hash });
+            pieces.push(SubtreeChunk { path, value, bytes, hash });
         }
     }
 }

@@ -18,12 +18,12 @@ const HIERARCHY: &str = "version: 5\nhierarchy:\n- name: Größen\n  paths: ['%{
 const COMMON: &str = "city: Köln\nnote: |\n  one\n  two\nown: '%{role} in %{site}'\n";
 const KUBERNETES: &str = "kind: Node\nmetadata:\n  name: n1\nstatus:\n  nodeInfo: {kernelVersion: Größe}\n";
 
-type Rows = Vec<Vec<String>>;
+type SampleRows = Vec<Vec<String>>;
 
 #[test]
 fn each_form_of_a_table_gives_the_same_resources() {
     for (table, file) in [(&STORES[..], "input"), (&MACHINES, "input"), (&NODES, "nodes.csv")] {
-        let rows: Rows = table.iter().map(|row| row.map(str::to_owned).to_vec()).collect();
+        let rows: SampleRows = table.iter().map(|row| row.map(str::to_owned).to_vec()).collect();
         let mut forms = vec![];
         for separator in [',', ';', '\t', '|'] {
             let plain = joined(&rows, separator);
@@ -50,7 +50,7 @@ fn each_form_of_a_document_gives_the_same_resources() {
         let value = crate::yaml::parse_as(
             file,
             text.as_bytes(),
-            crate::yaml::Dialect::Of(crate::yaml::Mode::Lenient),
+            crate::yaml::Dialect::Of(crate::yaml::YamlStrictness::Lenient),
         )
         .unwrap()
         .remove(0)
@@ -118,7 +118,8 @@ fn a_damaged_file_gives_valid_resources_or_a_message() {
         nodes: Some(dir.path().join("nodes.csv").display().to_string()),
         ..HieraOptions::default()
     };
-    let options = Options { hiera, repository: Some("https://charts.example".to_owned()), ..at_site("lab") };
+    let options =
+        ImportOptions { hiera, repository: Some("https://charts.example".to_owned()), ..at_site("lab") };
     samples.iter().for_each(|(file, text)| std::fs::write(dir.path().join(file), text).unwrap());
     for seed in seeds(2_000) {
         let mut random = Random::new(seed);
@@ -160,7 +161,8 @@ fn all_give_one_result(file: &str, forms: impl Iterator<Item = Vec<u8>>) -> usiz
         nodes: Some(dir.path().join("nodes.csv").display().to_string()),
         ..HieraOptions::default()
     };
-    let options = Options { hiera, repository: Some("https://charts.example".to_owned()), ..at_site("lab") };
+    let options =
+        ImportOptions { hiera, repository: Some("https://charts.example".to_owned()), ..at_site("lab") };
     let (mut first, mut count) = (None, 0);
     for bytes in forms {
         std::fs::write(dir.path().join(file), &bytes).unwrap();
@@ -191,7 +193,7 @@ fn saved_as(text: &str) -> Vec<Vec<u8>> {
     ["\n", "\r\n", "\r"].into_iter().flat_map(|end| encoded(text.replace('\n', end))).collect()
 }
 
-fn joined(rows: &Rows, separator: char) -> String {
+fn joined(rows: &SampleRows, separator: char) -> String {
     let cell = |cell: &String| {
         if cell.contains([separator, '"']) {
             format!("\"{}\"", cell.replace('"', "\"\""))
@@ -223,8 +225,8 @@ fn around(plain: &str, s: char) -> Vec<String> {
 }
 
 /// Returns variants of a table with the same data in different spellings and positions.
-fn layouts(rows: &Rows) -> Vec<Rows> {
-    let cells = |change: &dyn Fn(usize, &str) -> String| -> Rows {
+fn layouts(rows: &SampleRows) -> Vec<SampleRows> {
+    let cells = |change: &dyn Fn(usize, &str) -> String| -> SampleRows {
         rows.iter().enumerate().map(|(at, row)| row.iter().map(|cell| change(at, cell)).collect()).collect()
     };
     let empty = |word: &str| cells(&|_, cell| if cell.is_empty() { word } else { cell }.to_owned());

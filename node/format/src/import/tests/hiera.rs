@@ -3,7 +3,7 @@
 
 use super::*;
 
-fn tree(files: &[(&str, &str)]) -> Result<(Summary, Vec<Value>), ImportError> {
+fn tree(files: &[(&str, &str)]) -> Result<(ImportSummary, Vec<Value>), ImportError> {
     let dir = tempfile::tempdir().unwrap();
     let usual = [
         ("hiera.yaml", "version: 5\nhierarchy: [{name: all, paths: ['%{role}.yaml', common.yaml]}]\n"),
@@ -17,11 +17,15 @@ fn tree(files: &[(&str, &str)]) -> Result<(Summary, Vec<Value>), ImportError> {
         nodes: Some(dir.path().join("nodes.csv").display().to_string()),
         ..HieraOptions::default()
     };
-    saved(&dir.path().join("hiera.yaml"), &Options { hiera, ..Options::default() }, Mapping::default())
+    saved(
+        &dir.path().join("hiera.yaml"),
+        &ImportOptions { hiera, ..ImportOptions::default() },
+        Mapping::default(),
+    )
 }
 
 #[test]
-fn secrets_and_values_that_puppet_refuses_are_named_and_reach_no_resource() {
+fn secrets_and_invalid_values_are_reported_and_omitted() {
     let laughs: String = (0..9)
         .map(|at| format!("l{at}: \"{}\"\n", format!("%{{lookup('l{}')}}", at + 1).repeat(9)))
         .collect();
@@ -57,7 +61,7 @@ fn secrets_and_values_that_puppet_refuses_are_named_and_reach_no_resource() {
 }
 
 #[test]
-fn levels_that_the_import_cannot_read_are_named() {
+fn unsupported_levels_are_reported() {
     let hierarchy = "version: 5\nhierarchy:\n- {name: vault, lookup_key: hiera_vault}\n- {name: private, datadir: /etc/private, path: a.yaml}\n\
                      - {name: typo, Path: a.yaml}\n- {name: lists, mapped_paths: [groups, g, 'g/%{g}.yaml']}\n\
                      - {name: own, datadir: ./more, mapped_paths: [role, r, '%{r}.yaml']}\n\
@@ -78,7 +82,7 @@ fn levels_that_the_import_cannot_read_are_named() {
 }
 
 #[test]
-fn nodes_and_files_that_collide_after_conversion_stay_apart() {
+fn colliding_node_and_file_names_stay_distinct() {
     let nodes = "name,role\nweb.1,a_b\nweb-1,a-b\nweb-2,a-b\nweb-3,Käse\n";
     let files = [
         ("nodes.csv", nodes),

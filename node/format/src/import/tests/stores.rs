@@ -2,7 +2,11 @@
 
 use super::*;
 
-fn stores(text: &str, options: &Options, mapping: &str) -> Result<(Summary, Vec<Value>), ImportError> {
+fn stores(
+    text: &str,
+    options: &ImportOptions,
+    mapping: &str,
+) -> Result<(ImportSummary, Vec<Value>), ImportError> {
     let dir = tempfile::tempdir().unwrap();
     let [table, own] = [("stores.csv", text), ("mapping.yaml", mapping)].map(|(name, text)| {
         std::fs::write(dir.path().join(name), text).unwrap();
@@ -11,12 +15,12 @@ fn stores(text: &str, options: &Options, mapping: &str) -> Result<(Summary, Vec<
     saved(&table, options, Mapping::read(own.to_str().unwrap())?)
 }
 
-fn in_region(region: &str) -> Options {
-    Options { region: Some(region.to_owned()), ..Options::default() }
+fn in_region(region: &str) -> ImportOptions {
+    ImportOptions { region: Some(region.to_owned()), ..ImportOptions::default() }
 }
 
 #[test]
-fn a_region_comes_from_its_column_or_from_what_is_certain() {
+fn region_comes_from_column_or_unambiguous_address() {
     for (table, regions) in [
         ("id,state,region\n1,TX,North West\n2,TX,NA\n3,TX,n/a\n", "north-west na us-south"),
         (
@@ -35,16 +39,17 @@ fn a_region_comes_from_its_column_or_from_what_is_certain() {
         let found: Vec<&str> = sites.iter().map(|site| site["spec"]["region"].as_str().unwrap()).collect();
         assert_eq!((found.join(" ").as_str(), summary.report.refused), (regions, 0), "{table}");
     }
-    let (summary, _) = stores("id,city,state\n1,Perth,WA\n", &Options::default(), "").unwrap();
+    let (summary, _) = stores("id,city,state\n1,Perth,WA\n", &ImportOptions::default(), "").unwrap();
     assert!(summary.report.problems[0].why.contains("--label country="));
     let labels = BTreeMap::from([("country".to_owned(), "us".to_owned())]);
     let (_, sites) =
-        stores("id,city,state\n1,Seattle,WA\n", &Options { labels, ..Options::default() }, "").unwrap();
+        stores("id,city,state\n1,Seattle,WA\n", &ImportOptions { labels, ..ImportOptions::default() }, "")
+            .unwrap();
     assert_eq!(sites[0]["spec"]["region"], "us-west");
 }
 
 #[test]
-fn each_column_is_used_or_named() {
+fn each_column_is_used_or_reported() {
     let table =
         "id,store_name,town,country,lat,manager,manager,,updated\n1,Markt,Ulm,DE,\"48,4\",Ada,Bob,x,today\n";
     let mapping = "annotations: {acme.com/boss: manager}\nignore: [updated, town]\nlabels: {country: null}\n";
@@ -72,7 +77,7 @@ fn a_mapping_gives_spellings_and_the_regions_of_any_country() {
                    countries: {de: {region: eu, states: {eu-north: {hh: Hamburg}}}}\n";
     let (_, sites) = stores(
         "id,city,state,country\n1,KÖLN,NW,Germany\n2,Hamburg,Hamburg,deutschland\n",
-        &Options::default(),
+        &ImportOptions::default(),
         mapping,
     )
     .unwrap();

@@ -1,25 +1,27 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::{EXPORTER, Fleet, for_new_sites, for_site};
-use crate::{JoinAsk, JoinError, JoinFrameError, JoinReply, JoiningNode, PeerIdentity, Role};
+use crate::testing::{EXPORTER, IdentityTestFleet, for_new_sites, for_site};
+use crate::{EnrolmentRequest, JoinError, JoinFrameError, JoinReply, JoiningNode, NodeRole, PeerIdentity};
 
 const NOW: u64 = 1_790_000_000;
 
 #[test]
-fn an_edge_joins_and_comes_back_from_its_disk() {
-    let mut fleet = Fleet::start(NOW);
+fn edge_joins_and_reloads_identity_from_disk() {
+    let mut fleet = IdentityTestFleet::start(NOW);
     let (token, mut record) = fleet.token(for_site("store-17"), 1, NOW);
     let dir = fleet.dir.path().join("edge");
     let joining = JoiningNode::begin(&dir).unwrap();
-    let asked = JoinAsk::Join(joining.request(&token, "a", None, &EXPORTER));
-    let JoinAsk::Join(request) = JoinAsk::from_frame(&asked.to_frame()).unwrap() else { panic!() };
+    let asked = EnrolmentRequest::Join(joining.request(&token, "a", None, &EXPORTER));
+    let EnrolmentRequest::Join(request) = EnrolmentRequest::from_frame(&asked.to_frame()).unwrap() else {
+        panic!()
+    };
     let verified = verify_join(&fleet.hub, Some(&record), &request, &EXPORTER, NOW).unwrap();
     assert_eq!(verified.target().to_string(), "node a of site default/store-17");
     let facts = JoinFacts { hub_addresses: vec!["hub:7420".to_owned()], ..JoinFacts::default() };
     let (grant, enrolment) = verified.grant(&fleet.hub, &mut record, &facts, NOW).unwrap();
     assert_eq!(record.uses_left(), 0);
-    let Enrolment::Edge { site: Some(site), member } = enrolment else { panic!("{enrolment:?}") };
+    let EnrolmentResources::Edge { site: Some(site), member } = enrolment else { panic!("{enrolment:?}") };
     assert_eq!(site["metadata"]["labels"]["tier"], "gold");
     assert_eq!(member["metadata"]["name"], "store-17.a");
     let frame = JoinReply::Granted(Box::new(grant)).to_frame();
@@ -38,10 +40,10 @@ fn an_edge_joins_and_comes_back_from_its_disk() {
 }
 
 #[test]
-fn a_second_hub_joins_and_enrols() {
-    let mut fleet = Fleet::start(NOW);
+fn second_hub_joins_and_can_enrol_nodes() {
+    let mut fleet = IdentityTestFleet::start(NOW);
     let hub = fleet.enrol_hub("us-1", NOW);
-    assert_eq!(hub.role, Role::Hub { name: "us-1".to_owned(), region: "eu".to_owned() });
+    assert_eq!(hub.role, NodeRole::Hub { name: "us-1".to_owned(), region: "eu".to_owned() });
     assert!(hub.authority.is_none());
     let operator = hub.issue_operator("mia", &["viewer".to_owned()], NOW).unwrap();
     let mia = PeerIdentity::from_connection_certs(&fleet.hub.fleet, &operator.chain).unwrap();
@@ -50,31 +52,32 @@ fn a_second_hub_joins_and_enrols() {
 }
 
 #[test]
-fn a_retry_costs_no_second_use() {
-    let mut fleet = Fleet::start(NOW);
+fn retry_does_not_consume_another_token_use() {
+    let mut fleet = IdentityTestFleet::start(NOW);
     let (token, mut record) = fleet.token(for_new_sites("store-*"), 2, NOW);
     let dir = fleet.dir.path().join("edge");
     let first = JoiningNode::begin(&dir).unwrap();
-    ask(&fleet, &mut record, &first, &token, "store-1", &JoinFacts::default()).unwrap();
+    attempt_join(&fleet, &mut record, &first, &token, "store-1", &JoinFacts::default()).unwrap();
     assert_eq!(record.uses_left(), 1);
     // The reply was lost and the machine restarted, after the hub had written the `Site` and `Member`.
     let again = JoiningNode::begin(&dir).unwrap();
     let key = again.request(&token, "a", None, &EXPORTER).node_key;
     let facts = JoinFacts { site_exists: true, name_held_by: Some(key), ..JoinFacts::default() };
-    let (_, enrolment) = ask(&fleet, &mut record, &again, &token, "store-1", &facts).unwrap();
+    let (_, enrolment) = attempt_join(&fleet, &mut record, &again, &token, "store-1", &facts).unwrap();
     assert_eq!(record.uses_left(), 1);
-    assert!(matches!(enrolment, Enrolment::Edge { site: None, .. }));
+    assert!(matches!(enrolment, EnrolmentResources::Edge { site: None, .. }));
 }
 
 #[test]
 fn the_last_use_can_be_retried_but_not_shared() {
-    let mut fleet = Fleet::start(NOW);
+    let mut fleet = IdentityTestFleet::start(NOW);
     let (token, mut record) = fleet.token(for_site("store-1"), 1, NOW);
     let one = joining(&fleet, "one");
     let two = joining(&fleet, "two");
-    ask(&fleet, &mut record, &one, &token, "store-1", &JoinFacts::default()).unwrap();
-    ask(&fleet, &mut record, &one, &token, "store-1", &JoinFacts::default()).unwrap();
-    let refused = ask(&fleet, &mut record, &two, &token, "store-1", &JoinFacts::default()).unwrap_err();
+    attempt_join(&fleet, &mut record, &one, &token, "store-1", &JoinFacts::default()).unwrap();
+    attempt_join(&fleet, &mut record, &one, &token, "store-1", &JoinFacts::default()).unwrap();
+    let refused =
+        attempt_join(&fleet, &mut record, &two, &token, "store-1", &JoinFacts::default()).unwrap_err();
     assert_eq!(refused, JoinRefused::Exhausted { uses: 1 });
     // Two nodes can both be verified before either is granted, but only one gets the token's last use.
     let (token, mut record) = fleet.token(for_site("store-2"), 1, NOW);
@@ -88,44 +91,46 @@ fn the_last_use_can_be_retried_but_not_shared() {
 }
 
 #[test]
-fn tokens_are_good_for_their_sites_alone() {
-    let mut fleet = Fleet::start(NOW);
+fn token_is_valid_only_for_its_sites() {
+    let mut fleet = IdentityTestFleet::start(NOW);
     let (token, mut record) = fleet.token(for_new_sites("store-*"), 9, NOW);
     let node = joining(&fleet, "edge");
     let request = node.request(&token, "a", None, &EXPORTER);
     let missing = verify_join(&fleet.hub, Some(&record), &request, &EXPORTER, NOW).unwrap_err();
     assert_eq!(missing, JoinRefused::SiteMissing { pattern: "store-*".to_owned() });
-    let refused = ask(&fleet, &mut record, &node, &token, "tower-1", &JoinFacts::default()).unwrap_err();
+    let refused =
+        attempt_join(&fleet, &mut record, &node, &token, "tower-1", &JoinFacts::default()).unwrap_err();
     assert!(matches!(refused, JoinRefused::SiteNotAllowed { .. }));
-    let refused = ask(&fleet, &mut record, &node, &token, "../x", &JoinFacts::default()).unwrap_err();
+    let refused =
+        attempt_join(&fleet, &mut record, &node, &token, "../x", &JoinFacts::default()).unwrap_err();
     assert!(matches!(refused, JoinRefused::Name { .. }));
     let exists = JoinFacts { site_exists: true, ..JoinFacts::default() };
-    let refused = ask(&fleet, &mut record, &node, &token, "store-1", &exists).unwrap_err();
+    let refused = attempt_join(&fleet, &mut record, &node, &token, "store-1", &exists).unwrap_err();
     assert_eq!(refused, JoinRefused::SiteExists { site: "store-1".to_owned() });
     assert_eq!(record.uses_left(), 9);
     let (token, mut record) = fleet.token(for_site("store-1"), 9, NOW);
-    let (_, enrolment) = ask(&fleet, &mut record, &node, &token, "store-1", &exists).unwrap();
-    assert!(matches!(enrolment, Enrolment::Edge { site: None, .. }));
+    let (_, enrolment) = attempt_join(&fleet, &mut record, &node, &token, "store-1", &exists).unwrap();
+    assert!(matches!(enrolment, EnrolmentResources::Edge { site: None, .. }));
 }
 
 #[test]
-fn names_and_keys_belong_together() {
-    let mut fleet = Fleet::start(NOW);
+fn name_and_key_cannot_be_enrolled_twice() {
+    let mut fleet = IdentityTestFleet::start(NOW);
     let (token, mut record) = fleet.token(for_site("store-1"), 9, NOW);
     let node = joining(&fleet, "edge");
     let taken = JoinFacts { name_held_by: Some(Author([1; 32])), ..JoinFacts::default() };
-    let refused = ask(&fleet, &mut record, &node, &token, "store-1", &taken).unwrap_err();
+    let refused = attempt_join(&fleet, &mut record, &node, &token, "store-1", &taken).unwrap_err();
     assert_eq!(refused, JoinRefused::NameTaken { name: "node a of site default/store-1".to_owned() });
     let other = JoinTarget::Hub { name: "eu-9".to_owned() };
     let in_use = JoinFacts { key_enrolled_as: Some(other), ..JoinFacts::default() };
-    let refused = ask(&fleet, &mut record, &node, &token, "store-1", &in_use).unwrap_err();
+    let refused = attempt_join(&fleet, &mut record, &node, &token, "store-1", &in_use).unwrap_err();
     assert_eq!(refused, JoinRefused::KeyInUse { name: "hub eu-9".to_owned() });
     assert_eq!(record.uses_left(), 9);
 }
 
 #[test]
-fn the_state_of_the_token_decides() {
-    let mut fleet = Fleet::start(NOW);
+fn token_state_determines_join_outcome() {
+    let mut fleet = IdentityTestFleet::start(NOW);
     let (token, mut record) = fleet.token(for_site("store-1"), 1, NOW);
     let node = joining(&fleet, "edge");
     let request = node.request(&token, "a", None, &EXPORTER);
@@ -135,7 +140,7 @@ fn the_state_of_the_token_decides() {
     assert_eq!(refusal(&fleet.hub, None, NOW), JoinRefused::UnknownToken { hub: "eu-1".to_owned() });
     let expired = refusal(&fleet.hub, Some(&record), NOW + 3_600);
     assert!(expired.to_string().contains("expired"), "{expired}");
-    assert_eq!(refusal(&Fleet::start(NOW).hub, None, NOW), JoinRefused::WrongFleet);
+    assert_eq!(refusal(&IdentityTestFleet::start(NOW).hub, None, NOW), JoinRefused::WrongFleet);
     record.revoke();
     assert_eq!(refusal(&fleet.hub, Some(&record), NOW), JoinRefused::Revoked);
     let second = fleet.enrol_hub("us-1", NOW);
@@ -143,8 +148,8 @@ fn the_state_of_the_token_decides() {
 }
 
 #[test]
-fn a_request_is_worth_nothing_on_another_connection_or_changed() {
-    let mut fleet = Fleet::start(NOW);
+fn replayed_or_modified_request_is_rejected() {
+    let mut fleet = IdentityTestFleet::start(NOW);
     let (token, record) = fleet.token(for_site("store-1"), 1, NOW);
     let request = joining(&fleet, "edge").request(&token, "a", None, &EXPORTER);
     let verify = |request: &JoinRequest, exporter: &JoinExporter| {
@@ -162,14 +167,14 @@ fn a_request_is_worth_nothing_on_another_connection_or_changed() {
     ] {
         assert_eq!(verify(&changed, &EXPORTER), Err(JoinRefused::Proof), "{changed:?}");
     }
-    let (other, _) = Fleet::start(NOW).token(for_site("store-1"), 1, NOW);
+    let (other, _) = IdentityTestFleet::start(NOW).token(for_site("store-1"), 1, NOW);
     let changed = JoinRequest { token: other.as_str().to_owned(), ..request };
     assert_eq!(verify(&changed, &EXPORTER), Err(JoinRefused::WrongFleet));
 }
 
 #[test]
 fn a_hub_needs_the_authority_to_enrol_a_hub() {
-    let mut fleet = Fleet::start(NOW);
+    let mut fleet = IdentityTestFleet::start(NOW);
     let (token, record) = fleet.token(TokenPurpose::Hub, 1, NOW);
     let request = joining(&fleet, "us-1").request(&token, "us-1", None, &EXPORTER);
     let dir = fleet.hub_dir();
@@ -188,20 +193,22 @@ fn a_hub_needs_the_authority_to_enrol_a_hub() {
     let verified = verify_join(&fleet.hub, Some(&record), &request, &EXPORTER, NOW).unwrap();
     let mut record = record;
     let (_, enrolment) = verified.grant(&fleet.hub, &mut record, &JoinFacts::default(), NOW).unwrap();
-    let Enrolment::Hub { hub } = enrolment else { panic!("{enrolment:?}") };
+    let EnrolmentResources::Hub { hub } = enrolment else { panic!("{enrolment:?}") };
     assert_eq!((&hub["metadata"]["name"], &hub["spec"]["issuer"]), (&"us-1".into(), &true.into()));
 }
 
 #[test]
-fn a_node_takes_only_what_it_asked_for() {
-    let mut fleet = Fleet::start(NOW);
+fn node_rejects_grant_that_differs_from_request() {
+    let mut fleet = IdentityTestFleet::start(NOW);
     let (token, mut record) = fleet.token(for_site("store-1"), 9, NOW);
     let node = joining(&fleet, "edge");
     let request = node.request(&token, "a", None, &EXPORTER);
-    let (grant, _) = ask(&fleet, &mut record, &node, &token, "store-1", &JoinFacts::default()).unwrap();
+    let (grant, _) =
+        attempt_join(&fleet, &mut record, &node, &token, "store-1", &JoinFacts::default()).unwrap();
     let other = joining(&fleet, "other");
-    let (others, _) = ask(&fleet, &mut record, &other, &token, "store-1", &JoinFacts::default()).unwrap();
-    let mut foreign = Fleet::start(NOW);
+    let (others, _) =
+        attempt_join(&fleet, &mut record, &other, &token, "store-1", &JoinFacts::default()).unwrap();
+    let mut foreign = IdentityTestFleet::start(NOW);
     let foreign_edge = foreign.enrol_edge("store-1", "a", NOW);
     let target = JoinTarget::Member {
         namespace: "default".to_owned(),
@@ -226,7 +233,7 @@ fn a_node_takes_only_what_it_asked_for() {
 }
 
 #[test]
-fn frames_are_bounded_and_whole() {
+fn oversized_and_truncated_frames_are_rejected() {
     let refused = JoinReply::Refused(JoinRefused::Exhausted { uses: 7 });
     let frame = refused.to_frame();
     assert_eq!(JoinReply::from_frame(&frame).unwrap(), refused);
@@ -234,31 +241,31 @@ fn frames_are_bounded_and_whole() {
         assert!(matches!(JoinReply::from_frame(&frame[..cut]), Err(JoinFrameError::Length { .. })), "{cut}");
     }
     assert!(matches!(JoinReply::from_frame(&[0xff; 64]), Err(JoinFrameError::TooLong(_))));
-    assert!(matches!(JoinAsk::from_frame(&frame), Err(JoinFrameError::Content(_))));
+    assert!(matches!(EnrolmentRequest::from_frame(&frame), Err(JoinFrameError::Content(_))));
     let nested = [&1_000_u32.to_be_bytes()[..], &[b'['; 1_000]].concat();
     assert!(matches!(JoinReply::from_frame(&nested), Err(JoinFrameError::Content(_))));
 }
 
-fn joining(fleet: &Fleet, name: &str) -> JoiningNode {
+fn joining(fleet: &IdentityTestFleet, name: &str) -> JoiningNode {
     JoiningNode::begin(&fleet.dir.path().join(name)).unwrap()
 }
 
 /// Makes one join attempt against the fleet's hub and returns the outcome.
-fn ask(
-    fleet: &Fleet,
+fn attempt_join(
+    fleet: &IdentityTestFleet,
     record: &mut TokenRecord,
     node: &JoiningNode,
-    token: &Token,
+    token: &JoinToken,
     site: &str,
     facts: &JoinFacts,
-) -> Result<(JoinGrant, Enrolment), JoinRefused> {
+) -> Result<(JoinGrant, EnrolmentResources), JoinRefused> {
     let request = node.request(token, "a", Some(site), &EXPORTER);
     verify_join(&fleet.hub, Some(record), &request, &EXPORTER, NOW)?.grant(&fleet.hub, record, facts, NOW)
 }
 
 #[test]
-fn a_name_goes_to_another_key_only_with_the_word_of_the_one_that_has_it() {
-    let mut fleet = Fleet::start(NOW);
+fn key_rotation_requires_signature_of_current_key() {
+    let mut fleet = IdentityTestFleet::start(NOW);
     let edge = fleet.enrol_edge("store-1", "a", NOW);
     let (token, mut record) = fleet.token(for_site("store-1"), 9, NOW);
     let held_by = |key| JoinFacts { site_exists: true, name_held_by: Some(key), ..JoinFacts::default() };
@@ -267,7 +274,7 @@ fn a_name_goes_to_another_key_only_with_the_word_of_the_one_that_has_it() {
     let stranger = joining(&fleet, "stranger");
     for node in [&stranger, &succeeding] {
         // The previous key is revoked or enrolled under another name, so its signature authorises nothing.
-        let taken = ask(&fleet, &mut record, node, &token, "store-1", &held_by(edge.author()));
+        let taken = attempt_join(&fleet, &mut record, node, &token, "store-1", &held_by(edge.author()));
         assert!(matches!(taken, Err(JoinRefused::NameTaken { .. })));
     }
     let target = JoinTarget::Member {
@@ -276,7 +283,7 @@ fn a_name_goes_to_another_key_only_with_the_word_of_the_one_that_has_it() {
         node: "a".to_owned(),
     };
     let facts = JoinFacts { former_enrolled_as: Some(target), ..held_by(edge.author()) };
-    ask(&fleet, &mut record, &succeeding, &token, "store-1", &facts).unwrap();
+    attempt_join(&fleet, &mut record, &succeeding, &token, "store-1", &facts).unwrap();
 
     // The former key's signature is valid for this connection and this new key only.
     let request = succeeding.request(&token, "a", Some("store-1"), &EXPORTER);

@@ -7,16 +7,16 @@ use super::{TokenId, TokenSpec, USES_MAX};
 use crate::key::hex_text;
 
 /// Length of the public key prefix, in bytes, by which a token record recognises a node's retry.
-const USER_BYTES: usize = 8;
+const KEY_PREFIX_BYTES: usize = 8;
 
 /// The state of one join token: its spec, revocation flag and uses. The issuing hub stores it under the token's id.
 ///
 /// It takes at most 13 KiB, after a thousand uses, and so fits in one store record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenRecord {
-    head: Head,
+    head: TokenRecordHeader,
     /// Public key prefixes of the nodes that have used the token, in join order.
-    used_by: Vec<[u8; USER_BYTES]>,
+    used_by: Vec<[u8; KEY_PREFIX_BYTES]>,
 }
 
 /// Error for bytes that are not a valid encoded token record.
@@ -26,7 +26,7 @@ pub struct TokenRecordError;
 
 impl TokenRecord {
     pub(super) fn new(id: TokenId, spec: TokenSpec, minted: u64) -> Self {
-        Self { head: Head { id, spec, minted, revoked: false }, used_by: Vec::new() }
+        Self { head: TokenRecordHeader { id, spec, minted, revoked: false }, used_by: Vec::new() }
     }
 
     /// Returns the id of the token.
@@ -57,7 +57,7 @@ impl TokenRecord {
 
     /// Returns whether the node with this key has already used the token, in which case a retry consumes no use.
     pub fn was_used_by(&self, key: &Author) -> bool {
-        self.used_by.contains(&user(key))
+        self.used_by.contains(&key_prefix(key))
     }
 
     /// Revokes the token for nodes that have not joined yet.
@@ -73,7 +73,7 @@ impl TokenRecord {
         if self.uses_left() == 0 {
             return false;
         }
-        self.used_by.push(user(key));
+        self.used_by.push(key_prefix(key));
         true
     }
 
@@ -90,8 +90,8 @@ impl TokenRecord {
         let (length, rest) = bytes.split_first_chunk::<4>().ok_or(TokenRecordError)?;
         let (head, users) =
             rest.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or(TokenRecordError)?;
-        let head: Head = serde_json::from_slice(head).map_err(|_| TokenRecordError)?;
-        let (used_by, rest) = users.as_chunks::<USER_BYTES>();
+        let head: TokenRecordHeader = serde_json::from_slice(head).map_err(|_| TokenRecordError)?;
+        let (used_by, rest) = users.as_chunks::<KEY_PREFIX_BYTES>();
         let fits = used_by.len() <= head.spec.uses as usize && head.spec.uses <= USES_MAX;
         if rest.is_empty() && fits {
             Ok(Self { head, used_by: used_by.to_vec() })
@@ -101,13 +101,13 @@ impl TokenRecord {
     }
 }
 
-fn user(key: &Author) -> [u8; USER_BYTES] {
+fn key_prefix(key: &Author) -> [u8; KEY_PREFIX_BYTES] {
     *key.0.first_chunk().expect("a key has 32 bytes")
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Head {
+struct TokenRecordHeader {
     #[serde(with = "hex_text")]
     id: TokenId,
     spec: TokenSpec,

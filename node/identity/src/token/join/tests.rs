@@ -26,9 +26,9 @@ fn store_spec() -> TokenSpec {
 fn a_token_survives_copy_and_paste() {
     let dir = tempfile::tempdir().unwrap();
     let hub = hub(dir.path());
-    let (token, record) = Token::mint(&hub, store_spec(), NOW, [9; 16]).unwrap();
+    let (token, record) = JoinToken::mint(&hub, store_spec(), NOW, [9; 16]).unwrap();
     assert!(token.as_str().starts_with("driftless-token:v1:") && token.as_str().len() < 1_000);
-    let read = Token::parse(&format!("  {}\r\n", token.as_str())).unwrap();
+    let read = JoinToken::parse(&format!("  {}\r\n", token.as_str())).unwrap();
     assert_eq!(read, token);
     assert_eq!((read.fleet(), read.hub(), read.hub_key()), (hub.fleet, "eu-1", hub.author()));
     assert_eq!(read.spec(), &store_spec());
@@ -37,24 +37,24 @@ fn a_token_survives_copy_and_paste() {
 }
 
 #[test]
-fn every_cut_and_every_changed_character_is_noticed() {
+fn truncation_and_modification_are_detected() {
     let dir = tempfile::tempdir().unwrap();
-    let (token, _) = Token::mint(&hub(dir.path()), store_spec(), NOW, [9; 16]).unwrap();
+    let (token, _) = JoinToken::mint(&hub(dir.path()), store_spec(), NOW, [9; 16]).unwrap();
     let text = token.as_str();
     for length in "driftless-token:v1:".len()..text.len() {
-        assert_eq!(Token::parse(&text[..length]), Err(ParseTokenError::Truncated), "{length} characters");
+        assert_eq!(JoinToken::parse(&text[..length]), Err(ParseTokenError::Truncated), "{length} characters");
     }
     for at in "driftless-token:v1:".len()..text.len() {
         let other = if &text[at..=at] == "A" { "B" } else { "A" };
         let changed = format!("{}{other}{}", &text[..at], &text[at + 1..]);
-        assert!(Token::parse(&changed).is_err(), "character {at}");
+        assert!(JoinToken::parse(&changed).is_err(), "character {at}");
     }
 }
 
 #[test]
-fn the_error_says_what_is_wrong_with_a_token() {
+fn parse_errors_identify_the_problem() {
     let dir = tempfile::tempdir().unwrap();
-    let (token, _) = Token::mint(&hub(dir.path()), store_spec(), NOW, [9; 16]).unwrap();
+    let (token, _) = JoinToken::mint(&hub(dir.path()), store_spec(), NOW, [9; 16]).unwrap();
     let text = token.as_str();
     let (start, end) = text.split_at(60);
     for (text, error) in [
@@ -67,21 +67,21 @@ fn the_error_says_what_is_wrong_with_a_token() {
         (format!("{PREFIX}v1:{}", "A".repeat(10_000)), ParseTokenError::TooLong),
         (format!("{PREFIX}v1:_____w"), ParseTokenError::Damaged),
     ] {
-        assert_eq!(Token::parse(&text), Err(error), "{text}");
+        assert_eq!(JoinToken::parse(&text), Err(error), "{text}");
     }
 }
 
 #[test]
 fn a_token_expires() {
     let dir = tempfile::tempdir().unwrap();
-    let (token, _) = Token::mint(&hub(dir.path()), store_spec(), NOW, [9; 16]).unwrap();
+    let (token, _) = JoinToken::mint(&hub(dir.path()), store_spec(), NOW, [9; 16]).unwrap();
     assert_eq!(token.verify(NOW + 3_599), Ok(()));
     let expired = token.verify(NOW + 3_660).unwrap_err();
     assert_eq!(expired, TokenError::Expired { seconds: 60, hub: "eu-1".to_owned() });
 }
 
 #[test]
-fn nonsense_is_not_minted() {
+fn invalid_spec_is_not_minted() {
     let dir = tempfile::tempdir().unwrap();
     let hub = hub(dir.path());
     let edge = |namespace: &str, site: SitePattern, label: (&str, &str)| TokenPurpose::Edge {
@@ -110,12 +110,12 @@ fn nonsense_is_not_minted() {
         TokenSpec { purpose: edge("a", named(), ("a", "-c")), ..store_spec() },
     ];
     for spec in bad {
-        let minted = Token::mint(&hub, spec.clone(), NOW, [9; 16]);
+        let minted = JoinToken::mint(&hub, spec.clone(), NOW, [9; 16]);
         assert!(matches!(minted, Err(MintError::Invalid { .. })), "{spec:?}");
     }
     let labels = (0..60).map(|n| (format!("label-{n}"), "x".repeat(63))).collect();
     let purpose = TokenPurpose::Edge { namespace: "a".to_owned(), site: named(), labels };
-    let long = Token::mint(&hub, TokenSpec { purpose, ..store_spec() }, NOW, [9; 16]);
+    let long = JoinToken::mint(&hub, TokenSpec { purpose, ..store_spec() }, NOW, [9; 16]);
     assert!(matches!(long, Err(MintError::TooLong(_))));
 }
 
@@ -137,10 +137,10 @@ fn patterns_match_whole_names() {
 }
 
 #[test]
-fn a_record_survives_the_store() {
+fn token_record_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let spec = TokenSpec { uses: USES_MAX, ..store_spec() };
-    let (_, mut record) = Token::mint(&hub(dir.path()), spec, NOW, [9; 16]).unwrap();
+    let (_, mut record) = JoinToken::mint(&hub(dir.path()), spec, NOW, [9; 16]).unwrap();
     for n in 0..USES_MAX {
         let mut key = [0; 32];
         key[..4].copy_from_slice(&n.to_le_bytes());

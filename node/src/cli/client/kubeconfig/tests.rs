@@ -16,7 +16,7 @@ fn write(file: &Path, name: &str, cluster: &Value, user: &Value) {
 }
 
 /// Returns the credentials and route of a kubeconfig with this cluster and user.
-fn access(cluster: &Value, user: &Value) -> Result<(ClientConfig, Route), String> {
+fn access(cluster: &Value, user: &Value) -> Result<(ClientConfig, ConnectionRoute), String> {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("certs")).unwrap();
     std::fs::write(dir.path().join("certs/ca.pem"), "the root").unwrap();
@@ -30,7 +30,7 @@ fn access(cluster: &Value, user: &Value) -> Result<(ClientConfig, Route), String
 }
 
 #[test]
-fn files_count_as_one_and_the_first_wins() {
+fn files_are_merged_and_the_first_wins() {
     let dir = tempfile::tempdir().unwrap();
     let files = ["a", "b"].map(|name| {
         std::fs::create_dir(dir.path().join(name)).unwrap();
@@ -71,7 +71,7 @@ fn given_files_precede_those_of_the_local_node_and_of_kubectl() {
 }
 
 #[test]
-fn every_way_to_a_credential_is_used() {
+fn every_credential_source_is_supported() {
     let (access_by_file, _) = access(&json!({}), &json!({"tokenFile": "token", "token": "old"})).unwrap();
     assert_eq!(access_by_file.token.as_deref(), Some("from-file"));
     assert_eq!(access_by_file.ca_pem, "the root");
@@ -87,7 +87,7 @@ fn every_way_to_a_credential_is_used() {
 }
 
 #[test]
-fn the_way_to_the_node_is_that_of_the_file() {
+fn route_comes_from_the_kubeconfig() {
     let cluster = json!({"proxy-url": "http://proxy:3128", "tls-server-name": "hub-eu"});
     let (_, route) = access(&cluster, &json!({"token": "t"})).unwrap();
     assert_eq!(route.server_name.as_deref(), Some("hub-eu"));
@@ -95,7 +95,7 @@ fn the_way_to_the_node_is_that_of_the_file() {
 }
 
 #[test]
-fn what_the_command_line_cannot_do_is_refused_by_name() {
+fn unsupported_fields_are_rejected_by_name() {
     let nothing = json!({});
     for (cluster, user, words) in [
         (

@@ -4,10 +4,10 @@ use clap::{Args, Subcommand};
 use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Show your identity and permissions at the node
 #[derive(Debug, Subcommand)]
@@ -47,7 +47,7 @@ pub struct CanI {
 
 impl Auth {
     /// Runs the command and returns its exit code.
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<u8, Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<u8, CliError> {
         match self {
             Self::Whoami(whoami) => whoami.run(session).await.map(|()| 0),
             Self::CanI(can_i) => can_i.run(session).await,
@@ -56,9 +56,9 @@ impl Auth {
 }
 
 impl Whoami {
-    async fn run(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+    async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let answer = session.get(&RequestPath::new("/v1/whoami")).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
@@ -80,7 +80,7 @@ impl Whoami {
 }
 
 impl CanI {
-    async fn run(self, session: &Session) -> Result<u8, Failure> {
+    async fn run(self, session: &CliSession) -> Result<u8, CliError> {
         let spec = match self.names.as_slice() {
             [path] if path.starts_with('/') => {
                 json!({"nonResourceAttributes": {"verb": self.verb, "path": path}})
@@ -97,7 +97,7 @@ impl CanI {
         let status = &answer["status"];
         let allowed = status["allowed"]
             .as_bool()
-            .ok_or_else(|| Failure::answer("an access review", "it says neither yes nor no"))?;
+            .ok_or_else(|| CliError::unexpected_response("an access review", "it says neither yes nor no"))?;
         if !self.quiet {
             print::out(&match (allowed, status["reason"].as_str()) {
                 (true, _) => "yes\n".to_owned(),
@@ -108,13 +108,13 @@ impl CanI {
         Ok(u8::from(!allowed))
     }
 
-    fn of_resource(&self, names: &[String], session: &Session) -> Result<Value, Failure> {
+    fn of_resource(&self, names: &[String], session: &CliSession) -> Result<Value, CliError> {
         let (kind, name) = match names {
             [named] => named.split_once('/').unwrap_or((named, "")),
             [kind, name] => (kind.as_str(), name.as_str()),
-            _ => return Err(Failure::Usage("name a kind, as in `sites` or `site/store-17`".to_owned())),
+            _ => return Err(CliError::Usage("name a kind, as in `sites` or `site/store-17`".to_owned())),
         };
-        let resource = Resource::parse(kind)?;
+        let resource = CliResourceType::parse(kind)?;
         Ok(json!({"resourceAttributes": {
             "verb": self.verb,
             "group": resource.group(),

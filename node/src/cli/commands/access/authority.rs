@@ -11,9 +11,9 @@ use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use crate::cli::arguments::Global;
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::data_dir::data_dir;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// Keep the fleet's authority key offline, and sign requests with it
@@ -72,25 +72,26 @@ pub enum Authority {
 }
 
 impl Authority {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), CliError> {
         match self {
             Self::Export { file, remove } => export(&data_dir(global), &file, remove),
             Self::Import { file } => import(&data_dir(global), &file),
             Self::Request { file } => {
-                let request = Session::open(global)?.get(&RequestPath::new("/v1/authority")).await?;
+                let request = CliSession::open(global)?.get(&RequestPath::new("/v1/authority")).await?;
                 write_request(&file, &request)
             }
             Self::Sign { request, answer, key, yes } => sign(&request, &answer, &key, yes),
             Self::Accept { file } => {
                 let signed = read_json(&file)?;
                 if signed.get("toSign").is_some() {
-                    return Err(Failure::Refused(format!(
+                    return Err(CliError::Refused(format!(
                         "{file} is a request: where the authority's key is, run `driftless authority sign {file} ANSWER \
                          --key KEY`, and bring the answer here",
                         file = file.display()
                     )));
                 }
-                let answer = Session::open(global)?.post(&RequestPath::new("/v1/authority"), &signed).await?;
+                let answer =
+                    CliSession::open(global)?.post(&RequestPath::new("/v1/authority"), &signed).await?;
                 let count = |name: &str| answer[name].as_u64().unwrap_or_default();
                 print::out(&format!(
                     "{} signed events taken, {} known already\n",
@@ -102,7 +103,7 @@ impl Authority {
     }
 }
 
-fn export(dir: &Path, file: &Path, remove: bool) -> Result<(), Failure> {
+fn export(dir: &Path, file: &Path, remove: bool) -> Result<(), CliError> {
     let mut node = NodeIdentity::load(dir)?;
     node.export_authority(dir, file, remove)?;
     let where_now = if remove {
@@ -118,7 +119,7 @@ fn export(dir: &Path, file: &Path, remove: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn import(dir: &Path, file: &Path) -> Result<(), Failure> {
+fn import(dir: &Path, file: &Path) -> Result<(), CliError> {
     let mut node = NodeIdentity::load(dir)?;
     node.import_authority(dir, file)?;
     let name = node.display_name();
@@ -130,7 +131,7 @@ fn import(dir: &Path, file: &Path) -> Result<(), Failure> {
 }
 
 /// Writes a signing request for the authority to a file, and prints the next steps.
-pub(in crate::cli::commands) fn write_request(file: &Path, request: &Value) -> Result<(), Failure> {
+pub(in crate::cli::commands) fn write_request(file: &Path, request: &Value) -> Result<(), CliError> {
     write(file, request)?;
     crate::cli::output::note::note(&format!(
         "{file} holds what the fleet's authority has to sign: where its key is, run `driftless authority sign {file} \
@@ -140,27 +141,28 @@ pub(in crate::cli::commands) fn write_request(file: &Path, request: &Value) -> R
     Ok(())
 }
 
-fn sign(request: &Path, answer: &Path, key: &Path, yes: bool) -> Result<(), Failure> {
-    let refused = |error: &dyn std::fmt::Display| Failure::Refused(format!("{}: {error}", request.display()));
-    let asked = read_json(request)?;
-    if asked.get("signed").is_some() {
+fn sign(request: &Path, answer: &Path, key: &Path, yes: bool) -> Result<(), CliError> {
+    let refused =
+        |error: &dyn std::fmt::Display| CliError::Refused(format!("{}: {error}", request.display()));
+    let signing_request = read_json(request)?;
+    if signing_request.get("signed").is_some() {
         return Err(refused(&"this is signed already: run `driftless authority accept` with it at a hub"));
     }
-    let asked: SigningRequest = serde_json::from_value(asked)
+    let signing_request: SigningRequest = serde_json::from_value(signing_request)
         .map_err(|error| refused(&format!("no request to the fleet's authority: {error}")))?;
     let pem = std::fs::read_to_string(key)
-        .map_err(|source| Failure::io("read", key.display().to_string(), source))?;
-    let authority =
-        SecretKey::from_pem(&pem).map_err(|error| Failure::Refused(format!("{}: {error}", key.display())))?;
-    let sentences = asked.sentences().map_err(|error| refused(&error))?;
-    crate::cli::output::note::note(&format!("The authority of fleet {} is asked to", asked.fleet));
+        .map_err(|source| CliError::io("read", key.display().to_string(), source))?;
+    let authority = SecretKey::from_pem(&pem)
+        .map_err(|error| CliError::Refused(format!("{}: {error}", key.display())))?;
+    let sentences = signing_request.sentences().map_err(|error| refused(&error))?;
+    crate::cli::output::note::note(&format!("The authority of fleet {} is asked to", signing_request.fleet));
     sentences.iter().for_each(|sentence| crate::cli::output::note::note(&format!("- {sentence}")));
     if !yes && !confirmed()? {
-        return Err(Failure::Refused(
+        return Err(CliError::Refused(
             "nothing was signed, because the answer was not yes; --yes gives it beforehand".to_owned(),
         ));
     }
-    let signed = asked.sign(&authority, now_ms() / 1_000).map_err(|error| refused(&error))?;
+    let signed = signing_request.sign(&authority, now_ms() / 1_000).map_err(|error| refused(&error))?;
     write(answer, &serde_json::json!(signed))?;
     crate::cli::output::note::note(&format!(
         "signed: take {} to a hub, and run `driftless authority accept` there",
@@ -169,26 +171,26 @@ fn sign(request: &Path, answer: &Path, key: &Path, yes: bool) -> Result<(), Fail
     Ok(())
 }
 
-fn confirmed() -> Result<bool, Failure> {
+fn confirmed() -> Result<bool, CliError> {
     if std::io::stdin().is_terminal() {
         crate::cli::output::note::note("Sign all of it? Type yes:");
     }
     let mut line = String::new();
     // A longer line is not "yes".
     let read = std::io::stdin().lock().take(1 << 10).read_line(&mut line);
-    read.map_err(|source| Failure::io("read", "standard input", source))?;
+    read.map_err(|source| CliError::io("read", "standard input", source))?;
     Ok(line.trim() == "yes")
 }
 
-fn read_json(file: &Path) -> Result<Value, Failure> {
+fn read_json(file: &Path) -> Result<Value, CliError> {
     let shown = file.display().to_string();
     let text = limit::read_file(file, FILE_BYTES_MAX)
-        .map_err(|source| Failure::io("read", shown.clone(), source))?;
+        .map_err(|source| CliError::io("read", shown.clone(), source))?;
     serde_json::from_slice(&text)
-        .map_err(|error| Failure::Refused(format!("{shown} is not what it should be: {error}")))
+        .map_err(|error| CliError::Refused(format!("{shown} is not what it should be: {error}")))
 }
 
-fn write(file: &Path, value: &Value) -> Result<(), Failure> {
+fn write(file: &Path, value: &Value) -> Result<(), CliError> {
     std::fs::write(file, format!("{value:#}\n"))
-        .map_err(|source| Failure::io("write", file.display().to_string(), source))
+        .map_err(|source| CliError::io("write", file.display().to_string(), source))
 }

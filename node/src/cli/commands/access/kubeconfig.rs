@@ -6,14 +6,14 @@ use clap::Args;
 use driftless_api::Right;
 use driftless_fleet::clock::now_ms;
 use driftless_format::yaml::to_yaml;
-use driftless_identity::{AccessToken, NodeIdentity, admin_context, kubeconfig, leave_note};
+use driftless_identity::{AccessToken, NodeIdentity, admin_context, kubeconfig, spool_issued_record};
 use serde_json::{Value, json};
 
 use super::token::from_file;
 use crate::cli::arguments::Global;
-use crate::cli::client::Client;
+use crate::cli::client::NodeClient;
 use crate::cli::client::kubeconfig::{in_use, read_yaml};
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// Print the node's kubeconfig, create one for a user or service account, or merge it into a file
@@ -57,10 +57,10 @@ pub struct Kubeconfig {
 }
 
 impl Kubeconfig {
-    pub(in crate::cli) fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(in crate::cli) fn run(self, global: &Global) -> Result<(), CliError> {
         let mut own = in_use(global)?;
         if let Some(server) = &global.server {
-            name_server(&mut own, global.context.as_deref(), &Client::address(server)?);
+            name_server(&mut own, global.context.as_deref(), &NodeClient::address(server)?);
         }
         let config = match (&self.user, &self.token) {
             (Some(user), _) => of_user(global, user, &self.roles, &own)?,
@@ -69,7 +69,7 @@ impl Kubeconfig {
         };
         let server = config["clusters"][0]["cluster"]["server"].as_str().unwrap_or_default();
         let is_for_others = self.user.is_some() || self.token.is_some();
-        if is_for_others && global.server.is_none() && Client::is_local(server) {
+        if is_for_others && global.server.is_none() && NodeClient::is_local(server) {
             crate::cli::output::note::note(&format!(
                 "It names {server}, which only this machine reaches; --server https://HOST:PORT names another address."
             ));
@@ -79,7 +79,7 @@ impl Kubeconfig {
         };
         let existing = if target.exists() { read_yaml(&target)? } else { json!({}) };
         let merged = merge(existing, &config).map_err(|why| {
-            Failure::Refused(format!("{} is no kubeconfig: {why}. It was not changed.", target.display()))
+            CliError::Refused(format!("{} is no kubeconfig: {why}. It was not changed.", target.display()))
         })?;
         replace(&target, &to_yaml(&merged))?;
         let context = config["current-context"].as_str().unwrap_or_default();
@@ -103,20 +103,20 @@ fn name_server(config: &mut Value, context: Option<&str>, server: &str) {
 
 /// Issues a user certificate from a hub's data directory, and returns a kubeconfig with the same address as the hub's
 /// own.
-fn of_user(global: &Global, user: &str, roles: &[String], own: &Value) -> Result<Value, Failure> {
+fn of_user(global: &Global, user: &str, roles: &[String], own: &Value) -> Result<Value, CliError> {
     let known =
         |role: &&String| Right::of_role(role.split_once('@').map_or(role, |(name, _)| name)).is_none();
     if let Some(unknown) = roles.iter().find(known) {
-        return Err(Failure::Usage(format!("--role: {unknown:?} is none of viewer, operator and admin")));
+        return Err(CliError::Usage(format!("--role: {unknown:?} is none of viewer, operator and admin")));
     }
     let dir = global.data_dir.as_deref().ok_or_else(|| {
-        Failure::Usage("--user needs the data directory of a hub: --data-dir DIR".to_owned())
+        CliError::Usage("--user needs the data directory of a hub: --data-dir DIR".to_owned())
     })?;
-    let node = NodeIdentity::load(dir).map_err(|error| Failure::Refused(error.to_string()))?;
+    let node = NodeIdentity::load(dir).map_err(|error| CliError::Refused(error.to_string()))?;
     let credential = node.issue_operator(user, roles, now_ms() / 1_000);
-    let credential = credential.map_err(|error| Failure::Refused(error.to_string()))?;
-    leave_note(dir, &node.fleet, &credential).map_err(|source| {
-        Failure::io("tell the hub of the certificate in", dir.display().to_string(), source)
+    let credential = credential.map_err(|error| CliError::Refused(error.to_string()))?;
+    spool_issued_record(dir, &node.fleet, &credential).map_err(|source| {
+        CliError::io("tell the hub of the certificate in", dir.display().to_string(), source)
     })?;
     let server = own["clusters"][0]["cluster"]["server"].as_str().unwrap_or_default();
     let mut config = kubeconfig(&format!("{}-{user}", admin_context(&node)), &node, &credential, server);
@@ -135,16 +135,16 @@ fn namespace_for(global: &Global, roles: &[String]) -> Option<String> {
 }
 
 /// Makes a kubeconfig with an access token for the node of the kubeconfig in use.
-fn of_token(global: &Global, token: &str, own: &Value) -> Result<Value, Failure> {
+fn of_token(global: &Global, token: &str, own: &Value) -> Result<Value, CliError> {
     let AccessToken { name: user, roles, .. } =
-        AccessToken::parse(token).map_err(|error| Failure::Refused(error.to_string()))?;
+        AccessToken::parse(token).map_err(|error| CliError::Refused(error.to_string()))?;
     let find = |list: &str, name: &str| {
         own[list].as_array().into_iter().flatten().find(|entry| entry["name"] == name).cloned()
     };
     let current = global.context.as_deref().or(own["current-context"].as_str()).unwrap_or_default();
     let context = find("contexts", current).map(|context| context["context"].clone()).unwrap_or_default();
     let cluster = find("clusters", context["cluster"].as_str().unwrap_or_default()).ok_or_else(|| {
-        Failure::Refused(format!("the kubeconfig in use has no context {current:?} of a node"))
+        CliError::Refused(format!("the kubeconfig in use has no context {current:?} of a node"))
     })?;
     let name = format!("{current}-{user}");
     let namespace = namespace_for(global, &roles).map_or(context["namespace"].clone(), Value::String);
@@ -186,10 +186,10 @@ fn merge(mut into: Value, from: &Value) -> Result<Value, &'static str> {
 }
 
 /// Replaces a file atomically, following symbolic links. Only its owner can read the new file.
-fn replace(target: &Path, text: &str) -> Result<(), Failure> {
-    let target = &behind_links(target);
+fn replace(target: &Path, text: &str) -> Result<(), CliError> {
+    let target = &resolve_symlinks(target);
     let directory = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let failed = |source| Failure::io("write", target.display().to_string(), source);
+    let failed = |source| CliError::io("write", target.display().to_string(), source);
     std::fs::create_dir_all(directory).map_err(failed)?;
     let name = target.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let beside = directory.join(format!(".{name}.driftless"));
@@ -198,7 +198,7 @@ fn replace(target: &Path, text: &str) -> Result<(), Failure> {
 }
 
 /// Returns the path that symbolic links lead to. It need not exist.
-fn behind_links(path: &Path) -> PathBuf {
+fn resolve_symlinks(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     // Linux also follows at most 40 links. With a longer chain, the write replaces a link.
     for _ in 0..40 {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_of_one_namespace_works_there() {
+    fn single_namespace_role_sets_the_default_namespace() {
         let roles = |roles: &[&str]| roles.iter().map(|role| (*role).to_owned()).collect::<Vec<_>>();
         let anywhere = Global::default();
         assert_eq!(namespace_for(&anywhere, &roles(&["viewer@acme", "operator@acme"])).unwrap(), "acme");
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_for_others_replaces_that_of_the_context_in_use() {
+    fn server_flag_replaces_the_address_of_the_current_context() {
         let mut own = merge(config("eu", "https://127.0.0.1:7421"), &config("us", "https://us")).unwrap();
         name_server(&mut own, None, "https://hub-eu:7421");
         assert_eq!(own["clusters"][0]["cluster"]["server"], "https://hub-eu:7421");
@@ -258,7 +258,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_file_is_written_where_its_link_leads() {
+    fn write_follows_symlinks() {
         use std::os::unix::fs::symlink;
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("dotfiles")).unwrap();

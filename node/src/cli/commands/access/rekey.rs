@@ -3,12 +3,12 @@
 use clap::Args;
 use driftless_daemon::join_again;
 use driftless_fleet::clock::now_ms;
-use driftless_identity::{NodeIdentity, Role, Token, settle};
+use driftless_identity::{JoinToken, NodeIdentity, NodeRole, finish_key_rotation};
 
 use super::token::from_file;
 use crate::cli::arguments::Global;
 use crate::cli::data_dir::data_dir;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Rotate a node's key; restart the node afterwards
 ///
@@ -38,21 +38,21 @@ pub struct Rekey {
 }
 
 impl Rekey {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), CliError> {
         let dir = data_dir(global);
-        settle(&dir)?;
+        finish_key_rotation(&dir)?;
         let node = NodeIdentity::load(&dir)?;
         let refused = |error: &dyn std::error::Error| crate::cli::commands::daemon_failure(error);
         match &self.join {
             Some(token) => {
-                let token = Token::parse(&from_file(token)?).map_err(|error| refused(&error))?;
+                let token = JoinToken::parse(&from_file(token)?).map_err(|error| refused(&error))?;
                 self.check_region(&node.role, &token)?;
                 join_again(&dir, &node, &token, self.stolen).await.map_err(|error| refused(&error))?;
             }
             None if node.authority.is_some() => node.rekey_hub(&dir, self.stolen, now_ms() / 1_000)?,
-            None => return Err(Failure::Refused(token_needed(&node.role))),
+            None => return Err(CliError::Refused(token_needed(&node.role))),
         }
-        settle(&dir)?;
+        finish_key_rotation(&dir)?;
         let name = node.display_name();
         crate::cli::output::note::note(&format!(
             "{name} has a new key; restart it: until then it goes on with the old one"
@@ -61,29 +61,31 @@ impl Rekey {
     }
 
     /// Refuses a token that would move a hub to a region that the operator did not ask for.
-    fn check_region(&self, role: &Role, token: &Token) -> Result<(), Failure> {
+    fn check_region(&self, role: &NodeRole, token: &JoinToken) -> Result<(), CliError> {
         let of_token = &token.spec().region;
         let wanted = self.region.as_deref().unwrap_or(role.region());
         match role {
-            Role::Hub { .. } if wanted != of_token => Err(Failure::Refused(format!(
+            NodeRole::Hub { .. } if wanted != of_token => Err(CliError::Refused(format!(
                 "the join token is for the region {of_token:?}, not {wanted:?}: create one with `--region {wanted}`, \
                  or move the hub with `rekey --region {of_token}`. The token was not used"
             ))),
-            Role::Edge { .. } if self.region.is_some() => Err(Failure::Usage(
+            NodeRole::Edge { .. } if self.region.is_some() => Err(CliError::Usage(
                 "--region moves a hub; for an edge, change spec.region of its site".to_owned(),
             )),
-            Role::Hub { .. } | Role::Edge { .. } => Ok(()),
+            NodeRole::Hub { .. } | NodeRole::Edge { .. } => Ok(()),
         }
     }
 }
 
-fn token_needed(role: &Role) -> String {
+fn token_needed(role: &NodeRole) -> String {
     let (whose, create) = match role {
-        Role::Hub { region, .. } => (
+        NodeRole::Hub { region, .. } => (
             "this hub does not hold the fleet's authority: at the hub that does",
             format!("--role hub --region {region}"),
         ),
-        Role::Edge { site, .. } => ("an edge needs a token: at a hub", format!("--role edge --site {site}")),
+        NodeRole::Edge { site, .. } => {
+            ("an edge needs a token: at a hub", format!("--role edge --site {site}"))
+        }
     };
     format!("{whose}, run `driftless token create {create}`, and give the token here with --join @FILE")
 }

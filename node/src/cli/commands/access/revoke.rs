@@ -6,8 +6,8 @@ use clap::{ArgGroup, Args};
 use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// Revoke the keys of a site's nodes or of a hub, fleet-wide
@@ -53,7 +53,7 @@ pub struct Revoke {
 }
 
 impl Revoke {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let mut request = json!({"nothingStands": self.nothing_stands, "reason": self.reason});
         if self.site.is_some() {
             request["namespace"] = json!(session.namespace);
@@ -74,9 +74,9 @@ impl Revoke {
 
 /// Sends a revocation request, and returns one line of output per revoked key.
 pub(in crate::cli::commands) async fn revoke(
-    session: &Session,
+    session: &CliSession,
     request: &Value,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, CliError> {
     let answer = session.post(&RequestPath::new("/v1/revoke"), request).await?;
     let line = |revoked: &Value| {
         let text = |name: &str| revoked[name].as_str().unwrap_or("?").to_owned();

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand};
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::human_duration;
-use driftless_identity::Issued;
+use driftless_identity::IssuedCredential;
 use driftless_identity::caller::namespace_of_role;
 use driftless_model::request::RequestPath;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::pull_user::{self, pull_user};
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// List and revoke the credentials of users and service accounts
 ///
@@ -32,7 +32,7 @@ Examples:
   driftless access revoke ci -n acme")]
 pub enum Access {
     /// Show valid certificates and tokens: their owner, roles, expiry and last use
-    List(List),
+    List(AccessListArgs),
     /// Revoke all certificates and tokens of a user or service account
     ///
     /// Connected hubs reject the credentials immediately, and a disconnected site once it next reaches a hub.
@@ -49,7 +49,7 @@ pub enum Access {
 
 /// Arguments of `access list`.
 #[derive(Debug, Args)]
-pub struct List {
+pub struct AccessListArgs {
     /// json or yaml
     #[arg(long, short, value_name = "FORM")]
     pub output: Option<String>,
@@ -60,7 +60,11 @@ pub struct List {
 
 impl Access {
     /// Runs the command. `namespace` is the one that the user named explicitly.
-    pub(in crate::cli) async fn run(self, session: &Session, namespace: Option<&str>) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(
+        self,
+        session: &CliSession,
+        namespace: Option<&str>,
+    ) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(session).await,
             Self::Revoke { name } => revoke(session, &name, namespace).await,
@@ -68,7 +72,7 @@ impl Access {
     }
 }
 
-async fn revoke(session: &Session, name: &str, namespace: Option<&str>) -> Result<(), Failure> {
+async fn revoke(session: &CliSession, name: &str, namespace: Option<&str>) -> Result<(), CliError> {
     let qualified = qualified_pull_user(session, name, namespace).await?;
     let (mut known, mut scope) = (0, String::new());
     for user in std::iter::once(name).chain(qualified.as_deref()) {
@@ -91,18 +95,18 @@ async fn revoke(session: &Session, name: &str, namespace: Option<&str>) -> Resul
 /// Returns the namespace-qualified user that the alias `pull-SITE` refers to: see [`pull_user`]. Without a namespace,
 /// fails if the name matches sites in several namespaces.
 async fn qualified_pull_user(
-    session: &Session,
+    session: &CliSession,
     name: &str,
     namespace: Option<&str>,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, CliError> {
     let Some(site) = name.strip_prefix(pull_user::PREFIX) else { return Ok(None) };
     let qualified = |namespace: &str| Some(pull_user(namespace, site)).filter(|user| user != name);
     if let Some(namespace) = namespace {
         return Ok(qualified(namespace));
     }
     let listed = session.get(&RequestPath::new("/v1/access")).await?;
-    let known = Vec::<Issued>::deserialize(&listed["credentials"])
-        .map_err(|error| Failure::answer("access list", error.to_string()))?;
+    let known = Vec::<IssuedCredential>::deserialize(&listed["credentials"])
+        .map_err(|error| CliError::unexpected_response("access list", error.to_string()))?;
     let (mut exact, mut all) = (BTreeSet::new(), BTreeSet::new());
     for credential in &known {
         for at in credential.roles.iter().filter_map(|role| namespace_of_role(role)) {
@@ -114,18 +118,18 @@ async fn qualified_pull_user(
         _ if exact.iter().eq(&["default"]) => Ok(None),
         [] => Ok(None),
         [only] => Ok(qualified(only)),
-        ref several => Err(Failure::Refused(format!(
+        ref several => Err(CliError::Refused(format!(
             "{name} exists in the namespaces {}: choose one with --namespace. Nothing was revoked.",
             several.join(", ")
         ))),
     }
 }
 
-impl List {
-    async fn run(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let answer = session.get_within_reach(RequestPath::new("/v1/access")).await?;
+impl AccessListArgs {
+    async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
+        let answer = session.get_fleet_or_namespace(RequestPath::new("/v1/access")).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
         }
@@ -165,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_whose_a_credential_is_and_when_it_was_used() {
+    fn row_shows_credential_owner_and_last_use() {
         let row = json!({"user": "mia", "kind": "Certificate", "roles": ["viewer", "operator@acme"], "hub": "eu",
             "expires": 1_060, "used": null, "state": "Usable"});
         let shown = ["mia", "Certificate", "viewer,operator@acme", "eu", "in 60s", "never here", "Usable"];

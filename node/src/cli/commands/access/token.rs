@@ -11,10 +11,10 @@ use driftless_format::time::{human_duration, parse_duration, rfc3339};
 use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// The roles with which nodes join.
 const EDGE: &str = "edge";
@@ -41,7 +41,7 @@ pub enum Token {
     /// Create a token and print only the token on standard output
     Create(Box<Create>),
     /// List the tokens that this hub issued, without their secrets
-    List(List),
+    List(TokenListArgs),
     /// Revoke a token; nodes that joined with it stay enrolled, and API calls with it are rejected
     Revoke {
         /// The token's id, as `token list` shows it; for an access token of another hub, @FILE with the token
@@ -92,7 +92,7 @@ pub struct Create {
 
 /// Arguments of `token list`.
 #[derive(Debug, Args)]
-pub struct List {
+pub struct TokenListArgs {
     /// json or yaml
     #[arg(long, short, value_name = "FORM")]
     pub output: Option<String>,
@@ -102,7 +102,7 @@ pub struct List {
 }
 
 impl Token {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         match self {
             Self::Create(create) => create.run(session).await,
             Self::List(list) => list.run(session).await,
@@ -133,7 +133,7 @@ impl Create {
         }
     }
 
-    pub(in crate::cli::commands) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli::commands) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let request = self.request(&session.namespace)?;
         let Some(sites) = &self.sites else {
             let answer = session.post(&RequestPath::new("/v1/tokens"), &request).await?;
@@ -152,7 +152,7 @@ impl Create {
         };
         let directory = self.directory.as_deref().expect("clap asks for it together with --sites");
         std::fs::create_dir_all(directory)
-            .map_err(|source| Failure::io("create", directory.display().to_string(), source))?;
+            .map_err(|source| CliError::io("create", directory.display().to_string(), source))?;
         let names = site_names(sites)?;
         for site in &names {
             let mut request = request.clone();
@@ -166,8 +166,8 @@ impl Create {
         Ok(())
     }
 
-    fn request(&self, namespace: &str) -> Result<Value, Failure> {
-        let no_duration = |ttl: &String| Failure::Usage(format!("--ttl: {ttl:?} is no duration such as 1h"));
+    fn request(&self, namespace: &str) -> Result<Value, CliError> {
+        let no_duration = |ttl: &String| CliError::Usage(format!("--ttl: {ttl:?} is no duration such as 1h"));
         let parse = |ttl: &String| parse_duration(ttl).ok_or_else(|| no_duration(ttl));
         let ttl_seconds = self.ttl.as_ref().map(parse).transpose()?.map(|ttl_ms| ttl_ms / 1_000);
         if let Some(user) = &self.user {
@@ -183,15 +183,17 @@ impl Create {
             _ => {
                 let why =
                     "--role: edge or hub may join; for a program that calls the API, name it with --user";
-                return Err(Failure::Usage(why.to_owned()));
+                return Err(CliError::Usage(why.to_owned()));
             }
         };
         match (role == EDGE, names_site) {
             (true, false) => {
-                return Err(Failure::Usage("which site may join? --site, --sites or --new-sites".to_owned()));
+                return Err(CliError::Usage(
+                    "which site may join? --site, --sites or --new-sites".to_owned(),
+                ));
             }
             (false, true) => {
-                return Err(Failure::Usage("a hub belongs to no site; leave the site out".to_owned()));
+                return Err(CliError::Usage("a hub belongs to no site; leave the site out".to_owned()));
             }
             _ => {}
         }
@@ -199,7 +201,7 @@ impl Create {
         for label in &self.labels {
             match label.split_once('=') {
                 Some((key, value)) if !key.is_empty() => labels.insert(key, value),
-                _ => return Err(Failure::Usage(format!("--label: {label:?} is not KEY=VALUE"))),
+                _ => return Err(CliError::Usage(format!("--label: {label:?} is not KEY=VALUE"))),
             };
         }
         let mut request = json!({"role": role, "uses": self.uses, "ttlSeconds": ttl_seconds});
@@ -223,14 +225,14 @@ fn warn(answer: &Value) {
 }
 
 /// Returns the text itself, or the file's content for `@FILE`.
-pub(in crate::cli::commands) fn from_file(text: &str) -> Result<String, Failure> {
+pub(in crate::cli::commands) fn from_file(text: &str) -> Result<String, CliError> {
     let Some(file) = text.strip_prefix('@') else { return Ok(text.to_owned()) };
-    let read = text::read_file(file).map_err(|source| Failure::io("read", file, source))?;
+    let read = text::read_file(file).map_err(|source| CliError::io("read", file, source))?;
     Ok(read.trim().to_owned())
 }
 
-fn text_of(answer: &Value) -> Result<&str, Failure> {
-    answer["token"].as_str().ok_or_else(|| Failure::answer("token create", "it has no token"))
+fn text_of(answer: &Value) -> Result<&str, CliError> {
+    answer["token"].as_str().ok_or_else(|| CliError::unexpected_response("token create", "it has no token"))
 }
 
 fn expires(value: &Value) -> String {
@@ -240,12 +242,12 @@ fn expires(value: &Value) -> String {
 }
 
 /// Reads one site name a line. Empty lines and lines that start with # are skipped.
-fn site_names(file: &str) -> Result<Vec<String>, Failure> {
+fn site_names(file: &str) -> Result<Vec<String>, CliError> {
     let text = match file {
         "-" => text::read(std::io::stdin()),
         file => text::read_file(file),
     };
-    let text = text.map_err(|source| Failure::io("read", file, source))?;
+    let text = text.map_err(|source| CliError::io("read", file, source))?;
     let names: Vec<String> = text
         .lines()
         .map(str::trim)
@@ -258,16 +260,16 @@ fn site_names(file: &str) -> Result<Vec<String>, Failure> {
         .collect();
     match names.iter().find(|name| name.contains(['/', '\\']) || name.starts_with('.')) {
         Some(name) => {
-            Err(Failure::Refused(format!("{file}: {name:?} is no name of a site. No token was minted.")))
+            Err(CliError::Refused(format!("{file}: {name:?} is no name of a site. No token was minted.")))
         }
-        None if names.is_empty() => Err(Failure::Refused(format!("{file} names no site"))),
+        None if names.is_empty() => Err(CliError::Refused(format!("{file} names no site"))),
         None => Ok(names),
     }
 }
 
 /// Writes a secret to a file that only its owner can read.
-pub(in crate::cli::commands) fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
-    let failed = |source| Failure::io("write", path.display().to_string(), source);
+pub(in crate::cli::commands) fn write_private(path: &Path, text: &str) -> Result<(), CliError> {
+    let failed = |source| CliError::io("write", path.display().to_string(), source);
     let mut options = std::fs::OpenOptions::new();
     options.write(true).create(true).truncate(true);
     #[cfg(unix)]
@@ -276,11 +278,11 @@ pub(in crate::cli::commands) fn write_private(path: &Path, text: &str) -> Result
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)
 }
 
-impl List {
-    async fn run(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let answer = session.get_within_reach(RequestPath::new("/v1/tokens")).await?;
+impl TokenListArgs {
+    async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
+        let answer = session.get_fleet_or_namespace(RequestPath::new("/v1/tokens")).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
         }
@@ -336,18 +338,18 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::cli::args::{Cli, Command};
+    use crate::cli::args::{Cli, CliCommand};
 
-    fn request(arguments: &str) -> Result<Value, Failure> {
+    fn request(arguments: &str) -> Result<Value, CliError> {
         let line = format!("driftless token create {arguments}");
         match Cli::try_parse_from(line.split(' ')).unwrap().command {
-            Command::Token(Token::Create(create)) => create.request("acme"),
+            CliCommand::Token(Token::Create(create)) => create.request("acme"),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn requests_say_what_the_flags_say() {
+    fn flags_map_to_the_token_request() {
         assert_eq!(
             request("--role edge --site store-17 --ttl 2h --label class=store --region eu").unwrap(),
             json!({"role": "edge", "namespace": "acme", "site": "store-17", "labels": {"class": "store"},
@@ -366,12 +368,12 @@ mod tests {
             "--role edge --site a --ttl soon",
             "--role edge --site a --label x",
         ] {
-            assert!(matches!(request(wrong), Err(Failure::Usage(_))), "{wrong}");
+            assert!(matches!(request(wrong), Err(CliError::Usage(_))), "{wrong}");
         }
     }
 
     #[test]
-    fn tokens_are_listed_by_what_they_are_for() {
+    fn token_rows_show_their_purpose() {
         let token = json!({"id": "ab", "state": "Usable", "usesLeft": 2, "spec": {
             "purpose": {"edge": {"namespace": "acme", "site": {"new": "store-*"}, "labels": {}}},
             "region": "eu", "expires": 1_060,

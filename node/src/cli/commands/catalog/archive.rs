@@ -16,8 +16,8 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::images::{Bytes, Images};
-use crate::cli::failure::Failure;
+use super::images::{BlobSourceReader, ImageSource};
+use crate::cli::failure::CliError;
 
 /// Index file of an OCI layout; `DOCKER_LIST` is its counterpart in a legacy Docker archive.
 const INDEX: &str = "index.json";
@@ -26,7 +26,7 @@ const DOCKER_LIST: &str = "manifest.json";
 const LAYERS_MAX: usize = 65_536;
 
 /// The type of a file or directory given to `catalog push`.
-pub(super) enum Found {
+pub(super) enum PushSourceKind {
     Images(Archive),
     Chart,
     ChartFolder,
@@ -44,14 +44,14 @@ pub(super) struct Archive {
     /// Paths of the blobs whose file name is not their digest.
     files: BTreeMap<Digest, PathBuf>,
     /// Manifests generated for the images of a legacy Docker archive.
-    made: BTreeMap<Digest, Vec<u8>>,
+    generated: BTreeMap<Digest, Vec<u8>>,
     /// The unpacked copy of a compressed archive.
     _copy: Option<NamedTempFile>,
 }
 
 /// The `index.json` of an OCI layout, with its entries deserialized as `T`.
 #[derive(Deserialize)]
-struct Index<T> {
+struct OciLayoutIndex<T> {
     manifests: Option<Vec<T>>,
 }
 
@@ -72,20 +72,20 @@ struct ImageNames {
 /// One image's entry in the `manifest.json` of a legacy Docker archive.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Saved {
+struct DockerArchiveImage {
     config: PathBuf,
     repo_tags: Option<Vec<String>>,
     layers: Vec<PathBuf>,
 }
 
 /// Detects the type of a source: archives by their content, and manifests by their file extension.
-pub(super) fn identify(path: &Path) -> io::Result<Found> {
+pub(super) fn identify(path: &Path) -> io::Result<PushSourceKind> {
     let metadata = path.metadata()?;
     if metadata.is_dir() && path.join("Chart.yaml").exists() {
-        return Ok(Found::ChartFolder);
+        return Ok(PushSourceKind::ChartFolder);
     }
     if metadata.is_dir() && path.join("oci-layout").exists() {
-        return Ok(Found::Images(Archive::at(path, None, None)));
+        return Ok(PushSourceKind::Images(Archive::at(path, None, None)));
     }
     if !metadata.is_file() {
         return Err(io::Error::other("it is no file, chart or OCI layout; name the files one by one"));
@@ -102,13 +102,13 @@ pub(super) fn identify(path: &Path) -> io::Result<Found> {
                 archive::decompress_images(path, copy)?;
             }
             let members = archive::index_images(copy.as_ref().map_or(path, NamedTempFile::path))?;
-            Ok(Found::Images(Archive::at(path, Some(members), copy)))
+            Ok(PushSourceKind::Images(Archive::at(path, Some(members), copy)))
         }
-        ArchiveType::Chart => Ok(Found::Chart),
+        ArchiveType::Chart => Ok(PushSourceKind::Chart),
         ArchiveType::Other if ["yaml", "yml", "json"].iter().any(|known| extension == *known) => {
-            Ok(Found::Manifests)
+            Ok(PushSourceKind::Manifests)
         }
-        ArchiveType::Other => Ok(Found::File),
+        ArchiveType::Other => Ok(PushSourceKind::File),
     }
 }
 
@@ -120,7 +120,7 @@ impl Archive {
             members,
             hashed: BTreeMap::new(),
             files: BTreeMap::new(),
-            made: BTreeMap::new(),
+            generated: BTreeMap::new(),
             _copy: copy,
         }
     }
@@ -129,7 +129,7 @@ impl Archive {
     pub(super) fn images(&mut self) -> io::Result<Vec<(Descriptor, Option<Reference>)>> {
         let mut images = vec![];
         if self.members.as_ref().is_some_and(|members| !members.contains_key(Path::new(INDEX))) {
-            let all: Vec<Saved> = self.json(DOCKER_LIST)?;
+            let all: Vec<DockerArchiveImage> = self.json(DOCKER_LIST)?;
             if all.iter().map(|saved| saved.layers.len()).sum::<usize>() > LAYERS_MAX {
                 return Err(limit::exceeded(format!("they exceed the limit of {LAYERS_MAX} layers")));
             }
@@ -141,8 +141,8 @@ impl Archive {
                 images.extend(names.into_iter().map(|name| (descriptor.clone(), name)));
             }
         } else {
-            let descriptors = self.json::<Index<Descriptor>>(INDEX)?.manifests.unwrap_or_default();
-            let names = self.json::<Index<Annotated>>(INDEX)?.manifests.unwrap_or_default();
+            let descriptors = self.json::<OciLayoutIndex<Descriptor>>(INDEX)?.manifests.unwrap_or_default();
+            let names = self.json::<OciLayoutIndex<Annotated>>(INDEX)?.manifests.unwrap_or_default();
             for (descriptor, Annotated { annotations }) in descriptors.into_iter().zip(names) {
                 let name = annotations.and_then(|names| names.containerd.or(names.oci));
                 let name = name.filter(|name| name.contains([':', '/'])).and_then(|name| name.parse().ok());
@@ -154,7 +154,7 @@ impl Archive {
 
     /// Generates the OCI manifest that a legacy Docker archive lacks. Its digest differs from the image's digest in a
     /// registry.
-    fn make_manifest(&mut self, saved: &Saved) -> io::Result<Descriptor> {
+    fn make_manifest(&mut self, saved: &DockerArchiveImage) -> io::Result<Descriptor> {
         let config = self.describe(&saved.config, "application/vnd.oci.image.config.v1+json")?;
         let mut layers = vec![];
         for layer in &saved.layers {
@@ -168,7 +168,7 @@ impl Archive {
             digest: Digest::of(&bytes),
             size: Some(bytes.len() as u64),
         };
-        self.made.insert(descriptor.digest, bytes);
+        self.generated.insert(descriptor.digest, bytes);
         Ok(descriptor)
     }
 
@@ -189,7 +189,7 @@ impl Archive {
         Ok(serde_json::from_slice(&bytes)?)
     }
 
-    fn file(&self, name: &Path) -> io::Result<Bytes> {
+    fn file(&self, name: &Path) -> io::Result<BlobSourceReader> {
         if self.members.is_none() {
             let path = self.path.join(name);
             // Opening a pipe or a device here could block, or read for ever.
@@ -213,18 +213,18 @@ impl Archive {
     }
 }
 
-impl Images for Archive {
-    fn open(&self, blob: &Descriptor) -> Result<Bytes, Failure> {
-        if let Some(made) = self.made.get(&blob.digest) {
+impl ImageSource for Archive {
+    fn open(&self, blob: &Descriptor) -> Result<BlobSourceReader, CliError> {
+        if let Some(made) = self.generated.get(&blob.digest) {
             return Ok(Box::new(io::Cursor::new(made.clone())));
         }
         let usual = Path::new("blobs/sha256").join(blob.digest.hex());
         self.file(self.files.get(&blob.digest).unwrap_or(&usual)).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Failure::Refused(format!(
+            io::ErrorKind::NotFound => CliError::Refused(format!(
                 "the saved images lack {}; if they are of some platforms only, name these with --platform",
                 blob.digest
             )),
-            _ => Failure::io("read", self.path.display().to_string(), error),
+            _ => CliError::io("read", self.path.display().to_string(), error),
         })
     }
 }

@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use driftless_content::Digest;
-use driftless_content::oci::{Descriptor, MANIFEST_BYTES_MAX, Manifest, Platforms, Reference};
+use driftless_content::oci::{Descriptor, MANIFEST_BYTES_MAX, OciManifest, Platforms, Reference};
 use driftless_content::registry::tags;
 use driftless_content::release::{Artifact, CHART, MANIFESTS};
 use driftless_format::archive::{CHART_BYTES_MAX, check_chart};
 use driftless_format::limit;
 
-use super::archive::{self, Archive, Found};
-use super::images::{Bytes, Images};
-use super::registry::Registry;
+use super::archive::{self, Archive, PushSourceKind};
+use super::images::{BlobSourceReader, ImageSource};
+use super::registry::RemoteRepository;
 use super::workloads;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::note::note;
 
 /// Maximum nesting depth of image indexes.
@@ -31,23 +31,23 @@ const BLOBS_MAX: usize = 65_536;
 const ARTIFACTS_MAX: usize = 1_024;
 
 /// The sources and options of one `catalog push`.
-pub(super) struct Order {
+pub(super) struct PushSpec {
     pub(super) sources: Vec<String>,
     pub(super) app: String,
     pub(super) platforms: Platforms,
     pub(super) values: Vec<PathBuf>,
-    pub(super) takes_images: bool,
-    pub(super) is_plain: bool,
+    pub(super) includes_images: bool,
+    pub(super) is_plain_http: bool,
     /// The images of earlier releases, by reference.
-    pub(super) known: BTreeMap<String, Known>,
+    pub(super) known: BTreeMap<String, ReleasedImage>,
 }
 
 /// An image that an earlier release already references, with its signatures.
-pub(super) struct Known {
+pub(super) struct ReleasedImage {
     pub(super) image: Artifact,
     pub(super) signatures: Vec<Artifact>,
     /// Whether the hub already stores the image for the requested platforms.
-    pub(super) is_held: bool,
+    pub(super) is_stored: bool,
 }
 
 /// The content of a new release.
@@ -60,11 +60,11 @@ pub(super) struct Gathered {
 /// A blob to upload: its size, and a function that opens its content.
 pub(super) struct Blob {
     pub(super) size: u64,
-    pub(super) open: Box<dyn FnOnce() -> Result<Bytes, Failure> + Send>,
+    pub(super) open: Box<dyn FnOnce() -> Result<BlobSourceReader, CliError> + Send>,
 }
 
 struct Gathering<'a> {
-    order: &'a Order,
+    order: &'a PushSpec,
     gathered: Gathered,
     /// Images referenced by manifests and charts, each with the first source that references it.
     named: BTreeMap<Reference, String>,
@@ -73,7 +73,7 @@ struct Gathering<'a> {
 }
 
 /// Reads all sources, then pulls the images that they reference but do not contain.
-pub(super) fn gather(order: &Order) -> Result<Gathered, Failure> {
+pub(super) fn gather(order: &PushSpec) -> Result<Gathered, CliError> {
     let mut all =
         Gathering { order, gathered: Gathered::default(), named: BTreeMap::new(), manifests_bytes: 0 };
     for source in &order.sources {
@@ -83,7 +83,7 @@ pub(super) fn gather(order: &Order) -> Result<Gathered, Failure> {
             // Helm replaces the `+` of a version with `_` in tags.
             let reference = text.unwrap_or(source).replace('+', "_").parse();
             all.pull(
-                &reference.map_err(|error| Failure::Usage(format!("there is no such file, and {error}")))?,
+                &reference.map_err(|error| CliError::Usage(format!("there is no such file, and {error}")))?,
                 true,
             )?;
         } else {
@@ -93,51 +93,53 @@ pub(super) fn gather(order: &Order) -> Result<Gathered, Failure> {
     for (reference, source) in std::mem::take(&mut all.named) {
         let way = "--no-images leaves it out";
         all.pull(&reference, false).map_err(|failure| {
-            Failure::Refused(format!("{source} names {reference}: {}; {way}", failure.causes()))
+            CliError::Refused(format!("{source} names {reference}: {}; {way}", failure.causes()))
         })?;
     }
     Ok(all.gathered)
 }
 
 impl Gathering<'_> {
-    fn read(&mut self, source: &str) -> Result<(), Failure> {
+    fn read(&mut self, source: &str) -> Result<(), CliError> {
         let path = Path::new(source);
-        let failed = |error| Failure::io("read", source, error);
+        let failed = |error| CliError::io("read", source, error);
         match archive::identify(path).map_err(failed)? {
-            Found::Images(archive) => self.take_archive(source, archive),
-            Found::ChartFolder => {
+            PushSourceKind::Images(archive) => self.add_archive(source, archive),
+            PushSourceKind::ChartFolder => {
                 let dir = Arc::new(tempfile::tempdir().map_err(failed)?);
                 let packed = workloads::pack_chart(path, dir.path())?;
                 File::open(&packed).and_then(|mut file| check_chart(&mut file)).map_err(failed)?;
                 self.render(source, &packed)?;
-                self.take_file(&packed, CHART, Some(dir))
+                self.add_file(&packed, CHART, Some(dir))
             }
-            Found::Chart => self.render(source, path).and_then(|()| self.take_file(path, CHART, None)),
-            Found::Manifests if self.order.takes_images => {
+            PushSourceKind::Chart => {
+                self.render(source, path).and_then(|()| self.add_file(path, CHART, None))
+            }
+            PushSourceKind::Manifests if self.order.includes_images => {
                 self.note_images(source, &workloads::read_manifests(path)?)?;
-                self.take_file(path, MANIFESTS, None)
+                self.add_file(path, MANIFESTS, None)
             }
-            Found::Manifests => self.take_file(path, MANIFESTS, None),
-            Found::File => self.take_file(path, "application/octet-stream", None),
+            PushSourceKind::Manifests => self.add_file(path, MANIFESTS, None),
+            PushSourceKind::File => self.add_file(path, "application/octet-stream", None),
         }
     }
 
     /// Adds a file unchanged as an artifact. The temporary directory `dir` is kept until the file is opened for upload.
-    fn take_file(
+    fn add_file(
         &mut self,
         path: &Path,
         media_type: &str,
         dir: Option<Arc<tempfile::TempDir>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CliError> {
         let path = path.to_owned();
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
-        let failed = |path: &Path, error| Failure::io("read", path.display().to_string(), error);
+        let failed = |path: &Path, error| CliError::io("read", path.display().to_string(), error);
         let (digest, size) =
             File::open(&path).and_then(Digest::of_reader).map_err(|error| failed(&path, error))?;
         let open = move || {
             let file = File::open(&path).map_err(|error| failed(&path, error))?;
             drop(dir);
-            Ok(Box::new(file) as Bytes)
+            Ok(Box::new(file) as BlobSourceReader)
         };
         self.gathered.blobs.insert(digest, Blob { size, open: Box::new(open) });
         let descriptor = Descriptor { media_type: media_type.to_owned(), digest, size: Some(size) };
@@ -145,12 +147,13 @@ impl Gathering<'_> {
         Ok(())
     }
 
-    fn take_archive(&mut self, source: &str, mut archive: Archive) -> Result<(), Failure> {
-        let images = archive.images().map_err(|error| Failure::io("read the images in", source, error))?;
-        let archive: Arc<dyn Images> = Arc::new(archive);
+    fn add_archive(&mut self, source: &str, mut archive: Archive) -> Result<(), CliError> {
+        let images = archive.images().map_err(|error| CliError::io("read the images in", source, error))?;
+        let archive: Arc<dyn ImageSource> = Arc::new(archive);
         // Cosign tags a signature with the digest of its image.
-        let signed =
-            images.iter().flat_map(|(image, _)| tags::beside(image.digest).map(|tag| (tag, image.digest)));
+        let signed = images
+            .iter()
+            .flat_map(|(image, _)| tags::cosign_tags(image.digest).map(|tag| (tag, image.digest)));
         let subjects: BTreeMap<String, Digest> = signed.collect();
         for (descriptor, reference) in images {
             if reference.is_none() {
@@ -172,7 +175,7 @@ impl Gathering<'_> {
 
     /// Adds an image or chart from a registry, with its signatures. `is_source` is true if it was named on the command
     /// line.
-    fn pull(&mut self, reference: &Reference, is_source: bool) -> Result<(), Failure> {
+    fn pull(&mut self, reference: &Reference, is_source: bool) -> Result<(), CliError> {
         let url = reference.to_string();
         if self.gathered.artifacts.iter().any(|artifact| artifact.url.as_ref() == Some(&url)) {
             return Ok(());
@@ -182,19 +185,19 @@ impl Gathering<'_> {
             note(&format!("{url} stays {}, as in an earlier release", known.image.descriptor.digest));
         }
         // A source may be a chart, which has to be downloaded to find its images.
-        if let Some(known) = known.filter(|known| known.is_held && !is_source) {
+        if let Some(known) = known.filter(|known| known.is_stored && !is_source) {
             [&known.image]
                 .into_iter()
                 .chain(&known.signatures)
                 .for_each(|artifact| self.add(artifact.clone()));
             return Ok(());
         }
-        let registry = Arc::new(Registry::of(reference, self.order.is_plain)?);
+        let registry = Arc::new(RemoteRepository::of(reference, self.order.is_plain_http)?);
         let digest = reference.digest.or(known.map(|known| known.image.descriptor.digest));
         let wanted = digest.map(String::from).or(reference.tag.clone()).unwrap_or_default();
         let top =
-            registry.find(&wanted)?.ok_or_else(|| Failure::Refused(format!("the registry has no {url}")))?;
-        let images: Arc<dyn Images> = registry.clone();
+            registry.find(&wanted)?.ok_or_else(|| CliError::Refused(format!("the registry has no {url}")))?;
+        let images: Arc<dyn ImageSource> = registry.clone();
         let manifest = self.walk(&images, &top, 0)?;
         self.add(Artifact { url: Some(url.clone()), ..top.clone().into() });
         let children: Vec<&Descriptor> = manifest.children(&self.order.platforms).collect();
@@ -206,9 +209,9 @@ impl Gathering<'_> {
             }
         }
         let chart =
-            children.iter().find(|child| child.media_type == CHART).filter(|_| self.order.takes_images);
+            children.iter().find(|child| child.media_type == CHART).filter(|_| self.order.includes_images);
         let Some(chart) = chart else { return Ok(()) };
-        let failed = |error| Failure::io("copy", &url, error);
+        let failed = |error| CliError::io("copy", &url, error);
         if chart.size > Some(CHART_BYTES_MAX) {
             return Err(failed(limit::too_large(CHART_BYTES_MAX)));
         }
@@ -221,11 +224,11 @@ impl Gathering<'_> {
     /// Verifies and adds a manifest and, recursively, the blobs that it references.
     fn walk(
         &mut self,
-        images: &Arc<dyn Images>,
+        images: &Arc<dyn ImageSource>,
         top: &Descriptor,
         depth: usize,
-    ) -> Result<Manifest, Failure> {
-        let refused = |why: &str| Failure::Refused(format!("manifest {}: {why}", top.digest));
+    ) -> Result<OciManifest, CliError> {
+        let refused = |why: &str| CliError::Refused(format!("manifest {}: {why}", top.digest));
         let bytes = limit::read(images.open(top)?, MANIFEST_BYTES_MAX);
         let mut bytes = bytes.map_err(|error| refused(&error.to_string()))?;
         bytes.shrink_to_fit();
@@ -234,7 +237,7 @@ impl Gathering<'_> {
         if Digest::of(&bytes) != top.digest {
             return Err(refused("its source gave other bytes"));
         }
-        let manifest = Manifest::parse(&bytes).map_err(|why| refused(&why))?;
+        let manifest = OciManifest::parse(&bytes).map_err(|why| refused(&why))?;
         let [has, wanted] = [&manifest.platforms(), &self.order.platforms];
         if !has.is_empty() && !wanted.is_empty() && has.is_disjoint(wanted) {
             return Err(refused(&format!(
@@ -266,7 +269,7 @@ impl Gathering<'_> {
         Ok(manifest)
     }
 
-    fn check_limits(&self) -> Result<(), Failure> {
+    fn check_limits(&self) -> Result<(), CliError> {
         let exceeded = if self.manifests_bytes > MANIFESTS_BYTES_MAX {
             format!("{} of manifests", limit::shown(MANIFESTS_BYTES_MAX))
         } else if self.gathered.blobs.len() > BLOBS_MAX {
@@ -276,17 +279,17 @@ impl Gathering<'_> {
         } else {
             return Ok(());
         };
-        Err(Failure::Refused(format!("the sources exceed the limit of {exceeded}; nothing was sent")))
+        Err(CliError::Refused(format!("the sources exceed the limit of {exceeded}; nothing was sent")))
     }
 
-    fn render(&mut self, source: &str, chart: &Path) -> Result<(), Failure> {
-        if !self.order.takes_images {
+    fn render(&mut self, source: &str, chart: &Path) -> Result<(), CliError> {
+        if !self.order.includes_images {
             return Ok(());
         }
         self.note_images(source, &workloads::render_chart(chart, &self.order.app, &self.order.values)?)
     }
 
-    fn note_images(&mut self, source: &str, manifests: &[u8]) -> Result<(), Failure> {
+    fn note_images(&mut self, source: &str, manifests: &[u8]) -> Result<(), CliError> {
         let images: BTreeSet<Reference> = workloads::images(source, manifests)?;
         for image in images {
             self.named.entry(image).or_insert_with(|| source.to_owned());

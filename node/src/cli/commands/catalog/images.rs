@@ -8,28 +8,28 @@ use driftless_model::request::RequestPath;
 use indicatif::ProgressBar;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 
 /// Bytes that a command reads from a source at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// A blocking reader of a blob's content.
-pub(in crate::cli::commands) type Bytes = Box<dyn Read + Send>;
+pub(in crate::cli::commands) type BlobSourceReader = Box<dyn Read + Send>;
 
 /// A source of image blobs: a registry or an archive.
-pub(in crate::cli::commands) trait Images: Send + Sync {
-    fn open(&self, blob: &Descriptor) -> Result<Bytes, Failure>;
+pub(in crate::cli::commands) trait ImageSource: Send + Sync {
+    fn open(&self, blob: &Descriptor) -> Result<BlobSourceReader, CliError>;
 }
 
 /// Streams a blob from its source to the hub, which verifies its digest.
-pub(in crate::cli::commands) async fn pass(
-    session: &Session,
+pub(in crate::cli::commands) async fn upload_blob(
+    session: &CliSession,
     path: &RequestPath,
     digest: Digest,
-    open: impl FnOnce() -> Result<Bytes, Failure> + Send + 'static,
+    open: impl FnOnce() -> Result<BlobSourceReader, CliError> + Send + 'static,
     bar: ProgressBar,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let (mut pipe, end) = tokio::io::duplex(CHUNK_BYTES);
     let runtime = tokio::runtime::Handle::current();
     let pump = on_disk(move || {
@@ -38,14 +38,14 @@ pub(in crate::cli::commands) async fn pass(
         loop {
             let read = source
                 .read(&mut buffer)
-                .map_err(|source| Failure::io("read", format!("blob {digest}"), source))?;
+                .map_err(|source| CliError::io("read", format!("blob {digest}"), source))?;
             // If the hub stops reading, the upload reports the reason.
             if read == 0 || runtime.block_on(pipe.write_all(&buffer[..read])).is_err() {
-                return Ok::<(), Failure>(());
+                return Ok::<(), CliError>(());
             }
             bar.inc(read as u64);
         }
     });
     let (pumped, pushed) = tokio::join!(pump, session.client.upload(path.as_str(), end));
-    pumped.and(pushed.map(drop).map_err(Failure::from))
+    pumped.and(pushed.map(drop).map_err(CliError::from))
 }

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
 use super::text;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// The name under which Docker keeps the login of its default registry.
 const DEFAULT_KEY: &str = "https://index.docker.io/v1/";
@@ -43,9 +43,9 @@ impl Login {
 
 /// Returns the first credentials found for an image's registry. If a file is `given`, the default files are not
 /// searched.
-pub(super) fn of(reference: &Reference, given: Option<&Path>) -> Result<Option<Login>, Failure> {
+pub(super) fn of(reference: &Reference, given: Option<&Path>) -> Result<Option<Login>, CliError> {
     for path in given.map_or_else(|| files().collect(), |path| vec![path.to_owned()]) {
-        let failed = |error| Failure::io("read the logins in", path.display().to_string(), error);
+        let failed = |error| CliError::io("read the logins in", path.display().to_string(), error);
         let bytes = match limit::read_file(&path, FILE_BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound && given.is_none() => continue,
             bytes => bytes.map_err(failed)?,
@@ -72,7 +72,7 @@ fn files() -> impl Iterator<Item = PathBuf> {
     files.into_iter().flatten()
 }
 
-fn in_config(config: &Value, reference: &Reference) -> Result<Option<Login>, Failure> {
+fn in_config(config: &Value, reference: &Reference) -> Result<Option<Login>, CliError> {
     let server = if reference.registry == DEFAULT_REGISTRY { DEFAULT_KEY } else { &reference.registry };
     if let Some(helper) = config["credHelpers"][server].as_str().or(config["credsStore"].as_str())
         && let Some(login) = from_helper(helper, server)?
@@ -93,17 +93,17 @@ fn in_config(config: &Value, reference: &Reference) -> Result<Option<Login>, Fai
 
 /// Gets the credentials for `server` from a Docker credential helper. A helper that has none exits with an error,
 /// giving `None`.
-fn from_helper(helper: &str, server: &str) -> Result<Option<Login>, Failure> {
+fn from_helper(helper: &str, server: &str) -> Result<Option<Login>, CliError> {
     let program = format!("docker-credential-{helper}");
-    let failed = |error| Failure::io("run", &program, error);
+    let failed = |error| CliError::io("run", &program, error);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
     let output =
         runtime.block_on(async { tokio::time::timeout(HELPER_TIMEOUT, run_helper(&program, server)).await });
     let late =
         |_| failed(io::Error::other(format!("it exceeds the limit of {} s", HELPER_TIMEOUT.as_secs())));
     let Some(output) = output.map_err(late)?.map_err(failed)? else { return Ok(None) };
-    let said: Value = serde_json::from_slice(&output).map_err(|error| failed(error.into()))?;
-    Ok(match (text(&said["Username"]), text(&said["Secret"])) {
+    let response: Value = serde_json::from_slice(&output).map_err(|error| failed(error.into()))?;
+    Ok(match (text(&response["Username"]), text(&response["Secret"])) {
         (_, "") => None,
         ("<token>", token) => Some(Login::Token(token.to_owned())),
         (user, password) => Some(Login::Password(STANDARD.encode(format!("{user}:{password}")))),
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_goes_to_its_own_registry_alone() {
+    fn credentials_match_only_their_own_registry() {
         let config = json!({"auths": {
             DEFAULT_KEY: {"auth": "hub"}, "r.example": {"auth": "all"}, "r.example/shop": {"auth": "shop"},
             "https://old.example/v2/": {"auth": "old"}, "empty.example": {},

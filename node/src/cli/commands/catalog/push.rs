@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use driftless_content::oci::Platforms;
-use driftless_content::release::{Artifact, Release};
+use driftless_content::release::{Artifact, ReleaseContent};
 use driftless_content::{Digest, on_disk};
 use driftless_core::name::{Document, Kind};
 use driftless_fleet::hubs::content::UNDER_REPLICATED;
@@ -16,21 +16,21 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::gather::{Blob, Gathered, Known, Order, gather};
-use super::images::pass;
+use super::gather::{Blob, Gathered, PushSpec, ReleasedImage, gather};
+use super::images::upload_blob;
 use super::{content, items, progress_bar, size, text};
 use crate::cli::arguments::Intent;
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
 use crate::cli::output::{note, print};
 
 /// Maximum number of digests per existence check, since the hub rehashes each blob that it has not read since it
 /// started.
 const OFFERED_MAX: usize = 16;
 /// Timeout for the hub to report that it stores the release's complete content.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Create a release from files, images and charts, including the images that they reference
 ///
@@ -72,27 +72,27 @@ pub struct Push {
 }
 
 impl Push {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(super) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let name = format!("{}.{}", self.app, name_suffix(&self.version));
         Document::new(Kind::App, &session.namespace, &self.app)
             .and_then(|_| Document::new(Kind::Release, &session.namespace, &name))
             .map_err(|error| {
-                Failure::Usage(format!("--app and --version give no name for a release: {error}"))
+                CliError::Usage(format!("--app and --version give no name for a release: {error}"))
             })?;
         // An empty query checks the caller's permission before any source is read.
         missing(session, &[]).await?;
         let platforms: Platforms = self.platforms.iter().cloned().collect();
-        let order = Order {
+        let order = PushSpec {
             known: known(session, &platforms).await?,
             sources: self.sources.clone(),
             app: self.app.clone(),
             platforms,
             values: self.values.clone(),
-            takes_images: !self.no_images,
-            is_plain: self.plain_http,
+            includes_images: !self.no_images,
+            is_plain_http: self.plain_http,
         };
         let gathered = on_disk(move || gather(&order)).await?;
-        let releases = Resource::of_kind(Kind::Release);
+        let releases = CliResourceType::of_kind(Kind::Release);
         let collection = releases.path(Some(&session.namespace), None);
         let wanted = self.resource(&name, &gathered);
         let there = self.existing(session, &wanted).await?;
@@ -115,7 +115,7 @@ impl Push {
         if there.is_none() {
             session.post(&self.intent.on(collection), &wanted).await?;
         }
-        let held = held(session, &name).await?;
+        let held = wait_until_stored(session, &name).await?;
         self.make_app(session).await?;
         print::out(&format!(
             "{} {verb}: {}, {} sent\n",
@@ -140,15 +140,15 @@ impl Push {
 
     /// Returns the name of this version's release if it exists, in which case the push only uploads content. Fails if
     /// its artifacts differ.
-    async fn existing(&self, session: &Session, wanted: &Value) -> Result<Option<String>, Failure> {
+    async fn existing(&self, session: &CliSession, wanted: &Value) -> Result<Option<String>, CliError> {
         let all = session
-            .list(&Resource::of_kind(Kind::Release).path(Some(&session.namespace), None), false)
+            .list(&CliResourceType::of_kind(Kind::Release).path(Some(&session.namespace), None), false)
             .await?;
         let is_it =
             |found: &&Value| found["spec"]["app"] == self.app && found["spec"]["version"] == self.version;
         let Some(there) = items(&all["items"]).find(is_it) else { return Ok(None) };
         let name = text(&there["metadata"]["name"]);
-        let read = Release::read(there).map(|release| release.artifacts).unwrap_or_default();
+        let read = ReleaseContent::read(there).map(|release| release.artifacts).unwrap_or_default();
         let is_named = |artifact: &&Value| {
             read.iter().any(|found| artifact["digest"] == found.descriptor.digest.to_string())
         };
@@ -156,28 +156,33 @@ impl Push {
             items(&wanted["spec"]["artifacts"]).find(|found| found["subject"].is_null() && !is_named(found));
         match other {
             None => Ok(Some(name.to_owned())),
-            Some(other) => Err(Failure::Refused(format!(
+            Some(other) => Err(CliError::Refused(format!(
                 "release {name} exists without this {}, and cannot change: push another version. Nothing was sent.",
                 text(other.get("name").or(other.get("url")).unwrap_or(&other["digest"]))
             ))),
         }
     }
 
-    async fn make_app(&self, session: &Session) -> Result<(), Failure> {
-        let apps = Resource::of_kind(Kind::App);
+    async fn make_app(&self, session: &CliSession) -> Result<(), CliError> {
+        let apps = CliResourceType::of_kind(Kind::App);
         let app = json!({"metadata": {"name": self.app}, "spec": {"channels": {"stable": self.version}}});
         match session.post(&self.intent.on(apps.path(Some(&session.namespace), None)), &app).await {
-            Err(failure) if failure.is_already_there() => Ok(()),
+            Err(failure) if failure.is_already_exists() => Ok(()),
             made => made.and_then(|_| print::out(&format!("{} created\n", apps.reported(&self.app)))),
         }
     }
 }
 
 /// Returns the images of earlier releases by their reference.
-async fn known(session: &Session, platforms: &Platforms) -> Result<BTreeMap<String, Known>, Failure> {
-    let mut known = BTreeMap::<String, Known>::new();
+async fn known(
+    session: &CliSession,
+    platforms: &Platforms,
+) -> Result<BTreeMap<String, ReleasedImage>, CliError> {
+    let mut known = BTreeMap::<String, ReleasedImage>::new();
     for release in items(&session.get(&content(session)).await?["items"]) {
-        let unknown = |error: serde_json::Error| Failure::answer("the list of content", error.to_string());
+        let unknown = |error: serde_json::Error| {
+            CliError::unexpected_response("the list of content", error.to_string())
+        };
         let artifacts = Vec::<Artifact>::deserialize(&release["artifacts"]).map_err(unknown)?;
         let held = Platforms::deserialize(&release["platforms"]).map_err(unknown)?;
         let has_platforms = held.is_empty() || (!platforms.is_empty() && platforms.is_subset(&held));
@@ -185,20 +190,21 @@ async fn known(session: &Session, platforms: &Platforms) -> Result<BTreeMap<Stri
         for image in
             artifacts.iter().filter(|found| found.descriptor.is_manifest() && found.subject.is_none())
         {
-            let Some(url) = image.url.clone().filter(|url| known.get(url).is_none_or(|other| !other.is_held))
+            let Some(url) =
+                image.url.clone().filter(|url| known.get(url).is_none_or(|other| !other.is_stored))
             else {
                 continue;
             };
             let signs = |found: &&Artifact| found.subject == Some(image.descriptor.digest);
             let signatures = artifacts.iter().filter(signs).cloned().collect();
-            known.insert(url, Known { image: image.clone(), signatures, is_held });
+            known.insert(url, ReleasedImage { image: image.clone(), signatures, is_stored: is_held });
         }
     }
     Ok(known)
 }
 
 /// Uploads the blobs that the hub lacks, and returns their total size in bytes.
-async fn send(session: &Session, mut blobs: BTreeMap<Digest, Blob>) -> Result<u64, Failure> {
+async fn send(session: &CliSession, mut blobs: BTreeMap<Digest, Blob>) -> Result<u64, CliError> {
     let mut lacking = vec![];
     for digests in blobs.keys().copied().collect::<Vec<_>>().chunks(OFFERED_MAX) {
         lacking
@@ -208,19 +214,20 @@ async fn send(session: &Session, mut blobs: BTreeMap<Digest, Blob>) -> Result<u6
     let bar = progress_bar(bytes);
     for (digest, blob) in lacking {
         let path = content(session).segment(&digest.to_string()).with("size", &blob.size.to_string());
-        pass(session, &path, digest, blob.open, bar.clone()).await?;
+        upload_blob(session, &path, digest, blob.open, bar.clone()).await?;
     }
     Ok(bytes)
 }
 
-async fn missing(session: &Session, digests: &[Digest]) -> Result<Vec<Digest>, Failure> {
+async fn missing(session: &CliSession, digests: &[Digest]) -> Result<Vec<Digest>, CliError> {
     let answer = session.post(&content(session), &json!({"digests": digests})).await?;
-    Vec::deserialize(&answer["missing"]).map_err(|error| Failure::answer("a push", error.to_string()))
+    Vec::deserialize(&answer["missing"])
+        .map_err(|error| CliError::unexpected_response("a push", error.to_string()))
 }
 
 /// Waits until the hub has recorded that it stores the release's complete content, and returns the release's state.
-async fn held(session: &Session, name: &str) -> Result<Value, Failure> {
-    let ends = Instant::now() + PATIENCE;
+async fn wait_until_stored(session: &CliSession, name: &str) -> Result<Value, CliError> {
+    let ends = Instant::now() + COMPLETION_TIMEOUT;
     loop {
         let release = session.get(&content(session).with("release", name)).await?["items"][0].clone();
         if release["state"] == "Complete" && items(&release["hubs"]).next().is_some() {
@@ -228,11 +235,11 @@ async fn held(session: &Session, name: &str) -> Result<Value, Failure> {
         }
         if Instant::now() >= ends || release["state"] == "Invalid" {
             let why = text(&release["message"]);
-            return Err(Failure::TimedOut(format!(
+            return Err(CliError::TimedOut(format!(
                 "release {name} exists, but the hub does not hold all its content. {why}"
             )));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

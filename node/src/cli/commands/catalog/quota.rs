@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{content, table};
 use crate::cli::arguments::Intent;
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
-use crate::cli::output::{Output, note, print, render_objects};
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
+use crate::cli::output::{OutputFormat, note, print, render_objects};
 
 /// The argument that removes an assigned quota.
 const DEFAULT: &str = "default";
@@ -47,14 +47,14 @@ pub struct Quota {
 }
 
 impl Quota {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default())?;
+    pub(super) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default())?;
         let namespace = &session.namespace;
         let mut usage = usage_at(session).await?;
         if let Some(size) = &self.size {
             let assigned =
                 (size != DEFAULT).then(|| content_quota::limit(&content_quota::resource(size))).transpose();
-            let assigned = assigned.map_err(Failure::Usage)?;
+            let assigned = assigned.map_err(CliError::Usage)?;
             self.write(session, size).await?;
             if self.intent.dry_run().is_some() {
                 if !output.wants_table() {
@@ -78,9 +78,10 @@ impl Quota {
         }
     }
 
-    async fn write(&self, session: &Session, size: &str) -> Result<(), Failure> {
+    async fn write(&self, session: &CliSession, size: &str) -> Result<(), CliError> {
         let namespace = &session.namespace;
-        let path = |name| self.intent.on(Resource::of_kind(Kind::ContentQuota).path(Some(namespace), name));
+        let path =
+            |name| self.intent.on(CliResourceType::of_kind(Kind::ContentQuota).path(Some(namespace), name));
         let changed = if size == DEFAULT {
             session.delete(&path(Some(NAME))).await
         } else {
@@ -96,16 +97,16 @@ impl Quota {
     }
 }
 
-async fn usage_at(session: &Session) -> Result<NamespaceUsage, Failure> {
+async fn usage_at(session: &CliSession) -> Result<NamespaceUsage, CliError> {
     let answer = session.get(&content(session)).await?;
     let none =
-        || Failure::Refused("this node enforces no quotas: ask a hub of release 0.3.0 or later".to_owned());
+        || CliError::Refused("this node enforces no quotas: ask a hub of release 0.3.0 or later".to_owned());
     NamespaceUsage::deserialize(answer.get("usage").ok_or_else(none)?)
-        .map_err(|error| Failure::answer("the content quota", error.to_string()))
+        .map_err(|error| CliError::unexpected_response("the content quota", error.to_string()))
 }
 
 /// Waits until the hub enforces a quota.
-async fn enforced(session: &Session, assigned: Option<u64>) -> Result<NamespaceUsage, Failure> {
+async fn enforced(session: &CliSession, assigned: Option<u64>) -> Result<NamespaceUsage, CliError> {
     let deadline = Instant::now() + ENFORCEMENT_TIMEOUT;
     loop {
         let usage = usage_at(session).await?;
@@ -113,7 +114,7 @@ async fn enforced(session: &Session, assigned: Option<u64>) -> Result<NamespaceU
             return Ok(usage);
         }
         if Instant::now() >= deadline {
-            return Err(Failure::TimedOut(
+            return Err(CliError::TimedOut(
                 "the quota is stored, but the hub does not enforce it yet".to_owned(),
             ));
         }

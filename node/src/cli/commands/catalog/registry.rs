@@ -18,10 +18,10 @@ use tokio::time::Instant;
 use ureq::http::Response;
 use ureq::{Agent, Body};
 
-use super::images::{Bytes, Images};
+use super::images::{BlobSourceReader, ImageSource};
 use super::login::{self, Login};
 use crate::cli::client::web;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Maximum number of pages in one list of tags or referrers; `LIST_BYTES_MAX` limits its total size.
 const PAGES_MAX: usize = 1_000;
@@ -29,7 +29,7 @@ const LIST_BYTES_MAX: usize = 16 << 20;
 /// Maximum length of a registry's error message that is quoted, in characters.
 const MESSAGE_CHARS_MAX: usize = 1_000;
 /// Backoff after a 429 response without `Retry-After`.
-const UNNAMED_PAUSE: Duration = Duration::from_secs(3_600);
+const DEFAULT_RATE_LIMIT_BACKOFF: Duration = Duration::from_secs(3_600);
 
 /// The fields that the client needs from a registry's JSON responses. Parsing into a `Value` could take 100 times the
 /// response's size.
@@ -59,7 +59,7 @@ struct ReferrersPage {
 }
 
 /// A client for one repository of an external OCI registry.
-pub(in crate::cli::commands) struct Registry {
+pub(in crate::cli::commands) struct RemoteRepository {
     agent: Agent,
     reference: Reference,
     /// Scheme and host.
@@ -72,9 +72,9 @@ pub(in crate::cli::commands) struct Registry {
     last: Mutex<Option<(Digest, Vec<u8>)>>,
 }
 
-impl Registry {
+impl RemoteRepository {
     /// Makes a client. A registry on this machine may lack TLS, and needs no proxy.
-    pub(in crate::cli::commands) fn of(reference: &Reference, is_plain: bool) -> Result<Self, Failure> {
+    pub(in crate::cli::commands) fn of(reference: &Reference, is_plain: bool) -> Result<Self, CliError> {
         let host =
             if reference.registry == DEFAULT_REGISTRY { "registry-1.docker.io" } else { &reference.registry };
         let name =
@@ -100,9 +100,9 @@ impl Registry {
     }
 
     /// Returns the manifest under a tag or a digest, if there is one.
-    pub(in crate::cli::commands) fn find(&self, name: &str) -> Result<Option<Descriptor>, Failure> {
+    pub(in crate::cli::commands) fn find(&self, name: &str) -> Result<Option<Descriptor>, CliError> {
         let Some(response) = self.get(&self.path("manifests", name))? else { return Ok(None) };
-        let said = response.body().mime_type().unwrap_or_default().to_owned();
+        let content_type = response.body().mime_type().unwrap_or_default().to_owned();
         let bytes = self.whole(response)?;
         let digest = Digest::of(&bytes);
         if name.parse().is_ok_and(|wanted: Digest| wanted != digest) {
@@ -110,9 +110,9 @@ impl Registry {
         }
         let own =
             serde_json::from_slice::<ResponseBody>(&bytes).unwrap_or_default().media_type.unwrap_or_default();
-        let media_type = [own.as_str(), &said].into_iter().find(|found| MANIFESTS.contains(found));
+        let media_type = [own.as_str(), &content_type].into_iter().find(|found| MANIFESTS.contains(found));
         let media_type = media_type
-            .ok_or_else(|| self.refusal(&format!("gave {said:?} for {name}, which is no image")))?;
+            .ok_or_else(|| self.refusal(&format!("gave {content_type:?} for {name}, which is no image")))?;
         let descriptor =
             Descriptor { media_type: media_type.to_owned(), digest, size: Some(bytes.len() as u64) };
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some((digest, bytes));
@@ -121,15 +121,15 @@ impl Registry {
 
     /// Returns a tag's digest from a HEAD request, if the registry reports it. Docker Hub does not count this as a
     /// pull.
-    pub(in crate::cli::commands) fn digest_of(&self, tag: &str) -> Result<Option<Digest>, Failure> {
-        let response = self.ask(true, &self.path("manifests", tag), web::REQUEST_TIME_MAX)?;
+    pub(in crate::cli::commands) fn digest_of(&self, tag: &str) -> Result<Option<Digest>, CliError> {
+        let response = self.request(true, &self.path("manifests", tag), web::REQUEST_TIME_MAX)?;
         Ok(response.and_then(|response| {
             response.headers().get("docker-content-digest")?.to_str().ok()?.parse().ok()
         }))
     }
 
     /// Returns all tags.
-    pub(in crate::cli::commands) fn tags(&self) -> Result<BTreeSet<String>, Failure> {
+    pub(in crate::cli::commands) fn tags(&self) -> Result<BTreeSet<String>, CliError> {
         let mut tags = BTreeSet::new();
         let take = |page: TagsPage| tags.extend(page.tags.into_iter().flatten().filter(|tag| is_tag(tag)));
         if self.list(self.path("tags", "list"), "tags", take)? { Ok(tags) } else { Err(self.no_access()) }
@@ -139,7 +139,7 @@ impl Registry {
     pub(in crate::cli::commands) fn listed_referrers(
         &self,
         subject: Digest,
-    ) -> Result<Option<Vec<Descriptor>>, Failure> {
+    ) -> Result<Option<Vec<Descriptor>>, CliError> {
         let mut referrers = vec![];
         let take = |page: ReferrersPage| referrers.extend(page.manifests.into_iter().flatten());
         let exists = self.list(self.path("referrers", &subject.to_string()), "manifests", take)?;
@@ -150,11 +150,11 @@ impl Registry {
     pub(in crate::cli::commands) fn referrers(
         &self,
         subject: Digest,
-    ) -> Result<Vec<(Descriptor, String)>, Failure> {
+    ) -> Result<Vec<(Descriptor, String)>, CliError> {
         let named = |tag, digest| Reference { tag, digest, ..self.reference.clone() }.to_string();
         let listed = self.listed_referrers(subject)?;
         // Without the referrers API, the list is an index under a fallback tag, the last of these tags.
-        let tags = tags::beside(subject).into_iter().take(2 + usize::from(listed.is_none()));
+        let tags = tags::cosign_tags(subject).into_iter().take(2 + usize::from(listed.is_none()));
         let mut found: Vec<_> = listed
             .into_iter()
             .flatten()
@@ -177,7 +177,7 @@ impl Registry {
         mut path: String,
         field: &str,
         mut take: impl FnMut(P),
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, CliError> {
         let (began, mut bytes) = (Instant::now(), 0);
         for page in 0..PAGES_MAX {
             let Some(response) = self.get(&path)? else {
@@ -204,12 +204,17 @@ impl Registry {
         )))
     }
 
-    fn get(&self, path: &str) -> Result<Option<Response<Body>>, Failure> {
-        self.ask(false, path, web::REQUEST_TIME_MAX)
+    fn get(&self, path: &str) -> Result<Option<Response<Body>>, CliError> {
+        self.request(false, path, web::REQUEST_TIME_MAX)
     }
 
     /// Sends a GET or HEAD request, authenticating after a 401. Returns `None` for a 404.
-    fn ask(&self, is_head: bool, path: &str, timeout: Duration) -> Result<Option<Response<Body>>, Failure> {
+    fn request(
+        &self,
+        is_head: bool,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<Option<Response<Body>>, CliError> {
         let mut authorization = self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
         let ask = |authorization: Option<&String>| {
             let url = format!("{}{path}", self.origin);
@@ -231,12 +236,12 @@ impl Registry {
             200 => Ok(Some(response)),
             404 => Ok(None),
             401 | 403 => Err(self.no_access()),
-            _ => Err(self.trouble(response)),
+            _ => Err(self.error_from_response(response)),
         }
     }
 
     /// Converts an error response to a failure, and records any backoff that it requests.
-    fn trouble(&self, response: Response<Body>) -> Failure {
+    fn error_from_response(&self, response: Response<Body>) -> CliError {
         let status = response.status();
         let asked = response.headers().get("retry-after").and_then(|value| value.to_str().ok());
         let asked = asked.and_then(|text| match httpdate::parse_http_date(text) {
@@ -245,7 +250,7 @@ impl Registry {
             }
             Err(_) => text.parse().ok().map(Duration::from_secs),
         });
-        if let Some(pause) = asked.or((status == 429).then_some(UNNAMED_PAUSE)) {
+        if let Some(pause) = asked.or((status == 429).then_some(DEFAULT_RATE_LIMIT_BACKOFF)) {
             self.pause.get_or_init(|| pause);
         }
         let errors = self.json(response).unwrap_or_default().errors.unwrap_or_default();
@@ -255,7 +260,7 @@ impl Registry {
     }
 
     /// Handles a `WWW-Authenticate` challenge, and returns the `Authorization` header for further requests.
-    fn sign_in(&self, challenge: &str) -> Result<Option<String>, Failure> {
+    fn sign_in(&self, challenge: &str) -> Result<Option<String>, CliError> {
         let login = login::of(&self.reference, self.logins.as_deref())?;
         let (scheme, parameters) = challenge.split_once(' ').unwrap_or((challenge, ""));
         if !scheme.eq_ignore_ascii_case("bearer") {
@@ -285,7 +290,7 @@ impl Registry {
         let answer = answer.map_err(|error| self.refusal(&format!("signs no client in: {error}")))?;
         match answer.status().as_u16() {
             200..300 => {}
-            429 | 500.. => return Err(self.trouble(answer)),
+            429 | 500.. => return Err(self.error_from_response(answer)),
             _ => return Err(self.no_access()),
         }
         let answer = self.json(answer)?;
@@ -296,31 +301,31 @@ impl Registry {
         format!("/v2/{}/{what}/{name}", self.reference.repository)
     }
 
-    fn json(&self, response: Response<Body>) -> Result<ResponseBody, Failure> {
+    fn json(&self, response: Response<Body>) -> Result<ResponseBody, CliError> {
         self.parse(&self.whole(response)?)
     }
 
-    fn parse<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, Failure> {
+    fn parse<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, CliError> {
         serde_json::from_slice(bytes).map_err(|error| self.refusal(&format!("gave no valid JSON: {error}")))
     }
 
-    fn whole(&self, response: Response<Body>) -> Result<Vec<u8>, Failure> {
+    fn whole(&self, response: Response<Body>) -> Result<Vec<u8>, CliError> {
         limit::read(response.into_body().into_reader(), MANIFEST_BYTES_MAX)
             .map_err(|error| self.refusal(&format!("gave a response that cannot be read: {error}")))
     }
 
-    fn no_access(&self) -> Failure {
+    fn no_access(&self) -> CliError {
         let Reference { registry, repository, .. } = &self.reference;
         self.refusal(&format!("has no {repository}, or wants a login: try `docker login {registry}`"))
     }
 
-    fn refusal(&self, what: &str) -> Failure {
-        Failure::Refused(format!("registry {} {what}", self.reference.registry))
+    fn refusal(&self, what: &str) -> CliError {
+        CliError::Refused(format!("registry {} {what}", self.reference.registry))
     }
 }
 
-impl Images for Registry {
-    fn open(&self, blob: &Descriptor) -> Result<Bytes, Failure> {
+impl ImageSource for RemoteRepository {
+    fn open(&self, blob: &Descriptor) -> Result<BlobSourceReader, CliError> {
         let last = self
             .last
             .lock()
@@ -332,7 +337,7 @@ impl Images for Registry {
         let path =
             self.path(if blob.is_manifest() { "manifests" } else { "blobs" }, &blob.digest.to_string());
         let size = blob.size.filter(|_| !blob.is_manifest()).unwrap_or_default();
-        let response = self.ask(false, &path, web::download_time_max(size))?;
+        let response = self.request(false, &path, web::download_time_max(size))?;
         let response = response.ok_or_else(|| self.refusal(&format!("lacks {}", blob.digest)))?;
         Ok(Box::new(response.into_body().into_reader()))
     }
@@ -365,10 +370,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_goes_to_the_registry_and_not_to_the_place_of_its_blobs() {
+    fn token_is_not_forwarded_on_blob_redirects() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let host = listener.local_addr().unwrap().to_string();
-        let registry = Registry::of(&format!("{host}/shop/till:1").parse().unwrap(), true).unwrap();
+        let registry = RemoteRepository::of(&format!("{host}/shop/till:1").parse().unwrap(), true).unwrap();
         std::thread::spawn(move || {
             for mut client in listener.incoming().map(Result::unwrap) {
                 let lines = BufReader::new(&client).lines().map(Result::unwrap);

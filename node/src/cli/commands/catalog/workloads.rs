@@ -7,33 +7,38 @@ use std::process::Command;
 use driftless_cluster::helm::{self, HelmError};
 use driftless_content::oci::Reference;
 use driftless_format::limit;
-use driftless_format::yaml::{INPUT_BYTES_MAX, Mode, each_document};
+use driftless_format::yaml::{INPUT_BYTES_MAX, YamlStrictness, each_document};
 use serde_json::Value;
 
 use super::items;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Lists of a pod whose elements have an `image`.
 const CONTAINERS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
-const WAY: &str = "--no-images pushes it without its images";
+const NO_IMAGES_HINT: &str = "--no-images pushes it without its images";
 
 /// Reads a file of manifests, up to the size that a site applies.
-pub(super) fn read_manifests(path: &Path) -> Result<Vec<u8>, Failure> {
-    limit::read_file(path, INPUT_BYTES_MAX as u64)
-        .map_err(|error| Failure::Refused(format!("cannot read {}: {error}; {WAY}", path.display())))
+pub(super) fn read_manifests(path: &Path) -> Result<Vec<u8>, CliError> {
+    limit::read_file(path, INPUT_BYTES_MAX as u64).map_err(|error| {
+        CliError::Refused(format!("cannot read {}: {error}; {NO_IMAGES_HINT}", path.display()))
+    })
 }
 
 /// Returns the images of all pods and their templates, at any depth and in any kind.
-pub(super) fn images(source: &str, manifests: &[u8]) -> Result<BTreeSet<Reference>, Failure> {
+pub(super) fn images(source: &str, manifests: &[u8]) -> Result<BTreeSet<Reference>, CliError> {
     let mut names = BTreeSet::new();
-    each_document(source, manifests, Mode::Lenient, &mut |document| collect(&document.value, &mut names))
-        .map_err(|error| Failure::Refused(format!("{error}; {WAY}")))?;
+    each_document(source, manifests, YamlStrictness::Lenient, &mut |document| {
+        collect(&document.value, &mut names)
+    })
+    .map_err(|error| CliError::Refused(format!("{error}; {NO_IMAGES_HINT}")))?;
     let parsed = names.iter().map(|name| name.trim().parse());
-    parsed.collect::<Result<_, _>>().map_err(|error| Failure::Refused(format!("{source}: {error}; {WAY}")))
+    parsed
+        .collect::<Result<_, _>>()
+        .map_err(|error| CliError::Refused(format!("{source}: {error}; {NO_IMAGES_HINT}")))
 }
 
 /// Returns the manifests of a chart, with its hooks and without its tests.
-pub(super) fn render_chart(chart: &Path, app: &str, values: &[PathBuf]) -> Result<Vec<u8>, Failure> {
+pub(super) fn render_chart(chart: &Path, app: &str, values: &[PathBuf]) -> Result<Vec<u8>, CliError> {
     let mut command = Command::new("helm");
     command.args(["template", "--skip-tests"]);
     for file in values {
@@ -41,13 +46,14 @@ pub(super) fn render_chart(chart: &Path, app: &str, values: &[PathBuf]) -> Resul
     }
     // Helm takes a relative path with a slash for a chart of a repository if the file is missing.
     command.arg("--").arg(app).arg(std::path::absolute(chart).unwrap_or(chart.to_owned()));
-    run_helm(command)
-        .map_err(|why| Failure::Refused(format!("the images of the chart are unknown: {why}; {WAY}")))
+    run_helm(command).map_err(|why| {
+        CliError::Refused(format!("the images of the chart are unknown: {why}; {NO_IMAGES_HINT}"))
+    })
 }
 
 /// Packs the folder of a chart into an empty directory, and returns the file.
-pub(super) fn pack_chart(folder: &Path, into: &Path) -> Result<PathBuf, Failure> {
-    let refused = |why: String| Failure::Refused(format!("{} cannot be packed: {why}", folder.display()));
+pub(super) fn pack_chart(folder: &Path, into: &Path) -> Result<PathBuf, CliError> {
+    let refused = |why: String| CliError::Refused(format!("{} cannot be packed: {why}", folder.display()));
     let mut command = Command::new("helm");
     command.args(["package", "--destination"]).arg(into).arg("--").arg(folder);
     run_helm(command).map_err(refused)?;
@@ -80,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_name_images_wherever_they_stand() {
+    fn images_are_found_in_pods_at_any_depth() {
         let manifests = "\u{feff}kind: CronJob\r
 spec: {jobTemplate: {spec: {template: {spec: {initContainers: [{image: a}], containers: [{image: 'b:1'}]}}}}}\r
 ---\r

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use driftless_cluster::{Content, Edge, Goal, Options, Pending, Report, kubernetes};
+use driftless_cluster::{
+    BlobReader, ClusterFuture, ClusterOptions, ClusterReport, DesiredClusterState, EdgeChannels, kubernetes,
+};
 use driftless_core::schema::names::check_dns_label;
 use driftless_format::yaml::INPUT_BYTES_MAX;
 use driftless_model::request::RequestPath;
@@ -17,19 +19,19 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::settings;
 use crate::cli::arguments::Global;
-use crate::cli::client::context::Session;
-use crate::cli::client::{Ask, ClientError};
+use crate::cli::client::context::CliSession;
+use crate::cli::client::{ClientError, ClientRequest};
 use crate::cli::data_dir::data_dir;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 const ROUTE: &str = "/v1/cluster";
 /// Heartbeat interval: the process reports to the edge at least this often, even if nothing changed.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
 /// Delay before retrying after a failed request to the edge.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time without contact with its edge after which the process yields the cluster to the site's other nodes.
-const ALONE_MAX: Duration = Duration::from_secs(60);
+const EDGE_UNREACHABLE_MAX: Duration = Duration::from_secs(60);
 /// Lock file in the data directory that prevents two `cluster` processes for one node.
 const LOCK_FILE: &str = "cluster.lock";
 
@@ -43,7 +45,7 @@ Examples:
   driftless cluster --data-dir edge /etc/rancher/k3s/k3s.yaml
   driftless cluster --data-dir /var/lib/driftless            # in a pod, with its service account
   driftless cluster --data-dir edge --leave")]
-pub struct Cluster {
+pub struct ClusterArgs {
     /// Kubeconfig of the cluster [default: the pod's service account]
     #[arg(id = "cluster-kubeconfig", value_name = "KUBECONFIG", env = "DRIFTLESS_CLUSTER_KUBECONFIG")]
     pub kubeconfig: Option<PathBuf>,
@@ -66,52 +68,55 @@ pub struct Cluster {
 
 /// Client for the edge's API. The edge's address may change on restart, so the kubeconfig is reloaded after each
 /// failure.
-struct Line {
+struct EdgeConnection {
     global: Global,
-    session: watch::Sender<Arc<Session>>,
+    session: watch::Sender<Arc<CliSession>>,
 }
 
-impl Cluster {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+impl ClusterArgs {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), CliError> {
         settings::warn_of_unknown_variables::<Self>();
         let why = "the namespace of the Lease and the ApplySet is --cluster-namespace";
         settings::warn_of_ignored(&[("namespace", global.namespace.is_some())], why);
         let dir = data_dir(global);
         let global = Global { data_dir: Some(dir.clone()), ..global.clone() };
-        let line = Arc::new(Line { session: watch::Sender::new(Arc::new(Session::open(&global)?)), global });
+        let line = Arc::new(EdgeConnection {
+            session: watch::Sender::new(Arc::new(CliSession::open(&global)?)),
+            global,
+        });
         let _lock = lock(&dir)?;
         if self.leave {
             line.session().delete(&RequestPath::new(ROUTE)).await?;
             return print::out("this node no longer runs the cluster, which keeps its objects\n");
         }
-        let mut options = Options::new(self.secrets_dir.unwrap_or_else(|| dir.join("secrets")));
+        let mut options = ClusterOptions::new(self.secrets_dir.unwrap_or_else(|| dir.join("secrets")));
         options.namespace = self.cluster_namespace.unwrap_or(options.namespace);
         check_dns_label(&options.namespace)
-            .map_err(|why| Failure::Usage(format!("--cluster-namespace: {why}")))?;
+            .map_err(|why| CliError::Usage(format!("--cluster-namespace: {why}")))?;
         options.grace = settings::duration("grace", self.grace, options.grace)?;
         let is_in_pod = self.kubeconfig.is_none();
-        let kubernetes = Arc::new(kubernetes::Client::new(self.kubeconfig));
+        let kubernetes = Arc::new(kubernetes::KubeClient::new(self.kubeconfig));
         if is_in_pod {
             // Fail early only in a pod: a kubeconfig file may appear once the cluster starts, but a service account
             // cannot.
             kubernetes::Kubernetes::connect(&*kubernetes)
                 .await
-                .map_err(|lost| Failure::Usage(lost.message))?;
+                .map_err(|lost| CliError::Usage(lost.message))?;
         }
         let stop = driftless_daemon::until_stopped(self.exit_with_stdin)
-            .map_err(|error| Failure::io("receive", "signals", error))?;
+            .map_err(|error| CliError::io("receive", "signals", error))?;
         let (goals, reports) = (watch::Sender::default(), watch::Sender::default());
-        let edge = Edge { goals: goals.subscribe(), reports: reports.clone(), content: line.clone() };
+        let edge = EdgeChannels { goals: goals.subscribe(), reports: reports.clone(), content: line.clone() };
         tokio::select! {
             () = driftless_cluster::run(options, kubernetes, edge, stop) => Ok(()),
             refused = line.follow(&goals, &reports) => Err(refused),
-            never = line.tell(&reports) => never,
+            never = line.send_reports(&reports) => never,
         }
     }
 }
 
-impl Line {
-    fn session(&self) -> Arc<Session> {
+impl EdgeConnection {
+    fn session(&self) -> Arc<CliSession> {
         Arc::clone(&self.session.borrow())
     }
 
@@ -119,21 +124,21 @@ impl Line {
     /// error, for example if the node is not an edge with cluster support.
     async fn follow(
         &self,
-        goals: &watch::Sender<Option<Arc<Goal>>>,
-        reports: &watch::Sender<Report>,
-    ) -> Failure {
+        goals: &watch::Sender<Option<Arc<DesiredClusterState>>>,
+        reports: &watch::Sender<ClusterReport>,
+    ) -> CliError {
         let (mut etag, mut alone_since) = (None, None);
         loop {
             let wait = format!("{}s", REPORT_EVERY.as_secs());
             let path = RequestPath::new(ROUTE).with("wait", &wait).with_some("have", etag.as_deref());
-            let answer = self.session().client.json(Ask::get(path.as_str())).await;
+            let answer = self.session().client.json(ClientRequest::get(path.as_str())).await;
             let failure = match answer {
                 Ok(answer) => {
                     alone_since = None;
                     etag = answer["etag"].as_str().map(str::to_owned);
                     match answer.get("goal").map(Option::deserialize) {
                         Some(Ok(goal)) => drop(goals.send_replace(goal)),
-                        Some(Err(error)) => return Failure::answer("goal", error.to_string()),
+                        Some(Err(error)) => return CliError::unexpected_response("goal", error.to_string()),
                         None => {}
                     }
                     continue;
@@ -146,12 +151,12 @@ impl Line {
             if alone_since.is_none() {
                 tracing::warn!(error = %failure, "the edge does not answer");
             }
-            if alone_since.get_or_insert_with(Instant::now).elapsed() >= ALONE_MAX {
+            if alone_since.get_or_insert_with(Instant::now).elapsed() >= EDGE_UNREACHABLE_MAX {
                 goals.send_if_modified(|goal| goal.take().is_some());
             }
             etag = None;
-            sleep(ASK_AGAIN).await;
-            match Session::open(&self.global) {
+            sleep(RETRY_DELAY).await;
+            match CliSession::open(&self.global) {
                 Ok(session) => drop(self.session.send_replace(Arc::new(session))),
                 Err(failure) => tracing::debug!(error = %failure, "the edge's kubeconfig cannot be read"),
             }
@@ -161,11 +166,11 @@ impl Line {
     }
 
     /// Sends each cluster report to the edge, and repeats the last one as a heartbeat.
-    async fn tell(&self, reports: &watch::Sender<Report>) -> Result<(), Failure> {
-        let mut news = reports.subscribe();
+    async fn send_reports(&self, reports: &watch::Sender<ClusterReport>) -> Result<(), CliError> {
+        let mut updates = reports.subscribe();
         let mut has_failed = false;
         loop {
-            let report = news.borrow_and_update().clone();
+            let report = updates.borrow_and_update().clone();
             let pause = match self.session().put(&RequestPath::new(ROUTE), &json!(report)).await {
                 Ok(_) => {
                     has_failed = false;
@@ -180,17 +185,17 @@ impl Line {
                     if !std::mem::replace(&mut has_failed, true) {
                         tracing::warn!(error = %failure, "the edge has not taken the report");
                     }
-                    ASK_AGAIN
+                    RETRY_DELAY
                 }
             };
             // On timeout, the same report is sent again as a heartbeat.
-            let _ = timeout(pause, news.changed()).await;
+            let _ = timeout(pause, updates.changed()).await;
         }
     }
 }
 
-impl Content for Line {
-    fn read<'a>(&'a self, namespace: &'a str, digest: &'a str) -> Pending<'a, Result<Vec<u8>, String>> {
+impl BlobReader for EdgeConnection {
+    fn read<'a>(&'a self, namespace: &'a str, digest: &'a str) -> ClusterFuture<'a, Result<Vec<u8>, String>> {
         Box::pin(async move {
             let why = |error: ClientError| match error {
                 ClientError::Refused(refusal) if refusal.code == 404 => {
@@ -216,14 +221,14 @@ impl Content for Line {
     }
 }
 
-fn lock(dir: &Path) -> Result<File, Failure> {
+fn lock(dir: &Path) -> Result<File, CliError> {
     let path = dir.join(LOCK_FILE);
-    let failed = |error| Failure::io("lock", path.display().to_string(), error);
+    let failed = |error| CliError::io("lock", path.display().to_string(), error);
     // Another user may own the file, and locking needs only read permission.
     let file = File::open(&path).or_else(|_| File::create(&path)).map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(Failure::Refused(format!(
+        Err(TryLockError::WouldBlock) => Err(CliError::Refused(format!(
             "driftless cluster runs already with {}; stop it first",
             dir.display()
         ))),

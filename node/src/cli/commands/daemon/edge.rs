@@ -6,14 +6,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use driftless_core::store::StoreEngine;
-use driftless_daemon::edge::Check;
-use driftless_daemon::{EdgeOptions, Extras, run_edge_with};
+use driftless_daemon::edge::HealthCheck;
+use driftless_daemon::{EdgeOptions, ExtraOptions, run_edge_with};
 use serde::Deserialize;
 
 use super::settings::{self, Daemon};
 use crate::cli::arguments::Global;
 use crate::cli::data_dir::data_dir;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Run an edge
 ///
@@ -31,7 +31,7 @@ Examples:
   driftless edge --config /etc/driftless/edge.toml
 
 A setting comes from its flag, else from DRIFTLESS_…, else from the file, whose keys are the flags' names.")]
-pub struct Edge {
+pub struct EdgeArgs {
     /// Site to join at the first start [default: the token's site]
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_SITE")]
     pub site: Option<String>,
@@ -96,7 +96,7 @@ pub struct Edge {
 /// The settings file of an edge.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-struct File {
+struct EdgeSettingsFile {
     data_dir: Option<PathBuf>,
     site: Option<String>,
     node: Option<String>,
@@ -122,16 +122,16 @@ struct File {
     store: Option<StoreEngine>,
 }
 
-impl Edge {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+impl EdgeArgs {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), CliError> {
         settings::warn_of_unknown_variables::<Self>();
         settings::warn_of_client_options(global);
         let (options, extras) = self.options(global)?;
         run_edge_with(options, extras).await.map_err(|error| crate::cli::commands::daemon_failure(&error))
     }
 
-    fn options(self, global: &Global) -> Result<(EdgeOptions, Extras), Failure> {
-        let file: File = settings::read(self.daemon.config.as_deref())?;
+    fn options(self, global: &Global) -> Result<(EdgeOptions, ExtraOptions), CliError> {
+        let file: EdgeSettingsFile = settings::read(self.daemon.config.as_deref())?;
         self.warn_of_timers_without_command(&file);
         let dir = global.data_dir.clone().or(file.data_dir).unwrap_or_else(|| data_dir(global));
         let usual = EdgeOptions::new(settings::absolute(dir));
@@ -139,13 +139,13 @@ impl Edge {
         let every = self.inventory_every.or(file.inventory_every);
         let ping_every = self.daemon.ping_every.or(file.ping_every);
         let scrub_within = self.daemon.scrub_within.or(file.scrub_within);
-        let mut extras = Extras::default();
+        let mut extras = ExtraOptions::default();
         extras.content = settings::content(
             self.daemon.content_limit.or(file.content_limit),
             self.daemon.content_keep_free.or(file.content_keep_free),
         )?;
         extras.namespace = global.namespace.clone();
-        extras.check = self.check.or(file.check).map(Check::new);
+        extras.check = self.check.or(file.check).map(HealthCheck::new);
         if let Some(check) = &mut extras.check {
             check.every =
                 settings::duration("check-every", self.check_every.or(file.check_every), check.every)?;
@@ -177,12 +177,12 @@ impl Edge {
             exit_with_stdin: self.daemon.exit_with_stdin,
             data_dir: usual.data_dir,
         };
-        settings::first_name("site", options.site.as_deref(), &options.data_dir)?;
-        settings::first_name("node", options.node.as_deref(), &options.data_dir)?;
+        settings::check_permanent_name("site", options.site.as_deref(), &options.data_dir)?;
+        settings::check_permanent_name("node", options.node.as_deref(), &options.data_dir)?;
         Ok((options, extras))
     }
 
-    fn warn_of_timers_without_command(&self, file: &File) {
+    fn warn_of_timers_without_command(&self, file: &EdgeSettingsFile) {
         let is_set = |flag: &Option<String>, key: &Option<String>| flag.is_some() || key.is_some();
         if !is_set(&self.on_change, &file.on_change) {
             let timers = [("on-change-timeout", is_set(&self.on_change_timeout, &file.on_change_timeout))];
@@ -204,13 +204,13 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use clap::Parser as _;
 
-    use crate::cli::args::{Cli, Command};
+    use crate::cli::args::{Cli, CliCommand};
 
     #[test]
     fn flags_set_everything_of_an_edge() {
         let line = "driftless edge --data-dir /d --hub a:1,b:2 --hub c:3 --render out --inventory-every 5m --rate-limit 6250 --exit-with-stdin";
         let cli = Cli::try_parse_from(line.split(' ')).unwrap();
-        let Command::Edge(edge) = cli.command else { panic!() };
+        let CliCommand::Edge(edge) = cli.command else { panic!() };
         let (options, _) = edge.options(&cli.global).unwrap();
         assert_eq!(options.hubs, ["a:1", "b:2", "c:3"]);
         assert!(options.render.unwrap().is_absolute());

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use driftless_core::store::StoreEngine;
-use driftless_daemon::{Extras, HubOptions, run_hub_with};
+use driftless_daemon::{ExtraOptions, HubOptions, run_hub_with};
 use serde::Deserialize;
 
 use super::settings::{self, Daemon};
 use crate::cli::arguments::Global;
 use crate::cli::data_dir::data_dir;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Run a hub
 ///
@@ -31,7 +31,7 @@ Examples:
   driftless hub --config /etc/driftless/hub.toml
 
 A setting comes from its flag, else from DRIFTLESS_…, else from the file, whose keys are the flags' names.")]
-pub struct Hub {
+pub struct HubArgs {
     /// Name of the hub, fixed at the first start [default: the host name]
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_NAME")]
     pub name: Option<String>,
@@ -58,7 +58,7 @@ pub struct Hub {
 /// The settings file of a hub.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-struct File {
+struct HubSettingsFile {
     data_dir: Option<PathBuf>,
     name: Option<String>,
     region: Option<String>,
@@ -74,8 +74,8 @@ struct File {
     store: Option<StoreEngine>,
 }
 
-impl Hub {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+impl HubArgs {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), CliError> {
         settings::warn_of_unknown_variables::<Self>();
         settings::warn_of_client_options(global);
         settings::warn_of_ignored(
@@ -86,13 +86,13 @@ impl Hub {
         run_hub_with(options, extras).await.map_err(|error| crate::cli::commands::daemon_failure(&error))
     }
 
-    fn options(self, global: &Global) -> Result<(HubOptions, Extras), Failure> {
-        let file: File = settings::read(self.daemon.config.as_deref())?;
+    fn options(self, global: &Global) -> Result<(HubOptions, ExtraOptions), CliError> {
+        let file: HubSettingsFile = settings::read(self.daemon.config.as_deref())?;
         let dir = global.data_dir.clone().or(file.data_dir).unwrap_or_else(|| data_dir(global));
         let usual = HubOptions::new(settings::absolute(dir));
         let ping_every = self.daemon.ping_every.or(file.ping_every);
         let scrub_within = self.daemon.scrub_within.or(file.scrub_within);
-        let mut extras = Extras::default();
+        let mut extras = ExtraOptions::default();
         extras.content = settings::content(
             self.daemon.content_limit.or(file.content_limit),
             self.daemon.content_keep_free.or(file.content_keep_free),
@@ -112,8 +112,8 @@ impl Hub {
             exit_with_stdin: self.daemon.exit_with_stdin,
             data_dir: usual.data_dir,
         };
-        settings::first_name("name", options.name.as_deref(), &options.data_dir)?;
-        settings::first_name("region", Some(&options.region), &options.data_dir)?;
+        settings::check_permanent_name("name", options.name.as_deref(), &options.data_dir)?;
+        settings::check_permanent_name("region", Some(&options.region), &options.data_dir)?;
         Ok((options, extras))
     }
 }
@@ -124,18 +124,18 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::cli::args::{Cli, Command};
+    use crate::cli::args::{Cli, CliCommand};
 
-    fn options(line: &str) -> Result<HubOptions, Failure> {
+    fn options(line: &str) -> Result<HubOptions, CliError> {
         let cli = Cli::try_parse_from(line.split(' ')).unwrap();
         match cli.command {
-            Command::Hub(hub) => hub.options(&cli.global).map(|(options, _)| options),
+            CliCommand::Hub(hub) => hub.options(&cli.global).map(|(options, _)| options),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn a_flag_beats_the_file_and_the_file_beats_the_default() {
+    fn flags_override_the_file_which_overrides_defaults() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("hub.toml");
         std::fs::write(
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_start_refuses_a_name_that_it_could_not_use() {
+    fn first_start_rejects_invalid_names() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("hub.toml");
         let line = format!("driftless hub --data-dir {}", dir.path().display());

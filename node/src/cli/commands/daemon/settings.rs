@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use driftless_content::blobs::Limits;
+use driftless_content::blobs::BlobLimits;
 use driftless_core::schema::names::check_dns_label;
 use driftless_core::store::StoreEngine;
 use driftless_format::size::parse_size;
@@ -16,7 +16,7 @@ use driftless_identity::NodeIdentity;
 use serde::de::DeserializeOwned;
 
 use crate::cli::arguments::Global;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Largest token file, in bytes.
 const TOKEN_BYTES_MAX: u64 = 64 * 1_024;
@@ -65,11 +65,11 @@ pub(in crate::cli::commands) fn address(text: &str) -> Result<SocketAddr, &'stat
 /// Reads the settings file, if one is given.
 pub(in crate::cli::commands) fn read<T: DeserializeOwned + Default>(
     file: Option<&Path>,
-) -> Result<T, Failure> {
+) -> Result<T, CliError> {
     let Some(file) = file else { return Ok(T::default()) };
     let shown = file.display().to_string();
-    let text = text::read_file(file).map_err(|source| Failure::io("read", shown.clone(), source))?;
-    toml::from_str(&text).map_err(|error| Failure::Usage(format!("{shown}: {error}")))
+    let text = text::read_file(file).map_err(|source| CliError::io("read", shown.clone(), source))?;
+    toml::from_str(&text).map_err(|error| CliError::Usage(format!("{shown}: {error}")))
 }
 
 /// Returns the join token: the content of `@FILE`, or the argument itself. Later starts only compare it with the
@@ -77,7 +77,7 @@ pub(in crate::cli::commands) fn read<T: DeserializeOwned + Default>(
 pub(in crate::cli::commands) fn join_token(
     given: Option<String>,
     data_dir: &Path,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, CliError> {
     let Some(given) = given else { return Ok(None) };
     if NodeIdentity::exists(data_dir) {
         // Reading a pipe could block for ever.
@@ -87,12 +87,12 @@ pub(in crate::cli::commands) fn join_token(
     read_token(given).map(Some)
 }
 
-fn read_token(given: String) -> Result<String, Failure> {
+fn read_token(given: String) -> Result<String, CliError> {
     let Some(file) = given.strip_prefix('@') else { return Ok(given) };
-    let failed = |source| Failure::io("read the token in", file, source);
+    let failed = |source| CliError::io("read the token in", file, source);
     let size = std::fs::metadata(file).map_err(failed)?.len();
     if size > TOKEN_BYTES_MAX {
-        return Err(Failure::Usage(format!("{file} has {size} bytes and is no token")));
+        return Err(CliError::Usage(format!("{file} has {size} bytes and is no token")));
     }
     let text = text::read_file(file).map_err(failed)?;
     Ok(text.trim().to_owned())
@@ -102,14 +102,14 @@ fn read_token(given: String) -> Result<String, Failure> {
 pub(in crate::cli::commands) fn content(
     limit: Option<String>,
     keep_free: Option<String>,
-) -> Result<Limits, Failure> {
-    let mut limits = Limits::default();
+) -> Result<BlobLimits, CliError> {
+    let mut limits = BlobLimits::default();
     if let Some(text) = limit {
-        let wrong = || Failure::Usage(format!("content-limit: {text:?} is no size such as 20GB or 500MiB"));
+        let wrong = || CliError::Usage(format!("content-limit: {text:?} is no size such as 20GB or 500MiB"));
         limits.bytes_max = Some(parse_size(&text).ok_or_else(wrong)?);
     }
     if let Some(text) = keep_free {
-        let wrong = || Failure::Usage(format!("content-keep-free: {text:?} is no share from 0% to 100%"));
+        let wrong = || CliError::Usage(format!("content-keep-free: {text:?} is no share from 0% to 100%"));
         let percent = text.trim().strip_suffix('%').and_then(|number| number.trim().parse().ok());
         limits.free_percent = percent.filter(|percent| *percent <= 100).ok_or_else(wrong)?;
     }
@@ -120,24 +120,24 @@ pub(in crate::cli::commands) fn content(
 pub(in crate::cli::commands) fn duration(
     name: &str,
     text: Option<String>,
-    usual: Duration,
-) -> Result<Duration, Failure> {
-    let Some(text) = text else { return Ok(usual) };
+    default: Duration,
+) -> Result<Duration, CliError> {
+    let Some(text) = text else { return Ok(default) };
     match parse_duration(&text) {
         Some(ms) if ms > 0 => Ok(Duration::from_millis(ms)),
-        _ => Err(Failure::Usage(format!("--{name}: {text:?} is no duration such as 60s"))),
+        _ => Err(CliError::Usage(format!("--{name}: {text:?} is no duration such as 60s"))),
     }
 }
 
 /// At the first start, checks that a name which becomes permanent is a DNS label. Later starts compare it with the
 /// identity instead.
-pub(in crate::cli::commands) fn first_name(
+pub(in crate::cli::commands) fn check_permanent_name(
     setting: &str,
     name: Option<&str>,
     data_dir: &Path,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let checked = name.filter(|_| !NodeIdentity::exists(data_dir)).map_or(Ok(()), check_dns_label);
-    checked.map_err(|why| Failure::Usage(format!("{setting}: {why}")))
+    checked.map_err(|why| CliError::Usage(format!("{setting}: {why}")))
 }
 
 /// Returns the given list, or the settings file's if the given one is empty. Commas divide entries, as in a flag.

@@ -9,8 +9,8 @@ use serde::Serialize;
 use super::{EntrySite, escaped, read};
 use crate::cli::arguments::Global;
 use crate::cli::client::ClientError;
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
 
@@ -45,8 +45,8 @@ pub struct Follow {
 }
 
 impl Follow {
-    pub(super) async fn run(mut self, global: &Global) -> Result<(), Failure> {
-        let mut session = Session::open(global)?;
+    pub(super) async fn run(mut self, global: &Global) -> Result<(), CliError> {
+        let mut session = CliSession::open(global)?;
         // The first request does not wait, so that `latest` becomes a position before anything can fail.
         let mut has_printed = self.print_page(&session, None).await?;
         let mut is_interrupted = false;
@@ -62,7 +62,7 @@ impl Follow {
                     }
                     has_printed = false;
                     // A restarted node may have written another address or credential to its kubeconfig.
-                    session = Session::open(global).unwrap_or(session);
+                    session = CliSession::open(global).unwrap_or(session);
                 }
                 Err(failure) => return Err(failure),
             }
@@ -71,7 +71,7 @@ impl Follow {
     }
 
     /// Prints the next page and advances the cursor. Returns whether the page had content.
-    async fn print_page(&mut self, session: &Session, wait: Option<&str>) -> Result<bool, Failure> {
+    async fn print_page(&mut self, session: &CliSession, wait: Option<&str>) -> Result<bool, CliError> {
         let path = |root, segments: &[&str]| {
             self.site.path(session, root, segments).with("cursor", &self.cursor).with_some("wait", wait)
         };
@@ -131,10 +131,10 @@ fn field_text(FeedField { field, write }: &FeedField) -> String {
     }
 }
 
-fn is_transient(failure: &Failure) -> bool {
+fn is_transient(failure: &CliError) -> bool {
     match failure {
-        Failure::Client(ClientError::Refused(refusal)) => matches!(refusal.code, 429 | 502 | 503 | 504),
-        Failure::Client(
+        CliError::Client(ClientError::Refused(refusal)) => matches!(refusal.code, 429 | 502 | 503 | 504),
+        CliError::Client(
             ClientError::Unreachable { .. } | ClientError::Broken { .. } | ClientError::Late { .. },
         ) => true,
         _ => false,

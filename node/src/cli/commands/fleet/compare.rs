@@ -5,15 +5,15 @@ use driftless_core::name::Kind;
 use driftless_model::request::RequestPath;
 use serde_json::Value;
 
-use crate::cli::client::Ask;
-use crate::cli::client::context::Session;
+use crate::cli::client::ClientRequest;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::parse_of_kind;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::manifest::arguments::{ValueError, parse_assignment};
 use crate::cli::output::note::note;
 use crate::cli::output::table::align;
 use crate::cli::output::text_diff::unified;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Maximum number of sites named in one line of output.
 const NAMED_MAX: usize = 3;
@@ -29,7 +29,7 @@ Examples:
   driftless values pos.replicas
   driftless values pos.replicas=4
   driftless values pos.image -o json")]
-pub struct Values {
+pub struct ValuesArgs {
     /// A path of the sites' values; with =VALUE, list each site that has this value
     #[arg(value_name = "PATH[=VALUE]")]
     pub path: String,
@@ -38,9 +38,9 @@ pub struct Values {
     pub output: Option<String>,
 }
 
-impl Values {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default())?;
+impl ValuesArgs {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default())?;
         let (path, wanted) = match parse_assignment(&self.path) {
             Err(ValueError::NotAnAssignment { .. }) => (self.path, None),
             parsed => parsed.map(|(path, value)| (path, Some(value)))?,
@@ -121,13 +121,13 @@ pub struct Compare {
 
 impl Compare {
     /// Runs the comparison, and returns whether something differs.
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<bool, Failure> {
-        let shown = async |site: &str| -> Result<(String, String), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<bool, CliError> {
+        let shown = async |site: &str| -> Result<(String, String), CliError> {
             let site = parse_of_kind(site, Kind::Site)?;
             let query =
                 RequestPath::new("/v1/render").with("site", &site).with("namespace", &session.namespace);
             let query = query.with("format", "json").with_some("active", self.active.then_some("true"));
-            let config = session.client.json(Ask::get(query.as_str())).await?;
+            let config = session.client.json(ClientRequest::get(query.as_str())).await?;
             let parts = serde_json::json!({"apps": config["apps"], "values": config["values"]});
             Ok((format!("site/{site}"), crate::cli::yaml::to_yaml(&parts)))
         };

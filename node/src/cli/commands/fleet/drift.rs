@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 
 use super::overrides::{Set, keys};
 use crate::cli::arguments::{Intent, Limit};
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::{Resource, parse_of_kind};
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{CliResourceType, parse_of_kind};
+use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, note, print, render_objects};
+use crate::cli::output::{OutputFormat, note, print, render_objects};
 
 /// Show where sites have drifted from their configuration, or accept the drift
 ///
@@ -71,13 +71,13 @@ pub struct Accept {
 }
 
 impl Drift {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let (output, answer, as_text): (_, _, fn(&Value) -> String) = match self {
             Self::Accept(accept) => return accept.run(session).await,
             Self::List { selector, output } => (output, list(session, selector.as_deref()).await?, list_text),
             Self::Show { site, output } => (output, show(session, &site).await?, show_text),
         };
-        let output = Output::parse(output.as_deref().unwrap_or_default())?;
+        let output = OutputFormat::parse(output.as_deref().unwrap_or_default())?;
         if output.wants_table() {
             return print::out(&as_text(&answer));
         }
@@ -86,13 +86,13 @@ impl Drift {
 }
 
 impl Accept {
-    async fn run(self, session: &Session) -> Result<(), Failure> {
+    async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let shown = show(session, &self.site).await?;
         let values = self.values(&shown)?;
         let site = text(&shown["site"]);
         // Each acceptance is a new override with its own reason and expiry, and must outrank the site's earlier
         // overrides.
-        let overrides = Resource::of_kind(Kind::Override).path(Some(&session.namespace), None);
+        let overrides = CliResourceType::of_kind(Kind::Override).path(Some(&session.namespace), None);
         let overrides = session.list(&overrides, false).await?;
         let own = |name: &Value| text(name).strip_prefix(site)?.strip_prefix('.').map(str::to_owned);
         let earlier: BTreeMap<String, Option<u64>> = items(&overrides["items"])
@@ -120,9 +120,12 @@ impl Accept {
     }
 
     /// Returns the values that the override sets, by path.
-    fn values(&self, shown: &Value) -> Result<BTreeMap<Vec<String>, Value>, Failure> {
+    fn values(&self, shown: &Value) -> Result<BTreeMap<Vec<String>, Value>, CliError> {
         let refused = |why: String| {
-            Failure::Refused(format!("{why}; see `driftless drift show {}`. Nothing was changed.", self.site))
+            CliError::Refused(format!(
+                "{why}; see `driftless drift show {}`. Nothing was changed.",
+                self.site
+            ))
         };
         let is_named =
             |item: &&Value| self.paths.is_empty() || self.paths.iter().any(|path| item["path"] == **path);
@@ -167,8 +170,8 @@ impl Accept {
     }
 }
 
-async fn list(session: &Session, selector: Option<&str>) -> Result<Value, Failure> {
-    let path = Resource::of_kind(Kind::Site)
+async fn list(session: &CliSession, selector: Option<&str>) -> Result<Value, CliError> {
+    let path = CliResourceType::of_kind(Kind::Site)
         .path(Some(&session.namespace), None)
         .with_some("labelSelector", selector);
     let mut sites: Vec<Value> = items(&session.list(&path, false).await?["items"]).map(verdict).collect();
@@ -180,10 +183,10 @@ async fn list(session: &Session, selector: Option<&str>) -> Result<Value, Failur
 }
 
 /// Returns a site's compliance state, with the differences from its nodes' drift reports.
-async fn show(session: &Session, site: &str) -> Result<Value, Failure> {
+async fn show(session: &CliSession, site: &str) -> Result<Value, CliError> {
     let name = parse_of_kind(site, Kind::Site)?;
     let path = |kind, name: &str| -> RequestPath {
-        Resource::of_kind(kind).path(Some(&session.namespace), Some(name))
+        CliResourceType::of_kind(kind).path(Some(&session.namespace), Some(name))
     };
     let site = session.get(&path(Kind::Site, &name)).await?;
     let mut shown = verdict(&site);

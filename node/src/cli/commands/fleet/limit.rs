@@ -6,9 +6,9 @@ use driftless_fleet::hubs::site_limit::{self, LIMIT, PROFILE};
 use serde_json::json;
 
 use crate::cli::arguments::Intent;
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// The word that removes a limit.
@@ -36,12 +36,12 @@ pub struct NamespaceLimit {
 }
 
 impl NamespaceLimit {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let namespace = &session.namespace;
         let Some(limit) = self.limit else {
             return print::out(&format!("{}\n", of(session, namespace).await?.as_deref().unwrap_or(NONE)));
         };
-        let path = |name| self.intent.on(Resource::of_kind(Kind::Profile).path(Some(namespace), name));
+        let path = |name| self.intent.on(CliResourceType::of_kind(Kind::Profile).path(Some(namespace), name));
         let patch = json!({"metadata": {"annotations": {LIMIT: (limit != NONE).then_some(&limit)}}});
         match session.merge_patch(&path(Some(PROFILE)), &patch).await {
             Err(failure) if failure.is_not_found() && limit == NONE => {}
@@ -55,8 +55,8 @@ impl NamespaceLimit {
 }
 
 /// Returns the limit of a namespace, as its author wrote it.
-pub(in crate::cli) async fn of(session: &Session, namespace: &str) -> Result<Option<String>, Failure> {
+pub(in crate::cli) async fn of(session: &CliSession, namespace: &str) -> Result<Option<String>, CliError> {
     let profile =
-        session.find(&Resource::of_kind(Kind::Profile).path(Some(namespace), Some(PROFILE))).await?;
+        session.find(&CliResourceType::of_kind(Kind::Profile).path(Some(namespace), Some(PROFILE))).await?;
     Ok(profile.as_ref().and_then(site_limit::limit).map(str::to_owned))
 }

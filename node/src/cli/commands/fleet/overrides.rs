@@ -5,7 +5,7 @@ mod object;
 use clap::{Args, Subcommand};
 use driftless_api::GROUP_VERSION;
 use driftless_core::name::Kind;
-use driftless_core::resolve::path::Path;
+use driftless_core::resolve::path::ValuePath;
 use driftless_core::schema::objects::ObjectKey;
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
@@ -13,11 +13,11 @@ use driftless_model::request::RequestPath;
 use serde_json::{Map, Value, json};
 
 use crate::cli::arguments::{Intent, Limit, Removal};
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::{Resource, parse_of_kind};
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{CliResourceType, parse_of_kind};
 use crate::cli::commands::resources::delete::Delete;
-use crate::cli::commands::resources::get::{Get, Shown};
-use crate::cli::failure::Failure;
+use crate::cli::commands::resources::get::{Get, GetOutputArgs};
+use crate::cli::failure::CliError;
 use crate::cli::manifest::arguments::parse_assignment;
 use crate::cli::output::print;
 
@@ -40,9 +40,9 @@ pub enum Overrides {
     /// Set values in an override, creating it if needed and keeping its other values
     Set(Box<Set>),
     /// List all overrides, or those that apply to a site
-    List(List),
+    List(OverrideListArgs),
     /// Delete overrides
-    Delete(End),
+    Delete(OverrideDeleteArgs),
 }
 
 /// Arguments of `override set`.
@@ -93,7 +93,7 @@ pub struct Set {
 
 /// Arguments of `override list`.
 #[derive(Debug, Args)]
-pub struct List {
+pub struct OverrideListArgs {
     /// List only the overrides that apply to this site, lowest layer first [default: all in the namespace]
     #[arg(conflicts_with = "all_namespaces")]
     pub site: Option<String>,
@@ -102,12 +102,12 @@ pub struct List {
     pub all_namespaces: bool,
     /// The output format.
     #[command(flatten)]
-    pub shown: Shown,
+    pub shown: GetOutputArgs,
 }
 
 /// Arguments of `override delete`.
 #[derive(Debug, Args)]
-pub struct End {
+pub struct OverrideDeleteArgs {
     /// The overrides to delete
     #[arg(required = true)]
     pub names: Vec<String>,
@@ -117,7 +117,7 @@ pub struct End {
 }
 
 impl Overrides {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         match self {
             Self::Set(set) => set.run(session).await,
             Self::List(list) => list.run(session).await,
@@ -127,12 +127,12 @@ impl Overrides {
 }
 
 impl Set {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let resource = Resource::of_kind(Kind::Override);
+    pub(super) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let resource = CliResourceType::of_kind(Kind::Override);
         let name = parse_of_kind(&self.name, Kind::Override)?;
         let path = resource.path(Some(&session.namespace), Some(&name));
         let before = session.find(&path).await?;
-        let wanted = self.wanted(&name, &session.namespace, before.as_ref(), now_ms())?;
+        let wanted = self.desired_resource(&name, &session.namespace, before.as_ref(), now_ms())?;
         let path = match before {
             Some(_) => path,
             None => resource.path(Some(&session.namespace), None),
@@ -142,23 +142,23 @@ impl Set {
             Some(_) => session.put(&path, &wanted).await?,
             None => session.post(&path, &wanted).await?,
         };
-        let said = match &before {
+        let outcome = match &before {
             None => "created",
             Some(before) if before["spec"] == after["spec"] => "unchanged",
             Some(_) => "configured",
         };
-        print::out(&format!("{} {said}{}\n", resource.reported(&name), self.intent.suffix()))
+        print::out(&format!("{} {outcome}{}\n", resource.reported(&name), self.intent.suffix()))
     }
 
     /// Returns the Override resource to write. An existing one keeps the values that the arguments do not name, and its
     /// resource version, so the node rejects the write after a concurrent change.
-    fn wanted(
+    fn desired_resource(
         &self,
         name: &str,
         namespace: &str,
         before: Option<&Value>,
         now_ms: u64,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, CliError> {
         let mut wanted = before.cloned().unwrap_or_else(|| {
             json!({
                 "apiVersion": GROUP_VERSION,
@@ -168,18 +168,18 @@ impl Set {
             })
         });
         if self.changes.is_empty() && self.values.is_empty() && self.vars.is_empty() && before.is_none() {
-            return Err(Failure::Usage("name a value to change: PATH=VALUE or --var NAME=VALUE".to_owned()));
+            return Err(CliError::Usage("name a value to change: PATH=VALUE or --var NAME=VALUE".to_owned()));
         }
         let Value::Object(spec) = &mut wanted["spec"] else {
-            return Err(Failure::Refused(format!("override {name:?} has no spec. Nothing was changed.")));
+            return Err(CliError::Refused(format!("override {name:?} has no spec. Nothing was changed.")));
         };
         if let Some(reason) = &self.intent.reason {
             spec.insert("reason".to_owned(), json!(reason));
         }
         if !spec.contains_key("reason") {
-            return Err(Failure::Usage("an override needs a reason: --reason TEXT".to_owned()));
+            return Err(CliError::Usage("an override needs a reason: --reason TEXT".to_owned()));
         }
-        self.write_end(spec, before.is_none(), now_ms)?;
+        self.write_expiry(spec, before.is_none(), now_ms)?;
         self.write_sites(spec)?;
         for (field, value) in
             [("priority", self.priority.map(Value::from)), ("owner", self.owner.clone().map(Value::from))]
@@ -195,28 +195,28 @@ impl Set {
             write(spec, path, value.clone())?;
         }
         for var in &self.vars {
-            let (name, value) = parse_assignment(var).map_err(|error| Failure::Usage(error.to_string()))?;
+            let (name, value) = parse_assignment(var).map_err(|error| CliError::Usage(error.to_string()))?;
             set(spec, ["vars".to_owned(), name].as_slice(), value)?;
         }
         Ok(wanted)
     }
 
-    fn write_end(&self, spec: &mut Map<String, Value>, is_new: bool, now_ms: u64) -> Result<(), Failure> {
+    fn write_expiry(&self, spec: &mut Map<String, Value>, is_new: bool, now_ms: u64) -> Result<(), CliError> {
         let (field, value) = match (&self.lasts, &self.until) {
             (Some(lasts), _) => {
-                let wrong = || Failure::Usage(format!("--for: {lasts:?} is no duration such as 72h"));
+                let wrong = || CliError::Usage(format!("--for: {lasts:?} is no duration such as 72h"));
                 let lasts_ms = parse_duration(lasts).ok_or_else(wrong)?;
                 ("expiresAt", json!(rfc3339(now_ms.saturating_add(lasts_ms))))
             }
             (None, Some(until)) if parse_rfc3339(until).is_some() => ("expiresAt", json!(until)),
             (None, Some(until)) => {
-                return Err(Failure::Usage(format!(
+                return Err(CliError::Usage(format!(
                     "--until: {until:?} is no time such as 2027-01-01T00:00:00Z"
                 )));
             }
             (None, None) if self.permanent => ("permanent", json!(true)),
             (None, None) if is_new => {
-                return Err(Failure::Usage(
+                return Err(CliError::Usage(
                     "when does the override expire? --for 72h, --until TIME, or --permanent".to_owned(),
                 ));
             }
@@ -229,7 +229,7 @@ impl Set {
         Ok(())
     }
 
-    fn write_sites(&self, spec: &mut Map<String, Value>) -> Result<(), Failure> {
+    fn write_sites(&self, spec: &mut Map<String, Value>) -> Result<(), CliError> {
         let selector = match &self.selector {
             None if self.all_sites => json!({"matchAll": true}),
             None => return Ok(()),
@@ -237,7 +237,7 @@ impl Set {
                 let mut wanted = Map::new();
                 for term in labels.split(',') {
                     let wrong =
-                        || Failure::Usage(format!("-l: {term:?} is not LABEL=VALUE, as in class=store"));
+                        || CliError::Usage(format!("-l: {term:?} is not LABEL=VALUE, as in class=store"));
                     let (key, value) = term.split_once('=').ok_or_else(wrong)?;
                     if key.is_empty() || key.ends_with('!') || value.starts_with('=') {
                         return Err(wrong());
@@ -252,8 +252,8 @@ impl Set {
     }
 }
 
-impl List {
-    async fn run(self, session: &Session) -> Result<(), Failure> {
+impl OverrideListArgs {
+    async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let mut names = vec!["overrides".to_owned()];
         if let Some(site) = &self.site {
             let site = parse_of_kind(site, Kind::Site)?;
@@ -281,8 +281,8 @@ impl List {
     }
 }
 
-impl End {
-    async fn run(self, session: &Session) -> Result<(), Failure> {
+impl OverrideDeleteArgs {
+    async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let names = self.names.iter().map(|name| parse_of_kind(name, Kind::Override));
         let names = std::iter::once(Ok("override".to_owned())).chain(names).collect::<Result<_, _>>()?;
         let delete = Delete {
@@ -302,7 +302,7 @@ fn write_value(
     spec: &mut Map<String, Value>,
     object: Option<&ObjectKey>,
     change: &str,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     match change.strip_suffix('-').filter(|path| !path.contains('=')) {
         Some(path) => {
             let keys = keys(object, path)?;
@@ -315,31 +315,31 @@ fn write_value(
         }
         None => {
             let (path, value) =
-                parse_assignment(change).map_err(|error| Failure::Usage(error.to_string()))?;
+                parse_assignment(change).map_err(|error| CliError::Usage(error.to_string()))?;
             write(spec, &keys(object, &path)?, value)
         }
     }
 }
 
 /// Returns the keys of a value's path, from the top of the spec.
-pub(super) fn keys(object: Option<&ObjectKey>, path: &str) -> Result<Vec<String>, Failure> {
-    let parsed = Path::parse(path).map_err(|error| Failure::Usage(format!("{path:?}: {error}")))?;
+pub(super) fn keys(object: Option<&ObjectKey>, path: &str) -> Result<Vec<String>, CliError> {
+    let parsed = ValuePath::parse(path).map_err(|error| CliError::Usage(format!("{path:?}: {error}")))?;
     let top =
         object.map_or_else(|| vec!["values".to_owned()], |key| vec!["objects".to_owned(), key.to_string()]);
     Ok([&top, parsed.keys()].concat())
 }
 
 /// Sets a value or a field of an object.
-fn write(spec: &mut Map<String, Value>, keys: &[String], value: Value) -> Result<(), Failure> {
+fn write(spec: &mut Map<String, Value>, keys: &[String], value: Value) -> Result<(), CliError> {
     match keys {
         [top, path @ ..] if top == "objects" => {
-            object::set(spec.entry(top).or_insert(Value::Null), &[], path, value).map_err(Failure::Usage)
+            object::set(spec.entry(top).or_insert(Value::Null), &[], path, value).map_err(CliError::Usage)
         }
         _ => set(spec, keys, value),
     }
 }
 
-fn set(map: &mut Map<String, Value>, keys: &[String], value: Value) -> Result<(), Failure> {
+fn set(map: &mut Map<String, Value>, keys: &[String], value: Value) -> Result<(), CliError> {
     let Some((first, rest)) = keys.split_first() else { return Ok(()) };
     if rest.is_empty() {
         map.insert(first.clone(), value);
@@ -347,7 +347,7 @@ fn set(map: &mut Map<String, Value>, keys: &[String], value: Value) -> Result<()
     }
     match map.entry(first.clone()).or_insert_with(|| json!({})) {
         Value::Object(inner) => set(inner, rest, value),
-        other => Err(Failure::Usage(format!(
+        other => Err(CliError::Usage(format!(
             "the override has {other} at {first:?}, so nothing can be set below it; remove that first, with \
              {first}-"
         ))),
@@ -375,20 +375,20 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::cli::args::{Cli, Command};
+    use crate::cli::args::{Cli, CliCommand};
 
     const NOW_MS: u64 = 1_795_356_000_000;
 
-    fn wanted(line: &str, before: Option<&Value>) -> Result<Value, Failure> {
+    fn wanted(line: &str, before: Option<&Value>) -> Result<Value, CliError> {
         let words = ["driftless", "override", "set"].into_iter().chain(line.split(' '));
-        let Command::Override(Overrides::Set(set)) = Cli::try_parse_from(words).unwrap().command else {
+        let CliCommand::Override(Overrides::Set(set)) = Cli::try_parse_from(words).unwrap().command else {
             panic!("{line}")
         };
-        set.wanted(&set.name, "acme", before, NOW_MS)
+        set.desired_resource(&set.name, "acme", before, NOW_MS)
     }
 
     #[test]
-    fn a_new_exception_says_what_where_why_and_until_when() {
+    fn new_override_has_values_selector_reason_and_expiry() {
         let made = wanted("store-17.tills pos.replicas=4 --var n=3 --for 72h --reason INC-42", None).unwrap();
         assert_eq!(
             made["spec"],
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_exists_keeps_what_is_not_named() {
+    fn existing_override_keeps_unnamed_fields() {
         let before = json!({
             "metadata": {"name": "store-17.tills", "resourceVersion": "7"},
             "spec": {"values": {"pos": {"replicas": 4, "mode": "x"}, "net": {"mtu": 1}}, "reason": "INC-42",

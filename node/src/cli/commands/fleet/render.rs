@@ -2,13 +2,13 @@
 
 use clap::{Args, ValueEnum as _};
 use driftless_core::name::Kind;
-use driftless_format::config::Format;
+use driftless_format::config::ConfigFormat;
 use driftless_model::request::RequestPath;
 
-use crate::cli::client::Ask;
-use crate::cli::client::context::Session;
+use crate::cli::client::ClientRequest;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::parse_of_kind;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// Print a site's configuration as Helm values, a Kubernetes ConfigMap, YAML, JSON or KEY=value lines
@@ -23,12 +23,12 @@ Examples:
   driftless render site/store-17 --format configmap --map-namespace shop | kubectl apply -f -
   driftless render site/store-17 --format configmap --key app.json
   driftless render site/store-17 --format env --active")]
-pub struct Render {
+pub struct RenderArgs {
     /// site/NAME
     pub site: String,
     /// The output format
-    #[arg(long, value_enum, default_value_t = Format::Yaml)]
-    pub format: Format,
+    #[arg(long, value_enum, default_value_t = ConfigFormat::Yaml)]
+    pub format: ConfigFormat,
     /// Print the active configuration instead of the desired one
     ///
     /// A hub looks it up in its history by the hash that the site reports, and fails if it cannot find it.
@@ -48,11 +48,11 @@ pub struct Render {
     pub key: Option<String>,
 }
 
-impl Render {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let is_map = self.format == Format::ConfigMap;
+impl RenderArgs {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let is_map = self.format == ConfigFormat::ConfigMap;
         if !is_map && (self.name.is_some() || self.map_namespace.is_some() || self.key.is_some()) {
-            return Err(Failure::Usage(
+            return Err(CliError::Usage(
                 "--name, --map-namespace and --key are for --format configmap".to_owned(),
             ));
         }
@@ -67,6 +67,6 @@ impl Render {
             .with_some("name", self.name.as_deref())
             .with_some("mapNamespace", self.map_namespace.as_deref())
             .with_some("key", self.key.as_deref());
-        print::exact(&session.client.text(Ask::get(path.as_str())).await?)
+        print::exact(&session.client.text(ClientRequest::get(path.as_str())).await?)
     }
 }

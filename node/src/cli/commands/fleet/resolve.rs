@@ -5,12 +5,12 @@ use driftless_core::name::Kind;
 use driftless_model::request::RequestPath;
 use serde_json::json;
 
-use crate::cli::arguments::Files;
-use crate::cli::client::context::Session;
+use crate::cli::arguments::ManifestFiles;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::parse_of_kind;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::manifest::read;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Show a site's desired configuration: its values and applications
 #[derive(Debug, Args)]
@@ -39,17 +39,17 @@ pub struct Resolve {
 }
 
 impl Resolve {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(&self.output).map_err(|error| Failure::Usage(error.to_string()))?;
-        if output.wants_table() || output == Output::Name {
-            return Err(Failure::Usage(
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(&self.output).map_err(|error| CliError::Usage(error.to_string()))?;
+        if output.wants_table() || output == OutputFormat::Name {
+            return Err(CliError::Usage(
                 "a configuration has no table; use yaml, json, jsonpath or custom-columns".to_owned(),
             ));
         }
         let site = parse_of_kind(&self.site, Kind::Site)?;
         let mut body = json!({"site": site, "namespace": session.namespace});
         if !self.with.is_empty() {
-            let files = Files { filenames: self.with, recursive: false };
+            let files = ManifestFiles { filenames: self.with, recursive: false };
             let manifests = read(&files, &session.namespace)?;
             body["with"] = manifests.into_iter().map(|manifest| manifest.value).collect();
         }

@@ -11,9 +11,9 @@ use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
 use crate::cli::arguments::Intent;
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::{Resource, parse_of_kind, parse_one};
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{CliResourceType, parse_of_kind, parse_one};
+use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
 use crate::cli::output::{note, print};
 
@@ -33,14 +33,14 @@ pub enum Rollouts {
     /// Roll out the edits of a pinned profile, an earlier revision, or a version of an app
     Start(Box<start::Start>),
     /// Watch the progress until the rollout finishes or stops; exits with 1 unless it finishes
-    Status(status::Status),
+    Status(status::RolloutStatusArgs),
     /// Stop admitting further sites; sites keep their current configuration
-    Pause(Steer),
+    Pause(RolloutControlArgs),
     /// Resume a paused rollout
     Resume {
         /// The rollout.
         #[command(flatten)]
-        steer: Steer,
+        steer: RolloutControlArgs,
         /// New failure budget: how many of the admitted sites may fail
         #[arg(long, value_name = "NUMBER|PERCENT", value_parser = start::portion)]
         max_failed: Option<Value>,
@@ -49,17 +49,17 @@ pub enum Rollouts {
     Promote {
         /// The rollout.
         #[command(flatten)]
-        steer: Steer,
+        steer: RolloutControlArgs,
         /// Update all sites now, ignoring waves and budgets
         #[arg(long)]
         full: bool,
     },
     /// Abort the rollout; sites keep their current configuration
-    Abort(Steer),
+    Abort(RolloutControlArgs),
     /// Roll the change back at all sites, even after the rollout has finished
-    Undo(Steer),
+    Undo(RolloutControlArgs),
     /// Make the hub that this command connects to the rollout's coordinator
-    Takeover(Steer),
+    Takeover(RolloutControlArgs),
     /// List rollouts, oldest first
     History {
         /// profile/NAME or app/NAME; all of the namespace unless given
@@ -69,7 +69,7 @@ pub enum Rollouts {
 
 /// Arguments of the commands that change a rollout.
 #[derive(Debug, Args)]
-pub struct Steer {
+pub struct RolloutControlArgs {
     /// The name of a rollout, or profile/NAME or app/NAME for its latest one
     pub rollout: String,
     /// The reason and the dry run.
@@ -78,8 +78,8 @@ pub struct Steer {
 }
 
 impl Rollouts {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let (steer, mut spec, said) = match self {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let (steer, mut spec, outcome) = match self {
             Self::Start(start) => return start.run(session).await,
             Self::Status(status) => return status.run(session).await,
             Self::History { subject } => return history(session, subject.as_deref()).await,
@@ -98,20 +98,20 @@ impl Rollouts {
         };
         let name = find(session, &steer.rollout).await?;
         if spec["state"] != "Undo" {
-            fit(&mut spec, &progress(session, &name).await?)?;
+            prepare_patch(&mut spec, &progress(session, &name).await?)?;
         }
-        let rollouts = Resource::of_kind(Kind::Rollout);
+        let rollouts = CliResourceType::of_kind(Kind::Rollout);
         let path = steer.intent.on(rollouts.path(Some(&session.namespace), Some(&name)));
         session.merge_patch(&path, &json!({"spec": spec})).await?;
-        print::out(&format!("{} {said}{}\n", rollouts.reported(&name), steer.intent.suffix()))
+        print::out(&format!("{} {outcome}{}\n", rollouts.reported(&name), steer.intent.suffix()))
     }
 }
 
 /// Completes a promotion patch with the current wave, and rejects a patch that would have no effect.
-fn fit(spec: &mut Value, progress: &Value) -> Result<(), Failure> {
+fn prepare_patch(spec: &mut Value, progress: &Value) -> Result<(), CliError> {
     let phase = text(&progress["phase"]);
     let refused = |why: String| {
-        Err(Failure::Refused(format!("rollout {} {why}. Nothing was changed.", text(&progress["name"]))))
+        Err(CliError::Refused(format!("rollout {} {why}. Nothing was changed.", text(&progress["name"]))))
     };
     let is_promotion = spec["promoted"] == "";
     if !(is_under_way(phase) || phase == "Pending") || (is_promotion && phase != "Running") {
@@ -128,7 +128,7 @@ fn fit(spec: &mut Value, progress: &Value) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn history(session: &Session, subject: Option<&str>) -> Result<(), Failure> {
+async fn history(session: &CliSession, subject: Option<&str>) -> Result<(), CliError> {
     let rollouts = listed(session, subject).await?;
     if rollouts.is_empty() {
         note::note("No rollouts found.");
@@ -149,7 +149,7 @@ async fn history(session: &Session, subject: Option<&str>) -> Result<(), Failure
 }
 
 /// Resolves an argument to a rollout's name. A profile or app selects its running rollout, or else its latest.
-async fn find(session: &Session, argument: &str) -> Result<String, Failure> {
+async fn find(session: &CliSession, argument: &str) -> Result<String, CliError> {
     if let Ok(name) = parse_of_kind(argument, Kind::Rollout) {
         return Ok(name);
     }
@@ -158,17 +158,20 @@ async fn find(session: &Session, argument: &str) -> Result<String, Failure> {
     let open: Vec<String> =
         all.iter().filter(|rollout| is_under_way(text(&rollout["status"]["phase"]))).map(name).collect();
     match &open[..] {
-        [] => all.last().map(name).ok_or_else(|| Failure::Refused(format!("{argument} has no rollout"))),
+        [] => all.last().map(name).ok_or_else(|| CliError::Refused(format!("{argument} has no rollout"))),
         [one] => Ok(one.clone()),
-        _ => Err(Failure::Refused(format!("{argument} has several rollouts; name one: {}", open.join(", ")))),
+        _ => {
+            Err(CliError::Refused(format!("{argument} has several rollouts; name one: {}", open.join(", "))))
+        }
     }
 }
 
 /// Returns the rollouts of one subject or of all, oldest first.
-async fn listed(session: &Session, of: Option<&str>) -> Result<Vec<Value>, Failure> {
+async fn listed(session: &CliSession, of: Option<&str>) -> Result<Vec<Value>, CliError> {
     let wanted = of.map(subject).transpose()?;
-    let list =
-        session.list(&Resource::of_kind(Kind::Rollout).path(Some(&session.namespace), None), false).await?;
+    let list = session
+        .list(&CliResourceType::of_kind(Kind::Rollout).path(Some(&session.namespace), None), false)
+        .await?;
     let mut all = list["items"].as_array().cloned().unwrap_or_default();
     all.retain(|rollout| {
         wanted.as_ref().is_none_or(|wanted| title(wanted) == title(&rollout["spec"]["subject"]))
@@ -180,20 +183,20 @@ async fn listed(session: &Session, of: Option<&str>) -> Result<Vec<Value>, Failu
 }
 
 /// Parses `profile/NAME` or `app/NAME`.
-fn subject(argument: &str) -> Result<Value, Failure> {
+fn subject(argument: &str) -> Result<Value, CliError> {
     match parse_one(argument)? {
         (resource, name) if matches!(resource.kind, "Profile" | "App") => {
             Ok(json!({"kind": resource.kind, "name": name}))
         }
-        _ => Err(Failure::Usage(format!("rollouts move profiles and apps, and {argument} is neither"))),
+        _ => Err(CliError::Usage(format!("rollouts move profiles and apps, and {argument} is neither"))),
     }
 }
 
-async fn progress(session: &Session, name: &str) -> Result<Value, Failure> {
+async fn progress(session: &CliSession, name: &str) -> Result<Value, CliError> {
     session.get(&RequestPath::new("/v1/rollouts").segment(&session.namespace).segment(name)).await
 }
 
-async fn own_hub(session: &Session) -> Result<Value, Failure> {
+async fn own_hub(session: &CliSession) -> Result<Value, CliError> {
     Ok(session.get(&RequestPath::new("/v1/whoami")).await?["node"].take())
 }
 

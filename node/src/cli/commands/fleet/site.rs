@@ -7,11 +7,11 @@ use driftless_core::name::Kind;
 use driftless_model::request::RequestPath;
 use serde_json::json;
 
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::Resource;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::CliResourceType;
 use crate::cli::commands::access::revoke::revoke;
 use crate::cli::commands::access::token::Create;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// Replace the machines of a site, or decommission the site
@@ -23,7 +23,7 @@ Examples:
   driftless site decommission store-17 --dry-run
   driftless site decommission store-17 --reason 'lease ended'
   driftless history site/store-17                  says who decommissioned it, when and why")]
-pub enum Site {
+pub enum SiteCommand {
     /// Revoke the valid keys of a site's nodes, and mint a token for the new machine
     ///
     /// Standard output has only the token.
@@ -70,12 +70,12 @@ pub enum Site {
     },
 }
 
-impl Site {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+impl SiteCommand {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         match self {
             Self::Replace { name, uses, ttl, reason } => {
                 // A token creates its site, so a misspelt name would create a new one.
-                let site = Resource::of_kind(Kind::Site).path(Some(&session.namespace), Some(&name));
+                let site = CliResourceType::of_kind(Kind::Site).path(Some(&session.namespace), Some(&name));
                 session.get(&site).await?;
                 let request =
                     json!({"site": name, "namespace": session.namespace, "reason": reason, "ifAny": true});
@@ -119,7 +119,7 @@ impl Site {
 }
 
 /// Prompts for confirmation at the terminal, and fails unless the answer is "yes".
-fn confirm(sites: &[String]) -> Result<(), Failure> {
+fn confirm(sites: &[String]) -> Result<(), CliError> {
     crate::cli::output::note::note(&format!(
         "This drops all data and history of {} on every hub, for good. Type yes to go on:",
         sites.join(", ")
@@ -130,9 +130,9 @@ fn confirm(sites: &[String]) -> Result<(), Failure> {
         .lock()
         .take(1 << 10)
         .read_line(&mut answer)
-        .map_err(|source| Failure::io("read", "the answer", source))?;
+        .map_err(|source| CliError::io("read", "the answer", source))?;
     match answer.trim().eq_ignore_ascii_case("yes") {
         true => Ok(()),
-        false => Err(Failure::Refused("the answer was not yes. Nothing was changed.".to_owned())),
+        false => Err(CliError::Refused("the answer was not yes. Nothing was changed.".to_owned())),
     }
 }

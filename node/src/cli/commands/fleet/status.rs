@@ -7,13 +7,13 @@ use driftless_format::time::{human_duration, rfc3339};
 use driftless_model::request::RequestPath;
 use serde_json::Value;
 
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 use crate::cli::output::short::short;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Age in milliseconds at which other hubs' reports about their sites are marked as stale.
-const OLD_MS: u64 = 5_000;
+const STALE_MS: u64 = 5_000;
 
 /// Show the fleet at a glance: sites by freshness, peers, conflicts, and the progress of recent changes
 #[derive(Debug, Args)]
@@ -21,16 +21,16 @@ const OLD_MS: u64 = 5_000;
 Examples:
   driftless status
   driftless status -o jsonpath='{.sites.phases.Fresh}'")]
-pub struct Status {
+pub struct FleetStatusArgs {
     /// json, yaml or jsonpath=TEMPLATE
     #[arg(long, short, value_name = "FORM")]
     pub output: Option<String>,
 }
 
-impl Status {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+impl FleetStatusArgs {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let answer = session.answer(&RequestPath::new("/v1/status")).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer.value], true, &output, false)?);
@@ -54,7 +54,7 @@ fn at_a_glance(status: &Value) -> String {
         phases.into_iter().flatten().map(|(phase, count)| format!("{count} {phase}")).collect();
     let phases = if phases.is_empty() { String::new() } else { format!(": {}", phases.join(", ")) };
     let age_ms = status["sites"]["asOf"].as_u64().map(|as_of_ms| now_ms().saturating_sub(as_of_ms));
-    let old = age_ms.filter(|age_ms| *age_ms >= OLD_MS).map(human_duration);
+    let old = age_ms.filter(|age_ms| *age_ms >= STALE_MS).map(human_duration);
     let old = old.map(|ago| format!("; some as a hub reported them {ago} ago")).unwrap_or_default();
     line("Sites", format!("{}{phases}{old}", text(&status["sites"]["total"])));
     for hub in status["hubs"].as_array().into_iter().flatten() {
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fleet_fits_on_a_screen() {
+    fn status_summary_fits_on_a_screen() {
         let status = json!({
             "node": "eu-1", "role": "hub", "fleet": "f", "scopes": 4, "diskBytes": 9, "profiles": 2, "conflicts": 1,
             "sites": {"total": 3, "phases": {"Fresh": 2, "Lost": 1}, "asOf": null}, "peers": {"connected": 2, "behind": 0},

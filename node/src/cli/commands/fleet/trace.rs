@@ -7,12 +7,12 @@ use driftless_format::time::{human_duration, parse_rfc3339};
 use driftless_model::request::RequestPath;
 use serde_json::Value;
 
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::{Resource, parse_of_kind, parse_several};
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{CliResourceType, parse_of_kind, parse_several};
+use crate::cli::failure::CliError;
 use crate::cli::output::short::short;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Minimum number of hex digits for an argument to count as an event id rather than a kind.
 const EVENT_CHARS_MIN: usize = 8;
@@ -41,9 +41,9 @@ pub struct Trace {
 }
 
 impl Trace {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let site = self.site.as_deref().map(|site| parse_of_kind(site, Kind::Site)).transpose()?;
         let mut path = change_path("/v1/trace", &self.change, session)?;
         if let Some(site) = &site {
@@ -59,7 +59,7 @@ impl Trace {
 }
 
 /// Maximum number of sites listed individually. The rest are summarised by state and reason.
-const SITES_TOLD_MAX: usize = 20;
+const SITES_LISTED_MAX: usize = 20;
 
 /// Returns whether an argument names an event.
 pub(in crate::cli::commands) fn is_event(argument: &str) -> bool {
@@ -70,8 +70,8 @@ pub(in crate::cli::commands) fn is_event(argument: &str) -> bool {
 pub(in crate::cli::commands) fn change_path(
     root: &str,
     change: &[String],
-    session: &Session,
-) -> Result<RequestPath, Failure> {
+    session: &CliSession,
+) -> Result<RequestPath, CliError> {
     if let [event] = change
         && is_event(event)
     {
@@ -79,14 +79,14 @@ pub(in crate::cli::commands) fn change_path(
     }
     match parse_several(change)?.as_slice() {
         [(resource, name)] => Ok(resource_path(root, *resource, &session.namespace, name)),
-        _ => Err(Failure::Usage("one change at a time: EVENT or KIND/NAME".to_owned())),
+        _ => Err(CliError::Usage("one change at a time: EVENT or KIND/NAME".to_owned())),
     }
 }
 
 /// Returns the API path for the last change of a resource.
 pub(in crate::cli::commands) fn resource_path(
     root: &str,
-    resource: Resource,
+    resource: CliResourceType,
     namespace: &str,
     name: &str,
 ) -> RequestPath {
@@ -123,11 +123,11 @@ fn text(trace: &Value, now: u64) -> String {
     let list = |key: &str| trace[key].as_array().map_or(&[][..], Vec::as_slice);
     lines.extend(list("hubs").iter().map(|hub| line(hub, format!("hub/{}", text(&hub["name"])), now)));
     let sites = list("sites");
-    let told = sites.iter().take(SITES_TOLD_MAX);
-    lines.extend(told.map(|site| line(site, format!("site/{}", text(&site["site"])), now)));
+    let listed = sites.iter().take(SITES_LISTED_MAX);
+    lines.extend(listed.map(|site| line(site, format!("site/{}", text(&site["site"])), now)));
     out.push_str(&align(&lines));
     let left_out = trace["leftOut"].as_u64().unwrap_or_default();
-    match left_out + sites.len().saturating_sub(SITES_TOLD_MAX) as u64 {
+    match left_out + sites.len().saturating_sub(SITES_LISTED_MAX) as u64 {
         0 => {}
         more => {
             out.push_str(&format!("… and {more} more sites; in all\n"));

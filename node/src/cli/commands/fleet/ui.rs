@@ -14,9 +14,9 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::cli::client::Client;
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::NodeClient;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 use crate::cli::output::{note, print};
 
 /// Maximum number of concurrent browser connections; further ones wait.
@@ -41,17 +41,17 @@ pub struct Ui {
 }
 
 /// A loopback proxy from the local browser to a node's web UI.
-pub(in crate::cli) struct Door {
+pub(in crate::cli) struct WebUiProxy {
     /// The sign-in URL, which contains the session token.
     pub(in crate::cli) url: String,
     listener: TcpListener,
-    node: Arc<Client>,
+    node: Arc<NodeClient>,
 }
 
 impl Ui {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let door = Door::open(session, self.port).await?;
-        print::out(&format!("{}\n", door.url))?;
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let proxy = WebUiProxy::open(session, self.port).await?;
+        print::out(&format!("{}\n", proxy.url))?;
         if !self.no_browser {
             let usual = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
             let program = std::env::var("BROWSER")
@@ -60,21 +60,23 @@ impl Ui {
                 .unwrap_or_else(|| usual.to_owned());
             let mut browser = tokio::process::Command::new(&program);
             // Ctrl-C must not reach the browser.
-            if let Err(error) = browser.arg(&door.url).stdin(Stdio::null()).process_group(0).spawn() {
+            if let Err(error) = browser.arg(&proxy.url).stdin(Stdio::null()).process_group(0).spawn() {
                 note::note(&format!("{program} does not start ({error}); open the address yourself."));
             }
         }
         note::note("The page works while this command runs. Ctrl-C ends it.");
-        door.serve().await
+        proxy.serve().await
     }
 }
 
-impl Door {
-    pub(in crate::cli) async fn open(session: &Session, port: u16) -> Result<Self, Failure> {
-        let failed = |error| Failure::io("listen on", format!("port {port}"), error);
+impl WebUiProxy {
+    pub(in crate::cli) async fn open(session: &CliSession, port: u16) -> Result<Self, CliError> {
+        let failed = |error| CliError::io("listen on", format!("port {port}"), error);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
         let begun = session.post(&RequestPath::new("/v1/session"), &Value::Null).await?;
-        let token = begun["token"].as_str().ok_or_else(|| Failure::answer("a sign-in", "it has no token"))?;
+        let token = begun["token"]
+            .as_str()
+            .ok_or_else(|| CliError::unexpected_response("a sign-in", "it has no token"))?;
         let mut url = format!(
             "http://{}{}#session={token}",
             listener.local_addr().map_err(failed)?,
@@ -87,15 +89,18 @@ impl Door {
     }
 
     /// Proxies browser connections to the node. Returns only on an error.
-    pub(in crate::cli) async fn serve(self) -> Result<(), Failure> {
+    pub(in crate::cli) async fn serve(self) -> Result<(), CliError> {
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
             if connections.len() >= CONNECTIONS_MAX {
                 connections.join_next().await;
             }
-            let (mut browser, _) =
-                self.listener.accept().await.map_err(|error| Failure::io("accept", "a connection", error))?;
+            let (mut browser, _) = self
+                .listener
+                .accept()
+                .await
+                .map_err(|error| CliError::io("accept", "a connection", error))?;
             let node = Arc::clone(&self.node);
             connections.spawn(async move {
                 let passed = async {

@@ -22,13 +22,13 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::cli::arguments::Global;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
-use nodes::{Look, Node, Seen};
+use crate::cli::output::{OutputFormat, print, render_objects};
+use nodes::{ComparedNode, NodeDigests, VerifyDepth};
 
 /// Pause between two comparisons.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of differing scopes named for each pair of nodes.
 const NAMED_MAX: usize = 3;
 
@@ -76,57 +76,58 @@ pub struct Verify {
 
 impl Verify {
     /// Runs the comparison, and returns whether nodes differ or a store lacks events.
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<bool, Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<bool, CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let within_ms = match &self.within {
             None => 0,
             Some(text) => parse_duration(text)
-                .ok_or_else(|| Failure::Usage(format!("--within: {text:?} is no duration such as 30s")))?,
+                .ok_or_else(|| CliError::Usage(format!("--within: {text:?} is no duration such as 30s")))?,
         };
         let nodes = nodes::find(global, &self.peers, self.dir.as_deref(), self.all)?;
         let ends = Instant::now() + Duration::from_millis(within_ms);
-        let mut look = if self.read { Look::Read } else { Look::Held };
-        let (seen, pairs) = loop {
-            let seen = nodes::look(&nodes, look).await;
+        let mut depth = if self.read { VerifyDepth::Read } else { VerifyDepth::Cached };
+        let (reports, pairs) = loop {
+            let reports = nodes::fetch_all_digests(&nodes, depth).await;
             // A node reports fetched events only after it has read its store again.
-            look = if missing(&nodes, &seen).is_empty() { Look::Held } else { Look::Read };
-            let pairs = pairs(&nodes, &seen, self.all);
-            let settled = pairs.iter().all(Pair::is_same) && seen.iter().all(is_whole);
-            if settled || Instant::now() >= ends {
-                break (seen, pairs);
+            depth =
+                if missing(&nodes, &reports).is_empty() { VerifyDepth::Cached } else { VerifyDepth::Read };
+            let pairs = pairs(&nodes, &reports, self.all);
+            let is_consistent = pairs.iter().all(NodeComparison::is_same) && reports.iter().all(is_whole);
+            if is_consistent || Instant::now() >= ends {
+                break (reports, pairs);
             }
-            tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         };
-        self.print(&nodes, &seen, &pairs, &output)?;
+        self.print(&nodes, &reports, &pairs, &output)?;
         if pairs.is_empty() {
-            return Err(Failure::Refused("fewer than two nodes answered: nothing was compared".to_owned()));
+            return Err(CliError::Refused("fewer than two nodes answered: nothing was compared".to_owned()));
         }
-        Ok(!pairs.iter().all(Pair::is_same) || !missing(&nodes, &seen).is_empty())
+        Ok(!pairs.iter().all(NodeComparison::is_same) || !missing(&nodes, &reports).is_empty())
     }
 
     fn print(
         &self,
-        nodes: &[Node],
-        seen: &[Result<Seen, String>],
-        pairs: &[Pair],
-        output: &Output,
-    ) -> Result<(), Failure> {
+        nodes: &[ComparedNode],
+        reports: &[Result<NodeDigests, String>],
+        pairs: &[NodeComparison],
+        output: &OutputFormat,
+    ) -> Result<(), CliError> {
         let unreachable: Vec<(&str, &String)> = nodes
             .iter()
-            .zip(seen)
-            .filter_map(|(node, seen)| seen.as_ref().err().map(|why| (node.name.as_str(), why)))
+            .zip(reports)
+            .filter_map(|(node, reports)| reports.as_ref().err().map(|why| (node.name.as_str(), why)))
             .collect();
         if !output.wants_table() {
             let answer = json!({
-                "same": pairs.iter().all(Pair::is_same),
-                "missing": missing(nodes, seen).iter().map(|(node, scope, events)| json!({"node": node, "scope": scope, "events": events})).collect::<Vec<_>>(),
-                "pairs": pairs.iter().map(Pair::to_json).collect::<Vec<_>>(),
+                "same": pairs.iter().all(NodeComparison::is_same),
+                "missing": missing(nodes, reports).iter().map(|(node, scope, events)| json!({"node": node, "scope": scope, "events": events})).collect::<Vec<_>>(),
+                "pairs": pairs.iter().map(NodeComparison::to_json).collect::<Vec<_>>(),
                 "notCompared": unreachable.iter().map(|(node, why)| json!({"node": node, "why": why})).collect::<Vec<_>>(),
             });
             return print::out_as(output, &render_objects(&[answer], true, output, false)?);
         }
-        let mut lines: Vec<Vec<String>> = pairs.iter().map(Pair::line).collect();
+        let mut lines: Vec<Vec<String>> = pairs.iter().map(NodeComparison::line).collect();
         if !self.no_headers {
             lines.insert(0, ["NODE", "NODE", "SCOPES", "SAME", "DIFFERENT"].map(str::to_owned).to_vec());
         }
@@ -134,7 +135,7 @@ impl Verify {
         for (node, why) in unreachable {
             crate::cli::output::note::note(&format!("not compared: {node}: {why}"));
         }
-        for (node, scope, events) in missing(nodes, seen) {
+        for (node, scope, events) in missing(nodes, reports) {
             crate::cli::output::note::note(&format!(
                 "{node}: its store lost {events} events of {scope}; the node asks its peers for them"
             ));
@@ -147,7 +148,7 @@ impl Verify {
 }
 
 /// Returns a one-line summary of all comparisons, or `None` if there were none.
-fn summary(pairs: &[Pair]) -> Option<String> {
+fn summary(pairs: &[NodeComparison]) -> Option<String> {
     let different = pairs.iter().filter(|pair| !pair.is_same()).count();
     match (pairs.len(), different) {
         (0, _) => None,
@@ -162,43 +163,47 @@ fn summary(pairs: &[Pair]) -> Option<String> {
 }
 
 /// Waits until all nodes of a demo respond and agree on their common scopes. Returns `false` on timeout.
-pub(in crate::cli) async fn same_within(demo: &Path, within: Duration) -> Result<bool, Failure> {
+pub(in crate::cli) async fn same_within(demo: &Path, within: Duration) -> Result<bool, CliError> {
     let nodes = nodes::of_demo(demo, None)?;
     let ends = Instant::now() + within;
     loop {
-        let seen = nodes::look(&nodes, Look::Digests).await;
-        if seen.iter().all(is_whole) && pairs(&nodes, &seen, true).iter().all(Pair::is_same) {
+        let reports = nodes::fetch_all_digests(&nodes, VerifyDepth::Digests).await;
+        if reports.iter().all(is_whole) && pairs(&nodes, &reports, true).iter().all(NodeComparison::is_same) {
             return Ok(true);
         }
         if Instant::now() >= ends {
             return Ok(false);
         }
-        tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Returns whether a node answered and knows of no missing events in its store.
-fn is_whole(seen: &Result<Seen, String>) -> bool {
-    seen.as_ref().is_ok_and(|seen| seen.missing.is_empty())
+fn is_whole(reports: &Result<NodeDigests, String>) -> bool {
+    reports.as_ref().is_ok_and(|reports| reports.missing.is_empty())
 }
 
 /// Returns the events that stores lack, as node, scope and count.
-fn missing<'a>(nodes: &'a [Node], seen: &'a [Result<Seen, String>]) -> Vec<(&'a str, &'a str, u64)> {
-    let reached = nodes.iter().zip(seen).filter_map(|(node, seen)| Some((node, seen.as_ref().ok()?)));
-    let rows = reached.flat_map(|(node, seen)| seen.missing.iter().map(move |row| (node, row)));
+fn missing<'a>(
+    nodes: &'a [ComparedNode],
+    reports: &'a [Result<NodeDigests, String>],
+) -> Vec<(&'a str, &'a str, u64)> {
+    let reached =
+        nodes.iter().zip(reports).filter_map(|(node, reports)| Some((node, reports.as_ref().ok()?)));
+    let rows = reached.flat_map(|(node, reports)| reports.missing.iter().map(move |row| (node, row)));
     rows.map(|(node, (scope, events))| (node.name.as_str(), scope.as_str(), *events)).collect()
 }
 
 /// The result of comparing two nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Pair {
+struct NodeComparison {
     left: String,
     right: String,
     compared: usize,
     different: Vec<String>,
 }
 
-impl Pair {
+impl NodeComparison {
     fn is_same(&self) -> bool {
         self.different.is_empty()
     }
@@ -221,14 +226,14 @@ impl Pair {
     }
 }
 
-fn pairs(nodes: &[Node], seen: &[Result<Seen, String>], all: bool) -> Vec<Pair> {
-    let reached: Vec<(&str, &Seen)> = nodes
+fn pairs(nodes: &[ComparedNode], reports: &[Result<NodeDigests, String>], all: bool) -> Vec<NodeComparison> {
+    let reached: Vec<(&str, &NodeDigests)> = nodes
         .iter()
-        .zip(seen)
-        .filter_map(|(node, seen)| Some((node.name.as_str(), seen.as_ref().ok()?)))
+        .zip(reports)
+        .filter_map(|(node, reports)| Some((node.name.as_str(), reports.as_ref().ok()?)))
         .collect();
     // Without --all, the first node is this one. If it does not answer, no comparison is possible.
-    let this_answers = seen.first().is_some_and(Result::is_ok);
+    let this_answers = reports.first().is_some_and(Result::is_ok);
     let lefts = if all { reached.len() } else { usize::from(this_answers) };
     let mut pairs = Vec::new();
     for (at, (left_name, left)) in reached.iter().enumerate().take(lefts) {
@@ -239,7 +244,7 @@ fn pairs(nodes: &[Node], seen: &[Result<Seen, String>], all: bool) -> Vec<Pair> 
     pairs
 }
 
-fn compare(left_name: &str, left: &Seen, right_name: &str, right: &Seen) -> Pair {
+fn compare(left_name: &str, left: &NodeDigests, right_name: &str, right: &NodeDigests) -> NodeComparison {
     let names: BTreeSet<&String> = left.scopes.keys().chain(right.scopes.keys()).collect();
     let common: Vec<&String> = names
         .into_iter()
@@ -249,9 +254,9 @@ fn compare(left_name: &str, left: &Seen, right_name: &str, right: &Seen) -> Pair
         })
         .collect();
     let digest = |scopes: &BTreeMap<String, String>, scope: &str| scopes.get(scope).cloned();
-    let of_this_digest = |seen: &Seen, scope: &str| {
-        let held = seen.held.get(scope)?;
-        let digest = seen.scopes.get(scope)?;
+    let of_this_digest = |reports: &NodeDigests, scope: &str| {
+        let held = reports.stored.get(scope)?;
+        let digest = reports.scopes.get(scope)?;
         held.starts_with(digest.as_str()).then(|| held.clone())
     };
     let differs = |scope: &&&String| {
@@ -260,26 +265,31 @@ fn compare(left_name: &str, left: &Seen, right_name: &str, right: &Seen) -> Pair
             || matches!(contents, (Some(left), Some(right)) if left != right)
     };
     let different = common.iter().filter(differs).map(|scope| (*scope).clone()).collect();
-    Pair { left: left_name.to_owned(), right: right_name.to_owned(), compared: common.len(), different }
+    NodeComparison {
+        left: left_name.to_owned(),
+        right: right_name.to_owned(),
+        compared: common.len(),
+        different,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn seen(site: Option<(&str, &str)>, scopes: &[(&str, &str)]) -> Seen {
+    fn seen(site: Option<(&str, &str)>, scopes: &[(&str, &str)]) -> NodeDigests {
         let scopes =
             scopes.iter().map(|(scope, digest)| ((*scope).to_owned(), (*digest).to_owned())).collect();
         let site = site.map(|(namespace, site)| (namespace.to_owned(), site.to_owned()));
-        Seen { site, knows_quotas: true, scopes, held: BTreeMap::new(), missing: BTreeMap::new() }
+        NodeDigests { site, knows_quotas: true, scopes, stored: BTreeMap::new(), missing: BTreeMap::new() }
     }
 
-    fn different(left: &Seen, right: &Seen) -> Vec<String> {
+    fn different(left: &NodeDigests, right: &NodeDigests) -> Vec<String> {
         compare("a", left, "b", right).different
     }
 
     #[test]
-    fn hubs_hold_everything_alike() {
+    fn hubs_are_compared_in_all_scopes() {
         let eu = seen(None, &[("fleet", "1"), ("profiles/acme", "2"), ("sites/acme/x", "3")]);
         assert!(different(&eu, &eu).is_empty());
         let us = seen(None, &[("fleet", "1"), ("profiles/acme", "2")]);
@@ -292,11 +302,11 @@ mod tests {
         let with_quota = seen(None, &[("fleet", "1"), ("quotas/acme", "2")]);
         let without = seen(None, &[("fleet", "1")]);
         assert_eq!(different(&with_quota, &without), ["quotas/acme"]);
-        assert!(different(&with_quota, &Seen { knows_quotas: false, ..without }).is_empty());
+        assert!(different(&with_quota, &NodeDigests { knows_quotas: false, ..without }).is_empty());
     }
 
     #[test]
-    fn an_edge_is_compared_in_what_it_is_interested_in() {
+    fn edge_is_compared_only_within_its_interest() {
         let hub = seen(
             None,
             &[("fleet", "1"), ("profiles/acme", "2"), ("sites/acme/x", "3"), ("sites/acme/y", "4")],
@@ -315,7 +325,7 @@ mod tests {
     fn one_digest_and_different_contents_are_a_difference() {
         let hub = |held: &str| {
             let held = [("fleet".to_owned(), held.to_owned())].into();
-            Seen { held, ..seen(None, &[("fleet", "1")]) }
+            NodeDigests { stored: held, ..seen(None, &[("fleet", "1")]) }
         };
         assert!(different(&hub("1 a"), &hub("1 a")).is_empty());
         assert_eq!(different(&hub("1 a"), &hub("1 b")), ["fleet"]);
@@ -327,12 +337,12 @@ mod tests {
 
     #[test]
     fn without_all_only_this_node_is_compared() {
-        let node = |name: &str| Node::for_tests(name);
+        let node = |name: &str| ComparedNode::for_tests(name);
         let nodes = [node("a"), node("b"), node("c")];
         let hub = || Ok(seen(None, &[("fleet", "1")]));
-        let seen = [hub(), hub(), hub()];
-        assert_eq!(pairs(&nodes, &seen, false).len(), 2);
-        assert_eq!(pairs(&nodes, &seen, true).len(), 3);
+        let reports = [hub(), hub(), hub()];
+        assert_eq!(pairs(&nodes, &reports, false).len(), 2);
+        assert_eq!(pairs(&nodes, &reports, true).len(), 3);
         let down = [Err("down".to_owned()), hub(), hub()];
         assert!(pairs(&nodes, &down, false).is_empty());
         assert_eq!(pairs(&nodes, &down, true).len(), 1);
@@ -340,7 +350,7 @@ mod tests {
 
     #[test]
     fn nodes_that_were_not_compared_are_not_called_the_same() {
-        let nodes = [Node::for_tests("a"), Node::for_tests("b")];
+        let nodes = [ComparedNode::for_tests("a"), ComparedNode::for_tests("b")];
         let hub = || Ok(seen(None, &[("fleet", "1")]));
         assert_eq!(summary(&pairs(&nodes, &[hub(), Err("down".to_owned())], true)), None);
         let compared = summary(&pairs(&nodes, &[hub(), hub()], true));

@@ -11,20 +11,20 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use self::change::Stage;
+use self::change::PropagationStage;
 use super::trace::{is_event, resource_path};
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::{Named, Resource, parse_named};
-use crate::cli::failure::Failure;
-use crate::cli::manifest::UNDER_WAY_MAX;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{CliResourceType, ResourceArgument, parse_named};
+use crate::cli::failure::CliError;
+use crate::cli::manifest::IN_FLIGHT_MAX;
 use crate::cli::manifest::live::matching;
-use crate::cli::output::jsonpath::Template;
+use crate::cli::output::jsonpath::JsonPathTemplate;
 use crate::cli::output::print;
 use driftless_model::request::RequestPath;
 
 /// Minimum interval between two checks. The command polls instead of watching, because some conditions change with time
 /// alone.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of resources named in a timeout message.
 const NAMED_MAX: usize = 10;
 
@@ -42,7 +42,7 @@ Examples:
 For a site, Synced and Applied are conditions of that site. Every hub knows both while the site is connected
 to any hub. For other resources, Synced and Applied concern the last change. The command then
 asks every hub, and waits until the sites hold the change, or run what they should.")]
-pub struct Wait {
+pub struct WaitArgs {
     /// KIND/NAME…, KIND NAME…, or KIND with --all or -l; EVENT to wait for a change
     #[arg(required = true)]
     pub names: Vec<String>,
@@ -63,9 +63,9 @@ pub struct Wait {
     pub all: bool,
 }
 
-impl Wait {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let goal = Goal::parse(&self.goal)?;
+impl WaitArgs {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let goal = WaitCondition::parse(&self.goal)?;
         let ends = Instant::now() + timeout(&self.timeout)?;
         let stage = goal.stage();
         let mut late = Vec::new();
@@ -73,7 +73,7 @@ impl Wait {
         let targets = if events { vec![] } else { self.targets(session).await? };
         if events {
             let stage = stage.ok_or_else(|| {
-                Failure::Usage(
+                CliError::Usage(
                     "for an event, wait takes only condition=Synced and condition=Applied".to_owned(),
                 )
             })?;
@@ -85,7 +85,7 @@ impl Wait {
         let mut open = Vec::new();
         for (resource, name) in targets {
             let reported = resource.reported(&name);
-            if let Some(stage) = stage.filter(|_| resource != Resource::of_kind(Kind::Site)) {
+            if let Some(stage) = stage.filter(|_| resource != CliResourceType::of_kind(Kind::Site)) {
                 let path = resource_path(change::PATH, resource, &session.namespace, &name);
                 self.change(session, path, stage, ends, reported, &mut late).await?;
                 continue;
@@ -96,7 +96,7 @@ impl Wait {
         if late.is_empty() {
             Ok(())
         } else {
-            Err(Failure::TimedOut(format!(
+            Err(CliError::TimedOut(format!(
                 "timed out waiting for {} on {}; it may still come",
                 self.goal,
                 some_of(&late)
@@ -107,19 +107,19 @@ impl Wait {
     /// Waits until a change has reached the requested stage. If time runs out, it adds the change to `late`.
     async fn change(
         &self,
-        session: &Session,
+        session: &CliSession,
         path: RequestPath,
-        stage: Stage,
+        stage: PropagationStage,
         ends: Instant,
         reported: String,
         late: &mut Vec<String>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CliError> {
         // For a collection, the labels select resources. For a named resource or event, they select sites.
         let is_named = self.names.iter().all(|name| is_event(name))
-            || parse_named(&self.names)?.iter().all(|named| matches!(named, Named::One(..)));
+            || parse_named(&self.names)?.iter().all(|named| matches!(named, ResourceArgument::One(..)));
         let selector = self.selector.as_deref().filter(|_| is_named);
-        let wait = change::Wait { stage, percent: self.percent, selector, ends };
-        match wait.until_there(session, path, &reported).await? {
+        let wait = change::ChangeWait { stage, percent: self.percent, selector, ends };
+        match wait.until_reached(session, path, &reported).await? {
             None => print::out(&format!("{reported} condition met\n")),
             Some(left) => {
                 late.push(format!("{reported} ({left})"));
@@ -128,17 +128,17 @@ impl Wait {
         }
     }
 
-    async fn targets(&self, session: &Session) -> Result<Vec<(Resource, String)>, Failure> {
+    async fn targets(&self, session: &CliSession) -> Result<Vec<(CliResourceType, String)>, CliError> {
         let mut targets = Vec::new();
         for named in parse_named(&self.names)? {
             match named {
-                Named::One(resource, name) => targets.push((resource, name)),
-                Named::All(resource) if self.all || self.selector.is_some() => {
+                ResourceArgument::One(resource, name) => targets.push((resource, name)),
+                ResourceArgument::All(resource) if self.all || self.selector.is_some() => {
                     let found = matching(session, resource, self.selector.as_deref()).await?;
                     targets.extend(found.into_iter().map(|(resource, _, name)| (resource, name)));
                 }
-                Named::All(resource) => {
-                    return Err(Failure::Usage(format!(
+                ResourceArgument::All(resource) => {
+                    return Err(CliError::Usage(format!(
                         "which {}? Name them, or say --all or -l LABELS",
                         resource.plural
                     )));
@@ -146,7 +146,7 @@ impl Wait {
             }
         }
         if targets.is_empty() {
-            Err(Failure::Refused("no matching resources found".to_owned()))
+            Err(CliError::Refused("no matching resources found".to_owned()))
         } else {
             Ok(targets)
         }
@@ -157,19 +157,19 @@ impl Wait {
 ///
 /// Each round checks all remaining resources concurrently, and is followed by a pause at least as long as the round.
 async fn until(
-    session: &Session,
+    session: &CliSession,
     mut open: Vec<(RequestPath, String)>,
-    goal: &Goal,
+    goal: &WaitCondition,
     ends: Instant,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, CliError> {
     loop {
         let began = Instant::now();
-        let looked = stream::iter(std::mem::take(&mut open))
-            .map(async |(path, reported)| (is_so(session, &path, goal).await, path, reported));
-        let mut looked = std::pin::pin!(looked.buffered(UNDER_WAY_MAX));
-        while let Some((is_so, path, reported)) = looked.next().await {
-            if is_so? {
-                print::out(&format!("{reported} {}\n", goal.said()))?
+        let checks = stream::iter(std::mem::take(&mut open))
+            .map(async |(path, reported)| (check_condition(session, &path, goal).await, path, reported));
+        let mut checks = std::pin::pin!(checks.buffered(IN_FLIGHT_MAX));
+        while let Some((is_met, path, reported)) = checks.next().await {
+            if is_met? {
+                print::out(&format!("{reported} {}\n", goal.success_message()))?
             } else {
                 open.push((path, reported))
             }
@@ -177,14 +177,18 @@ async fn until(
         if open.is_empty() || Instant::now() >= ends {
             return Ok(open.into_iter().map(|(_, reported)| reported).collect());
         }
-        tokio::time::sleep(LOOK_EVERY.max(began.elapsed()).min(ends - Instant::now())).await;
+        tokio::time::sleep(POLL_INTERVAL.max(began.elapsed()).min(ends - Instant::now())).await;
     }
 }
 
-async fn is_so(session: &Session, path: &RequestPath, goal: &Goal) -> Result<bool, Failure> {
+async fn check_condition(
+    session: &CliSession,
+    path: &RequestPath,
+    goal: &WaitCondition,
+) -> Result<bool, CliError> {
     match (goal, session.find(path).await?) {
-        (Goal::Delete, None) | (Goal::Create, Some(_)) => Ok(true),
-        (Goal::Delete, Some(_)) | (Goal::Create, None) => Ok(false),
+        (WaitCondition::Delete, None) | (WaitCondition::Create, Some(_)) => Ok(true),
+        (WaitCondition::Delete, Some(_)) | (WaitCondition::Create, None) => Ok(false),
         // kubectl also fails for a missing resource, which can have no condition.
         (_, None) => session.get(path).await.map(|_| false),
         (goal, Some(found)) => Ok(goal.is_met(&found)),
@@ -200,26 +204,26 @@ fn some_of(names: &[String]) -> String {
     }
 }
 
-fn timeout(text: &str) -> Result<Duration, Failure> {
+fn timeout(text: &str) -> Result<Duration, CliError> {
     if text.starts_with('-') {
         return Ok(Duration::from_secs(7 * 24 * 3_600));
     }
     let ms = if text == "0" { Some(0) } else { parse_duration(text) };
     ms.map(Duration::from_millis)
-        .ok_or_else(|| Failure::Usage(format!("--timeout: {text:?} is no duration such as 30s")))
+        .ok_or_else(|| CliError::Usage(format!("--timeout: {text:?} is no duration such as 30s")))
 }
 
 /// The condition to wait for.
 #[derive(Debug, PartialEq)]
-enum Goal {
+enum WaitCondition {
     Delete,
     Create,
     Condition { name: String, value: String },
-    Field { template: Template, value: Option<String> },
+    Field { template: JsonPathTemplate, value: Option<String> },
 }
 
-impl Goal {
-    fn parse(text: &str) -> Result<Self, Failure> {
+impl WaitCondition {
+    fn parse(text: &str) -> Result<Self, CliError> {
         match text.split_once('=') {
             None if text.eq_ignore_ascii_case("delete") => Ok(Self::Delete),
             None if text.eq_ignore_ascii_case("create") => Ok(Self::Create),
@@ -231,17 +235,18 @@ impl Goal {
                 // The value follows the last brace, because a template may contain `=`.
                 let end = rest.rfind('}').map_or(rest.find('=').unwrap_or(rest.len()), |at| at + 1);
                 let (template, value) = rest.split_at(end);
-                let wrong = |why: String| Failure::Usage(format!("--for=jsonpath: {why}"));
+                let wrong = |why: String| CliError::Usage(format!("--for=jsonpath: {why}"));
                 let template =
                     if template.starts_with('{') { template.to_owned() } else { format!("{{{template}}}") };
-                let template = Template::parse(&template).map_err(|error| wrong(error.to_string()))?;
+                let template =
+                    JsonPathTemplate::parse(&template).map_err(|error| wrong(error.to_string()))?;
                 match value.strip_prefix('=') {
                     Some(value) => Ok(Self::Field { template, value: Some(value.to_owned()) }),
                     None if value.is_empty() => Ok(Self::Field { template, value: None }),
                     None => Err(wrong(format!("{value:?} follows the template; write =VALUE"))),
                 }
             }
-            _ => Err(Failure::Usage(format!(
+            _ => Err(CliError::Usage(format!(
                 "--for: {text:?} is none of condition=NAME[=VALUE], jsonpath=TEMPLATE[=VALUE], delete, create"
             ))),
         }
@@ -269,14 +274,14 @@ impl Goal {
     }
 
     /// Returns the stage that a change must reach, if the goal names one.
-    fn stage(&self) -> Option<Stage> {
+    fn stage(&self) -> Option<PropagationStage> {
         let Self::Condition { name, value } = self else { return None };
-        let stages = [("synced", Stage::Synced), ("applied", Stage::Applied)];
+        let stages = [("synced", PropagationStage::Synced), ("applied", PropagationStage::Applied)];
         let found = stages.into_iter().find(|(word, _)| name.eq_ignore_ascii_case(word));
         found.filter(|_| value.eq_ignore_ascii_case("true")).map(|(_, stage)| stage)
     }
 
-    fn said(&self) -> &'static str {
+    fn success_message(&self) -> &'static str {
         match self {
             Self::Delete => "deleted",
             Self::Create => "created",
@@ -293,7 +298,7 @@ mod tests {
     use super::*;
 
     fn is_met(goal: &str, found: &Value) -> bool {
-        Goal::parse(goal).unwrap().is_met(found)
+        WaitCondition::parse(goal).unwrap().is_met(found)
     }
 
     #[test]
@@ -318,12 +323,12 @@ mod tests {
             assert_eq!(is_met(goal, &site), met, "{goal}");
         }
         for wrong in ["", "condition=", "synced", "jsonpath=", "jsonpath={.a", "jsonpath={.a}b"] {
-            assert!(matches!(Goal::parse(wrong), Err(Failure::Usage(_))), "{wrong}");
+            assert!(matches!(WaitCondition::parse(wrong), Err(CliError::Usage(_))), "{wrong}");
         }
     }
 
     #[test]
-    fn a_timeout_names_no_more_than_anybody_reads() {
+    fn timeout_message_truncates_long_lists() {
         let names: Vec<String> = (0..12).map(|number| format!("s{number}")).collect();
         assert_eq!(some_of(&names[..2]), "s0, s1");
         assert!(some_of(&names).ends_with("s9 and 2 more"), "{}", some_of(&names));

@@ -7,10 +7,10 @@ use driftless_core::name::Kind;
 use driftless_model::request::RequestPath;
 use serde_json::Value;
 
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::parse_of_kind;
-use crate::cli::failure::Failure;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::failure::CliError;
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Show where a value comes from: its layer, object, revision and author, and the values that it overrides
 #[derive(Debug, Args)]
@@ -56,7 +56,7 @@ pub struct WhyNot {
 }
 
 impl Why {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let site = parse_of_kind(&self.site, Kind::Site)?;
         let path = RequestPath::new("/v1/why").with("site", &site).with("namespace", &session.namespace);
         let path = path.with("path", &self.path).with_some("at", self.at.as_deref());
@@ -65,9 +65,9 @@ impl Why {
 }
 
 impl WhyNot {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let parse = |site, profile| {
-            Ok::<_, Failure>((parse_of_kind(site, Kind::Site)?, parse_of_kind(profile, Kind::Profile)?))
+            Ok::<_, CliError>((parse_of_kind(site, Kind::Site)?, parse_of_kind(profile, Kind::Profile)?))
         };
         let (site, profile) =
             parse(&self.profile, &self.site).or_else(|_| parse(&self.site, &self.profile))?;
@@ -78,17 +78,19 @@ impl WhyNot {
 }
 
 async fn show(
-    session: &Session,
+    session: &CliSession,
     path: RequestPath,
     output: Option<&str>,
-    for_people: fn(&Value) -> String,
-) -> Result<(), Failure> {
-    let output =
-        Output::parse(output.unwrap_or_default()).map_err(|error| Failure::Usage(error.to_string()))?;
+    as_text: fn(&Value) -> String,
+) -> Result<(), CliError> {
+    let output = OutputFormat::parse(output.unwrap_or_default())
+        .map_err(|error| CliError::Usage(error.to_string()))?;
     let answer = session.get(&path).await?;
     match output {
-        Output::Table | Output::Wide => print::out(&for_people(&answer)),
-        Output::Name => Err(Failure::Usage("a reason has no name; use yaml, json or jsonpath".to_owned())),
+        OutputFormat::Table | OutputFormat::Wide => print::out(&as_text(&answer)),
+        OutputFormat::Name => {
+            Err(CliError::Usage("a reason has no name; use yaml, json or jsonpath".to_owned()))
+        }
         output => print::out_as(&output, &render_objects(&[answer], true, &output, false)?),
     }
 }

@@ -10,12 +10,12 @@ use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use super::changes::{change, effect};
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::{Named, Resource, parse_named, parse_of_kind};
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{CliResourceType, ResourceArgument, parse_named, parse_of_kind};
+use crate::cli::failure::CliError;
 use crate::cli::output::short::short;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Show who changed what, on which sites, when, and why; newest first
 #[derive(Debug, Args)]
@@ -40,7 +40,7 @@ path)."
 pub struct Audit {
     /// The subcommand, if any; without one, `audit` lists changes.
     #[command(subcommand)]
-    pub question: Option<Question>,
+    pub question: Option<AuditSubcommand>,
     /// KIND, KIND/NAME or KIND NAME; everything unless given
     #[arg(num_args = 0..=2)]
     pub names: Vec<String>,
@@ -87,7 +87,7 @@ pub struct Audit {
 
 /// The subcommands of `audit`.
 #[derive(Debug, Subcommand)]
-pub enum Question {
+pub enum AuditSubcommand {
     Refused(refused::AuditRefused),
     Verify(verify::AuditVerify),
 }
@@ -95,21 +95,21 @@ pub enum Question {
 impl Audit {
     /// Returns whether exit code 1 means findings. Errors then return 2.
     pub(in crate::cli) fn is_comparison(&self) -> bool {
-        matches!(self.question, Some(Question::Verify(_)))
+        matches!(self.question, Some(AuditSubcommand::Verify(_)))
     }
 
     /// Runs the command. It returns true only if `verify` has findings.
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<bool, Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<bool, CliError> {
         match self.question {
-            Some(Question::Verify(command)) => command.run(session).await,
-            Some(Question::Refused(command)) => command.run(session).await.map(|()| false),
+            Some(AuditSubcommand::Verify(command)) => command.run(session).await,
+            Some(AuditSubcommand::Refused(command)) => command.run(session).await.map(|()| false),
             None => self.show(session).await.map(|()| false),
         }
     }
 
-    async fn show(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+    async fn show(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let answer = session.get(&self.query(session)?).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?);
@@ -126,7 +126,7 @@ impl Audit {
         Ok(())
     }
 
-    fn query(&self, session: &Session) -> Result<RequestPath, Failure> {
+    fn query(&self, session: &CliSession) -> Result<RequestPath, CliError> {
         let (kind, name) = self.about()?;
         let site = self.site.as_deref().map(|site| parse_of_kind(site, Kind::Site)).transpose()?;
         let namespace = (!self.all_namespaces).then_some(session.namespace.as_str());
@@ -146,14 +146,14 @@ impl Audit {
             .with_some("continue", self.continued.as_deref()))
     }
 
-    fn about(&self) -> Result<(Option<Resource>, Option<String>), Failure> {
+    fn about(&self) -> Result<(Option<CliResourceType>, Option<String>), CliError> {
         if self.names.is_empty() {
             return Ok((None, None));
         }
         match parse_named(&self.names)?.as_slice() {
-            [Named::All(kind)] => Ok((Some(*kind), None)),
-            [Named::One(kind, name)] => Ok((Some(*kind), Some(name.clone()))),
-            _ => Err(Failure::Usage("audit looks at one kind or one resource at a time".to_owned())),
+            [ResourceArgument::All(kind)] => Ok((Some(*kind), None)),
+            [ResourceArgument::One(kind, name)] => Ok((Some(*kind), Some(name.clone()))),
+            _ => Err(CliError::Usage("audit looks at one kind or one resource at a time".to_owned())),
         }
     }
 }

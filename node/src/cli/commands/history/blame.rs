@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use driftless_format::yaml::{Line, lines};
+use driftless_format::yaml::{YamlLine, lines};
 use serde_json::Value;
 
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::parse_several;
 use crate::cli::commands::fleet::trace::resource_path;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::manifest::three_way::LAST_APPLIED;
 use crate::cli::output::short::short;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Maximum number of characters of a reason that are printed.
 const REASON_CHARS_MAX: usize = 40;
@@ -47,13 +47,13 @@ pub struct Blame {
 }
 
 impl Blame {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let named = parse_several(&self.names)?;
         let [(resource, name)] = named.as_slice() else {
-            return Err(Failure::Usage("blame looks at one resource at a time".to_owned()));
+            return Err(CliError::Usage("blame looks at one resource at a time".to_owned()));
         };
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let path = resource_path("/v1/blame", *resource, &session.namespace, name);
         let answer = session.get(&path.with_some("at", self.at.as_deref())).await?;
         if !output.wants_table() {
@@ -81,7 +81,7 @@ fn table(answer: &Value) -> Vec<Vec<String>> {
     }
     let header = ["TIME", "BY", "EVENT", "REASON", "LINE"].map(str::to_owned).to_vec();
     let shown = resource.as_object().map(lines).unwrap_or_default();
-    let row = |line: Line| {
+    let row = |line: YamlLine| {
         let writer = writer(&values, &line).unwrap_or(&answer["created"]);
         let text = |key: &str| writer[key].as_str().unwrap_or_default().to_owned();
         vec![text("time"), text("by"), short(&text("event")), clipped(&text("reason")), line.text]
@@ -91,7 +91,7 @@ fn table(answer: &Value) -> Vec<Vec<String>> {
 
 /// Returns the change that set a line. `None` stands for the creation of the resource, which sets the fields that its
 /// name implies.
-fn writer<'a>(values: &BTreeMap<&str, &'a Value>, line: &Line) -> Option<&'a Value> {
+fn writer<'a>(values: &BTreeMap<&str, &'a Value>, line: &YamlLine) -> Option<&'a Value> {
     if !line.opens {
         return values.get(line.pointer.as_str()).copied();
     }

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::Value;
 
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::parse_several;
 use crate::cli::commands::fleet::trace::resource_path;
 use crate::cli::commands::history::automerge;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::short::{dotted, short};
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Maximum number of characters in a table cell.
 const CELL_CHARS_MAX: usize = 60;
@@ -28,7 +28,7 @@ Examples:
 
 The oldest change comes first, in the order in which this node took the events. Times are those of the authors' \
 clocks. `audit` looks at all resources, `blame` at each line of one. `revert` takes an event back.")]
-pub struct History {
+pub struct HistoryArgs {
     /// KIND/NAME or KIND NAME
     #[arg(required = true, num_args = 1..=2)]
     pub names: Vec<String>,
@@ -43,27 +43,27 @@ pub struct History {
     pub automerge: Option<PathBuf>,
 }
 
-impl History {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+impl HistoryArgs {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let named = parse_several(&self.names)?;
         let [(resource, name)] = named.as_slice() else {
-            return Err(Failure::Usage("a history is of one resource".to_owned()));
+            return Err(CliError::Usage("a history is of one resource".to_owned()));
         };
         let path = resource_path("/v1/history", *resource, &session.namespace, name);
         if let Some(file) = &self.automerge {
             return automerge::save(session, path, file).await;
         }
         let answer = session.get(&path).await?;
-        match Output::parse(self.output.as_deref().unwrap_or_default()) {
-            Ok(output @ (Output::Table | Output::Wide)) => {
+        match OutputFormat::parse(self.output.as_deref().unwrap_or_default()) {
+            Ok(output @ (OutputFormat::Table | OutputFormat::Wide)) => {
                 let lines = match output {
-                    Output::Wide => wide(&answer),
+                    OutputFormat::Wide => wide(&answer),
                     _ => lines(&answer, None),
                 };
                 print::out(&align(if self.no_headers { &lines[1..] } else { &lines }))
             }
             Ok(output) => print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?),
-            Err(error) => Err(Failure::Usage(error.to_string())),
+            Err(error) => Err(CliError::Usage(error.to_string())),
         }
     }
 }
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_read_as_people_write_them() {
+    fn pointers_are_shown_as_dotted_paths() {
         assert_eq!(dotted("/spec/values/pos"), "spec.values.pos");
         assert_eq!(dotted("/a/b.c~1d/e"), "a[\"b.c/d\"].e");
         assert_eq!(dotted(""), "");

@@ -6,13 +6,13 @@ use clap::{Args, Subcommand};
 use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::{Resource, parse_several};
-use crate::cli::failure::Failure;
-use crate::cli::manifest::live::Target;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{CliResourceType, parse_several};
+use crate::cli::failure::CliError;
+use crate::cli::manifest::live::ResourceKey;
 use crate::cli::output::short::{dotted, short};
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Show and acknowledge values that lost to concurrent writes
 ///
@@ -28,7 +28,7 @@ Examples:
   driftless conflicts ack profile/store-base spec.values.pos.replicas --reason 'talked to Ada'")]
 pub enum Conflicts {
     /// Print one line for each value that lost
-    List(List),
+    List(ConflictListArgs),
     /// Show the conflicts of one resource, in full
     Show(Show),
     /// Acknowledge conflicts, confirming the winning values
@@ -37,7 +37,7 @@ pub enum Conflicts {
 
 /// Arguments of `list`.
 #[derive(Debug, Args)]
-pub struct List {
+pub struct ConflictListArgs {
     /// Include all namespaces
     #[arg(long, short = 'A')]
     pub all_namespaces: bool,
@@ -73,7 +73,7 @@ pub struct Ack {
 }
 
 impl Conflicts {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(session).await,
             Self::Show(show) => show.run(session).await,
@@ -82,13 +82,13 @@ impl Conflicts {
     }
 }
 
-impl List {
-    async fn run(self, session: &Session) -> Result<(), Failure> {
+impl ConflictListArgs {
+    async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let namespace = (!self.all_namespaces).then_some(session.namespace.as_str());
         let answer =
             all(session, &RequestPath::new("/v1/conflicts").with_some("namespace", namespace)).await?;
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?);
         }
@@ -102,10 +102,10 @@ impl List {
 }
 
 impl Show {
-    async fn run(self, session: &Session) -> Result<(), Failure> {
+    async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let named = parse_several(&self.names)?;
         let [(resource, name)] = named.as_slice() else {
-            return Err(Failure::Usage("show one resource at a time".to_owned()));
+            return Err(CliError::Usage("show one resource at a time".to_owned()));
         };
         let namespace = resource.namespaced.then_some(session.namespace.as_str());
         let path = RequestPath::new("/v1/conflicts").with("kind", resource.kind).with("name", name);
@@ -114,7 +114,7 @@ impl Show {
             crate::cli::output::note::note(&format!("No conflicts in {}.", resource.reported(name)));
             return Ok(());
         };
-        let output = Output::parse(&self.output).map_err(|error| Failure::Usage(error.to_string()))?;
+        let output = OutputFormat::parse(&self.output).map_err(|error| CliError::Usage(error.to_string()))?;
         if output.wants_table() {
             print::out(&align(&lines(&answer)))
         } else {
@@ -124,7 +124,7 @@ impl Show {
 }
 
 impl Ack {
-    async fn run(self, session: &Session) -> Result<(), Failure> {
+    async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let (resource, name) = crate::cli::client::resource_names::parse_one(&self.name)?;
         let path = RequestPath::new("/v1/conflicts").with("kind", resource.kind).with("name", &name);
         let namespace = resource.namespaced.then_some(session.namespace.as_str());
@@ -136,14 +136,14 @@ impl Ack {
             .filter_map(|conflict| conflict["path"].as_str())
             .collect();
         if known.is_empty() {
-            return Err(Failure::Refused(format!("no conflicts in {}", self.name)));
+            return Err(CliError::Refused(format!("no conflicts in {}", self.name)));
         }
         let mut pointers = Vec::new();
         for path in &self.paths {
             let pointer =
                 known.iter().find(|known| *known == path || dotted(known) == *path).ok_or_else(|| {
                     let known: Vec<String> = known.iter().map(|pointer| dotted(pointer)).collect();
-                    Failure::Refused(format!("no conflict at {path}; there are: {}", known.join(", ")))
+                    CliError::Refused(format!("no conflict at {path}; there are: {}", known.join(", ")))
                 })?;
             pointers.push(*pointer);
         }
@@ -155,11 +155,11 @@ impl Ack {
 
 /// Confirms a resource's current values at these pointers. Without pointers it confirms all conflicts.
 pub(in crate::cli::commands) async fn confirm<P: AsRef<str>>(
-    session: &Session,
-    (resource, namespace, name): &Target,
+    session: &CliSession,
+    (resource, namespace, name): &ResourceKey,
     paths: &[P],
     reason: Option<&str>,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let body = json!({
         "kind": resource.kind,
         "namespace": resource.namespaced.then_some(namespace),
@@ -171,7 +171,7 @@ pub(in crate::cli::commands) async fn confirm<P: AsRef<str>>(
 }
 
 /// Reads all pages of a list of conflicts, and joins them.
-async fn all(session: &Session, query: &RequestPath) -> Result<Value, Failure> {
+async fn all(session: &CliSession, query: &RequestPath) -> Result<Value, CliError> {
     let mut answer = session.get(query).await?;
     while let Some(next) = answer["continue"].as_str().map(str::to_owned) {
         let mut page = session.get(&query.clone().with("continue", &next)).await?;
@@ -185,10 +185,10 @@ async fn all(session: &Session, query: &RequestPath) -> Result<Value, Failure> {
 
 /// Returns the pointers with lost values, for each target that has any.
 pub(in crate::cli::commands) async fn lost_paths(
-    session: &Session,
-    targets: &[Target],
-) -> Result<BTreeMap<Target, Vec<String>>, Failure> {
-    let mut kinds: BTreeMap<(Resource, &str), BTreeMap<&str, &Target>> = BTreeMap::new();
+    session: &CliSession,
+    targets: &[ResourceKey],
+) -> Result<BTreeMap<ResourceKey, Vec<String>>, CliError> {
+    let mut kinds: BTreeMap<(CliResourceType, &str), BTreeMap<&str, &ResourceKey>> = BTreeMap::new();
     for target in targets {
         kinds.entry((target.0, &target.1)).or_default().insert(&target.2, target);
     }

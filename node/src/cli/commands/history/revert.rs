@@ -6,15 +6,15 @@ use serde_json::Value;
 
 use super::conflicts::lost;
 use crate::cli::arguments::Intent;
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::query::batch;
-use crate::cli::commands::resources::diff::shown;
-use crate::cli::failure::Failure;
+use crate::cli::commands::resources::diff::comparable_yaml;
+use crate::cli::failure::CliError;
 use crate::cli::manifest::three_way::LAST_APPLIED;
 use crate::cli::output::note::note;
 use crate::cli::output::short::{dotted, short};
 use crate::cli::output::text_diff::unified;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Undo a change, or all changes of one command, by writing new changes
 ///
@@ -51,9 +51,9 @@ pub struct Revert {
 }
 
 impl Revert {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let path = self.intent.on(RequestPath::new("/v1/revert").segment(&self.event));
         let path = path
             .with_some("force", self.force.then_some("true"))
@@ -66,26 +66,34 @@ impl Revert {
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
         }
-        left(&answer).iter().chain(&settled(&answer)).for_each(|line| note(line));
+        skipped_path_lines(&answer)
+            .iter()
+            .chain(&cleared_conflict_lines(&answer))
+            .for_each(|line| note(line));
         if answer["changed"].as_array().is_none_or(Vec::is_empty) {
             note("Later changes have replaced all of it. Nothing was changed.");
-            return Err(Failure::Told(1));
+            return Err(CliError::AlreadyReported(1));
         }
         if answer["inBatch"] == true {
             note("This reverts one resource. Add --all for all that the same command changed.");
         }
-        tell_sites(&answer);
-        self.tell(&answer)
+        print_affected_sites(&answer);
+        self.print_result(&answer)
     }
 
-    async fn run_all(&self, session: &Session, path: RequestPath, output: &Output) -> Result<(), Failure> {
+    async fn run_all(
+        &self,
+        session: &CliSession,
+        path: RequestPath,
+        output: &OutputFormat,
+    ) -> Result<(), CliError> {
         // An older hub ignores `all`, and would revert one resource. Only its answer tells.
         let trial =
             RequestPath::new("/v1/revert").segment(&self.event).with("all", "true").with("dryRun", "All");
         if session.post(&trial.with_some("maxSites", self.max_sites.as_deref()), &Value::Null).await?["items"]
             .is_null()
         {
-            return Err(Failure::Refused("this node is too old for --all. Nothing was changed.".to_owned()));
+            return Err(CliError::Refused("this node is too old for --all. Nothing was changed.".to_owned()));
         }
         let answer =
             session.post(&path.with_some("batch", batch(usize::MAX)?.as_deref()), &Value::Null).await?;
@@ -95,26 +103,31 @@ impl Revert {
         let items = answer["items"].as_array().map_or(&[][..], Vec::as_slice);
         let mut reverted = 0;
         for item in items {
-            left(item)
+            skipped_path_lines(item)
                 .iter()
-                .chain(&settled(item))
+                .chain(&cleared_conflict_lines(item))
                 .for_each(|line| note(&format!("{}: {line}", named(item))));
             if let Some(why) = item["refused"].as_str() {
                 note(&format!("{} stays: {why}", named(item)));
             } else if item["changed"].as_array().is_some_and(|changed| !changed.is_empty()) {
                 reverted += 1;
-                self.tell(item)?;
+                self.print_result(item)?;
             }
         }
         note(&format!("{reverted} of {} changes reverted{}.", items.len(), self.intent.suffix()));
-        tell_sites(&answer);
-        if reverted > 0 && reverted == items.len() { Ok(()) } else { Err(Failure::Told(1)) }
+        print_affected_sites(&answer);
+        if reverted > 0 && reverted == items.len() { Ok(()) } else { Err(CliError::AlreadyReported(1)) }
     }
 
     /// Prints the result of reverting one resource, with a diff in a dry run.
-    fn tell(&self, answer: &Value) -> Result<(), Failure> {
+    fn print_result(&self, answer: &Value) -> Result<(), CliError> {
         if self.intent.dry_run().is_some() {
-            print::out(&unified("now", "reverted", &shown(&answer["before"]), &shown(&answer["after"])))?;
+            print::out(&unified(
+                "now",
+                "reverted",
+                &comparable_yaml(&answer["before"]),
+                &comparable_yaml(&answer["after"]),
+            ))?;
         }
         print::out(&format!(
             "{} reverted {}{}{}\n",
@@ -126,7 +139,7 @@ impl Revert {
     }
 }
 
-fn tell_sites(answer: &Value) {
+fn print_affected_sites(answer: &Value) {
     if let Some(sites) = answer["sites"].as_u64() {
         let sites = if sites == 1 { "1 site".to_owned() } else { format!("{sites} sites") };
         note(&format!("This changes the configuration of {sites}."));
@@ -134,7 +147,7 @@ fn tell_sites(answer: &Value) {
 }
 
 /// Returns a line for each value that had lost a conflict to the reverted event. The revert clears these conflicts.
-fn settled(answer: &Value) -> Vec<String> {
+fn cleared_conflict_lines(answer: &Value) -> Vec<String> {
     let line = |value: &Value| {
         let text = |key: &str| value[key].as_str().unwrap_or_default();
         let path = match text("path") {
@@ -157,7 +170,7 @@ fn named(answer: &Value) -> String {
 }
 
 /// Returns a line for each path that was not reverted because it has been changed since.
-fn left(answer: &Value) -> Vec<String> {
+fn skipped_path_lines(answer: &Value) -> Vec<String> {
     let all = answer["left"].as_array().into_iter().flatten();
     let others = all.filter(|left| !left["path"].as_str().is_some_and(|path| path.contains(LAST_APPLIED)));
     let line = |left: &Value| {
@@ -186,13 +199,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_that_a_revert_leaves_name_their_author() {
+    fn skipped_paths_name_their_author() {
         let answer = json!({"kind": "Profile", "name": "base", "left": [
             {"path": "/spec/values/x", "value": 5, "by": "ada", "time": "T", "event": "0123456789abcdef"},
             {"path": "/spec/values/y"},
         ]});
         assert_eq!(
-            left(&answer),
+            skipped_path_lines(&answer),
             [
                 "spec.values.x (5) was written since by ada at T, event 0123456789ab",
                 "spec.values.y was removed since",

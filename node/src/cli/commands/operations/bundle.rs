@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::bundle_file::{self, Contents};
 use crate::cli::arguments::Global;
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// Permissions of a bundle, less the umask. A bundle contains only data that a peer could get over a link.
@@ -59,10 +59,10 @@ pub enum Bundle {
 }
 
 impl Bundle {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<u8, Failure> {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<u8, CliError> {
         match self {
             Self::Export { site, output, full } => {
-                let session = Session::open(global)?;
+                let session = CliSession::open(global)?;
                 let query = RequestPath::new("/v1/bundle").with_some("site", site.as_deref());
                 let query = if site.is_some() { query.with("namespace", &session.namespace) } else { query };
                 let query = query.with_some("full", full.then_some("true"));
@@ -73,19 +73,19 @@ impl Bundle {
                 crate::cli::output::note::note(&format!("{bytes} bytes written to {to}"));
                 Ok(0)
             }
-            Self::Import { file } => import(&Session::open(global)?, &file).await,
+            Self::Import { file } => import(&CliSession::open(global)?, &file).await,
             Self::Inspect { file, output } => Contents::of(&file)?.show(output.as_deref()).map(|()| 0),
         }
     }
 }
 
-async fn import(session: &Session, file: &str) -> Result<u8, Failure> {
+async fn import(session: &CliSession, file: &str) -> Result<u8, CliError> {
     let query = RequestPath::new("/v1/bundle");
     let answer = match file {
         "-" => session.client.upload(query.as_str(), tokio::io::stdin()).await?,
         path => {
             let opened = tokio::fs::File::open(path).await;
-            let opened = opened.map_err(|source| Failure::io("read", path, source))?;
+            let opened = opened.map_err(|source| CliError::io("read", path, source))?;
             session.client.upload(query.as_str(), opened).await?
         }
     };

@@ -6,12 +6,12 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-use driftless_sync::bundle::{Part, Parts};
+use driftless_sync::bundle::{BundlePart, BundleReader};
 
 use crate::cli::client::Download;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
-use crate::cli::whole_file::WholeFile;
+use crate::cli::whole_file::AtomicOutputFile;
 
 pub(in crate::cli) use contents::Contents;
 
@@ -25,41 +25,41 @@ pub(in crate::cli) async fn write(
     mut download: Download,
     to: Option<&Path>,
     mode: u32,
-) -> Result<u64, Failure> {
-    let mut parts = Parts::default();
+) -> Result<u64, CliError> {
+    let mut parts = BundleReader::default();
     let mut target = match to {
-        Some(path) => Some(WholeFile::create(path, mode)?),
+        Some(path) => Some(AtomicOutputFile::create(path, mode)?),
         None => None,
     };
     let mut length = 0;
     while let Some(bytes) = download.next().await? {
         length += bytes.len() as u64;
         parts.push(&bytes);
-        while parts.take().map_err(|error| Failure::Refused(error.to_string()))?.is_some() {}
+        while parts.take().map_err(|error| CliError::Refused(error.to_string()))?.is_some() {}
         match &mut target {
             Some(target) => target.write(&bytes)?,
             None => print::bytes(&bytes)?,
         }
     }
-    parts.finish().map_err(|error| Failure::Refused(error.to_string()))?;
-    target.map_or(Ok(()), WholeFile::finish)?;
+    parts.finish().map_err(|error| CliError::Refused(error.to_string()))?;
+    target.map_or(Ok(()), AtomicOutputFile::finish)?;
     Ok(length)
 }
 
 /// Reads a bundle file (`-` for standard input), calls `visit` for each part, and returns the number of bytes read.
 pub(in crate::cli) fn read(
     path: &str,
-    visit: &mut dyn FnMut(Part) -> Result<(), Failure>,
-) -> Result<u64, Failure> {
+    visit: &mut dyn FnMut(BundlePart) -> Result<(), CliError>,
+) -> Result<u64, CliError> {
     let mut input: Box<dyn std::io::Read> = match path {
         "-" => Box::new(std::io::stdin()),
-        path => Box::new(File::open(path).map_err(|source| Failure::io("read", path, source))?),
+        path => Box::new(File::open(path).map_err(|source| CliError::io("read", path, source))?),
     };
-    let refused = |error: driftless_sync::bundle::BundleError| Failure::Refused(format!("{path}: {error}"));
-    let mut parts = Parts::default();
+    let refused = |error: driftless_sync::bundle::BundleError| CliError::Refused(format!("{path}: {error}"));
+    let mut parts = BundleReader::default();
     let mut bytes = vec![0; CHUNK_BYTES];
     loop {
-        let read = input.read(&mut bytes).map_err(|source| Failure::io("read", path, source))?;
+        let read = input.read(&mut bytes).map_err(|source| CliError::io("read", path, source))?;
         if read == 0 {
             parts.finish().map_err(refused)?;
             return Ok(parts.position());

@@ -1,17 +1,17 @@
 //! `compact` frees the disk space that a store does not need.
 
 use clap::Args;
-use driftless_core::replica::{Config, Replica};
-use driftless_core::store::{DiskOptions, DiskStore, Rewriting, Space, Store as _};
+use driftless_core::replica::{Replica, ReplicaConfig};
+use driftless_core::store::{CompactionStatus, DiskOptions, DiskStore, Store as _, StoreUsage};
 use driftless_daemon::new_boot;
 use driftless_identity::NodeIdentity;
 use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
 use crate::cli::arguments::Global;
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::data_dir::data_dir;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// Compact a node's store to its minimum size
@@ -33,11 +33,11 @@ pub struct Compact {
 }
 
 impl Compact {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), CliError> {
         let answer = if self.stopped {
             compact_stopped(global)?
         } else {
-            Session::open(global)?.post(&RequestPath::new("/v1/compact"), &json!({})).await?
+            CliSession::open(global)?.post(&RequestPath::new("/v1/compact"), &json!({})).await?
         };
         let bytes = |when: &str, what: &str| answer[when][what].as_u64().unwrap_or_default();
         print::out(&format!(
@@ -49,22 +49,24 @@ impl Compact {
     }
 }
 
-fn compact_stopped(global: &Global) -> Result<Value, Failure> {
+fn compact_stopped(global: &Global) -> Result<Value, CliError> {
     let dir = data_dir(global);
     let identity = NodeIdentity::load(&dir)?;
-    let told = |error: &dyn std::error::Error| crate::cli::commands::daemon_failure(error);
-    let store = DiskStore::open(&dir.join("store"), DiskOptions::default()).map_err(|error| told(&error))?;
+    let to_failure = |error: &dyn std::error::Error| crate::cli::commands::daemon_failure(error);
+    let store =
+        DiskStore::open(&dir.join("store"), DiskOptions::default()).map_err(|error| to_failure(&error))?;
     let before = store.space();
     // Opening the store can restore quarantined events and then write new ones, so it needs a fresh writer epoch.
-    let boot = new_boot(identity.is_hub()).map_err(|error| told(&error))?;
-    let config = Config { fleet: identity.fleet, key: identity.key.signing_key().clone(), boot };
-    let mut replica = Replica::open(store, config).map_err(|error| told(&error))?;
-    replica.compact().map_err(|error| told(&error))?;
-    replica.flush_store().map_err(|error| told(&error))?;
+    let boot = new_boot(identity.is_hub()).map_err(|error| to_failure(&error))?;
+    let config = ReplicaConfig { fleet: identity.fleet, key: identity.key.signing_key().clone(), boot };
+    let mut replica = Replica::open(store, config).map_err(|error| to_failure(&error))?;
+    replica.compact().map_err(|error| to_failure(&error))?;
+    replica.flush_store().map_err(|error| to_failure(&error))?;
     let mut is_wanted = true;
-    while replica.rewrite_store(is_wanted).map_err(|error| told(&error))? == Rewriting::UnderWay {
+    while replica.rewrite_store(is_wanted).map_err(|error| to_failure(&error))? == CompactionStatus::UnderWay
+    {
         is_wanted = false;
     }
-    let json = |space: Space| json!({"liveBytes": space.live_bytes, "diskBytes": space.disk_bytes});
+    let json = |space: StoreUsage| json!({"liveBytes": space.live_bytes, "diskBytes": space.disk_bytes});
     Ok(json!({"before": json(before), "after": json(replica.store().space())}))
 }

@@ -9,7 +9,7 @@ use clap::Args;
 use clap::builder::ArgPredicate;
 use clap_complete::Shell;
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// Print a script that completes commands in a shell, or write man pages
@@ -32,7 +32,7 @@ pub struct Completion {
 }
 
 impl Completion {
-    pub(in crate::cli) fn run(self, mut command: clap::Command) -> Result<(), Failure> {
+    pub(in crate::cli) fn run(self, mut command: clap::Command) -> Result<(), CliError> {
         if let Some(dir) = &self.man {
             return man::write(command, dir);
         }

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use driftless_core::replica::{Checked, Config, check};
+use driftless_core::replica::{FsckReport, ReplicaConfig, check};
 use driftless_core::store::{DiskOptions, DiskStore};
 use driftless_daemon::new_boot;
 use driftless_identity::NodeIdentity;
@@ -13,8 +13,8 @@ use serde_json::json;
 
 use crate::cli::arguments::Global;
 use crate::cli::data_dir::data_dir;
-use crate::cli::failure::Failure;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::failure::CliError;
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Check the store of a stopped node
 ///
@@ -43,29 +43,30 @@ pub struct Fsck {
 
 impl Fsck {
     /// Runs the checks, and returns whether the store has damage.
-    pub(in crate::cli) fn run(self, global: &Global) -> Result<bool, Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+    pub(in crate::cli) fn run(self, global: &Global) -> Result<bool, CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let dir = self.dir.unwrap_or_else(|| data_dir(global));
         let identity = NodeIdentity::load(&dir)?;
         let store_dir = dir.join("store");
         if !store_dir.is_dir() {
             let text = format!("{} has no store: the node has never run", dir.display());
-            return Err(Failure::Refused(text));
+            return Err(CliError::Refused(text));
         }
-        let told = |error: &dyn std::error::Error| crate::cli::commands::daemon_failure(error);
-        let store = DiskStore::open(&store_dir, DiskOptions::default()).map_err(|error| told(&error))?;
+        let to_failure = |error: &dyn std::error::Error| crate::cli::commands::daemon_failure(error);
+        let store =
+            DiskStore::open(&store_dir, DiskOptions::default()).map_err(|error| to_failure(&error))?;
         let key = identity.key.signing_key().clone();
-        let boot = new_boot(identity.is_hub()).map_err(|error| told(&error))?;
-        let config = Config { fleet: identity.fleet, key, boot };
-        let checked = check(store, config).map_err(|error| told(&error))?;
+        let boot = new_boot(identity.is_hub()).map_err(|error| to_failure(&error))?;
+        let config = ReplicaConfig { fleet: identity.fleet, key, boot };
+        let checked = check(store, config).map_err(|error| to_failure(&error))?;
         show(&checked, &output)?;
         Ok(!checked.findings.is_empty())
     }
 }
 
-fn show(checked: &Checked, output: &Output) -> Result<(), Failure> {
-    let Checked { records, scopes, events, documents, findings, more } = checked;
+fn show(checked: &FsckReport, output: &OutputFormat) -> Result<(), CliError> {
+    let FsckReport { records, scopes, events, documents, findings, more } = checked;
     if !output.wants_table() {
         let findings: Vec<String> = findings.iter().map(ToString::to_string).collect();
         let answer = json!({

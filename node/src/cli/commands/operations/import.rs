@@ -13,20 +13,20 @@ mod send;
 use std::collections::BTreeMap;
 
 use clap::Args;
-use driftless_format::import::{DEFAULT_MAPPING, Format, HieraOptions, Mapping, Options};
+use driftless_format::import::{DEFAULT_MAPPING, HieraOptions, ImportFormat, ImportOptions, Mapping};
 
 use crate::cli::arguments::{Global, Intent, Limit};
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::query::batch;
 use crate::cli::commands::fleet::limit;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
 
-use send::REQUESTS;
+use send::DEFAULT_CONCURRENCY;
 
 pub(in crate::cli) use file::import_file;
-pub(in crate::cli) use send::Job;
+pub(in crate::cli) use send::ImportJob;
 
 /// Upper bound for `--concurrency`; a node rejects more concurrent requests.
 const REQUESTS_MAX: usize = 128;
@@ -48,7 +48,7 @@ Examples:
   driftless import control/hiera.yaml --data hieradata --nodes nodes.csv
 
 The exit code is 1 if a file or an entry is left out, or if a key of Hiera is not exact.")]
-pub struct Import {
+pub struct ImportArgs {
     /// Files, optionally compressed with zstd; - for standard input
     #[arg(required_unless_present = "show_mapping", value_name = "FILE")]
     pub files: Vec<String>,
@@ -114,7 +114,7 @@ pub struct Import {
     #[arg(long, value_name = "DIR", default_value = "data")]
     pub data: String,
     /// Maximum number of concurrent requests
-    #[arg(long, value_name = "N", default_value_t = REQUESTS)]
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_CONCURRENCY)]
     pub concurrency: usize,
     /// Refuse a file that changes more sites than this; a number also overrides the namespace's limit
     ///
@@ -129,14 +129,15 @@ pub struct Import {
     pub intent: Intent,
 }
 
-impl Import {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+impl ImportArgs {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), CliError> {
         if self.show_mapping {
             return print::out(DEFAULT_MAPPING);
         }
-        let session = &Session::open(global)?;
+        let session = &CliSession::open(global)?;
         let format = self.format.as_deref().map(parse_format).transpose()?;
-        let mut job = Job::new(session, self.options(&session.namespace)?, self.intent.reason.as_deref());
+        let mut job =
+            ImportJob::new(session, self.options(&session.namespace)?, self.intent.reason.as_deref());
         job.extras.mapping = self.mapping()?;
         job.concurrency = self.concurrency.clamp(1, REQUESTS_MAX);
         job.dry_run = self.intent.dry_run();
@@ -152,10 +153,10 @@ impl Import {
             match import_file(&job, file, format).await {
                 Ok(done) => {
                     print::out(&format!("{}{}\n", done.summary(file), self.intent.suffix()))?;
-                    is_whole &= done.is_whole();
+                    is_whole &= done.is_complete();
                 }
                 Err(failure)
-                    if matches!(failure, Failure::Import(_)) || send::refusal(&failure).is_some() =>
+                    if matches!(failure, CliError::Import(_)) || send::refusal(&failure).is_some() =>
                 {
                     note(&failure.report().unwrap_or_default());
                     is_whole = false;
@@ -163,29 +164,29 @@ impl Import {
                 Err(failure) => return Err(failure),
             }
         }
-        if is_whole { Ok(()) } else { Err(Failure::Told(1)) }
+        if is_whole { Ok(()) } else { Err(CliError::AlreadyReported(1)) }
     }
 
-    fn mapping(&self) -> Result<Mapping, Failure> {
+    fn mapping(&self) -> Result<Mapping, CliError> {
         let mut mapping = self.mapping.as_deref().map(Mapping::read).transpose()?.unwrap_or_default();
         for text in &self.label_columns {
-            mapping.add_label(text).map_err(|why| Failure::Usage(format!("--label-column: {why}")))?;
+            mapping.add_label(text).map_err(|why| CliError::Usage(format!("--label-column: {why}")))?;
         }
         for text in &self.annotation_columns {
             mapping
                 .add_annotation(text)
-                .map_err(|why| Failure::Usage(format!("--annotation-column: {why}")))?;
+                .map_err(|why| CliError::Usage(format!("--annotation-column: {why}")))?;
         }
         self.ignored_columns.iter().for_each(|column| mapping.ignore(column));
         Ok(mapping)
     }
 
-    fn options(&self, namespace: &str) -> Result<Options, Failure> {
+    fn options(&self, namespace: &str) -> Result<ImportOptions, CliError> {
         let labels = self.labels.iter().map(|label| match label.split_once('=') {
             Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-            _ => Err(Failure::Usage(format!("--label: {label:?} is not KEY=VALUE"))),
+            _ => Err(CliError::Usage(format!("--label: {label:?} is not KEY=VALUE"))),
         });
-        Ok(Options {
+        Ok(ImportOptions {
             namespace: namespace.to_owned(),
             site: self.site.clone(),
             prefix: self.prefix.clone(),
@@ -199,12 +200,12 @@ impl Import {
     }
 }
 
-fn parse_format(name: &str) -> Result<Format, Failure> {
+fn parse_format(name: &str) -> Result<ImportFormat, CliError> {
     let name = match name {
         "helm" => "helm-index",
         "machines" => "machines-csv",
         "stores" => "sites-csv",
         name => name,
     };
-    Ok(Format::parse(name)?)
+    Ok(ImportFormat::parse(name)?)
 }

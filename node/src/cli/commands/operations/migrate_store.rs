@@ -5,7 +5,7 @@ use driftless_core::store::{DiskOptions, DiskStore, Store as _, StoreEngine};
 
 use crate::cli::arguments::Global;
 use crate::cli::data_dir::data_dir;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// Convert the store of a stopped node to another storage engine
@@ -28,19 +28,19 @@ pub struct MigrateStore {
 }
 
 impl MigrateStore {
-    pub(in crate::cli) fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(in crate::cli) fn run(self, global: &Global) -> Result<(), CliError> {
         let dir = data_dir(global);
         let to = self.to;
         let store = dir.join("store");
         if !store.is_dir() {
             let text = format!("{} has no store: the node has never run", dir.display());
-            return Err(Failure::Refused(text));
+            return Err(CliError::Refused(text));
         }
-        let told = |error| crate::cli::commands::daemon_failure(&error);
-        let Some(backup) = DiskStore::migrate(&store, to).map_err(told)? else {
+        let to_failure = |error| crate::cli::commands::daemon_failure(&error);
+        let Some(backup) = DiskStore::migrate(&store, to).map_err(to_failure)? else {
             return print::out(&format!("{to} keeps the store already\n"));
         };
-        let bytes = DiskStore::open(&store, DiskOptions::default()).map_err(told)?.space().disk_bytes;
+        let bytes = DiskStore::open(&store, DiskOptions::default()).map_err(to_failure)?.space().disk_bytes;
         let backup = backup.display();
         print::out(&format!("{to} keeps the store now, in {bytes} bytes; the old store is in {backup}\n"))
     }

@@ -6,10 +6,10 @@ use driftless_format::time::{human_duration, parse_duration};
 use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Show a node's replication links, or cut and heal them
 #[derive(Debug, Args)]
@@ -27,7 +27,7 @@ Examples:
 pub struct Peers {
     /// Subcommand; without one, the links are listed.
     #[command(subcommand)]
-    pub action: Option<Action>,
+    pub action: Option<PeersAction>,
     /// Output format: wide (adds lag in bytes and seconds), json, yaml or jsonpath=TEMPLATE
     #[arg(long, short, value_name = "FORM")]
     pub output: Option<String>,
@@ -38,7 +38,7 @@ pub struct Peers {
 
 /// Subcommands of `peers`.
 #[derive(Debug, Subcommand)]
-pub enum Action {
+pub enum PeersAction {
     /// Block this node's sessions with a peer until the link is healed or the node restarts
     Cut {
         /// Peer name, as listed by `peers`
@@ -63,28 +63,28 @@ pub enum Action {
 }
 
 impl Peers {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         match self.action {
             None => self.show(session).await,
-            Some(Action::Cut { name, duration, .. }) => cut(session, name, duration).await,
-            Some(Action::Heal { name, .. }) => heal(session, name).await,
+            Some(PeersAction::Cut { name, duration, .. }) => cut(session, name, duration).await,
+            Some(PeersAction::Heal { name, .. }) => heal(session, name).await,
         }
     }
 
-    async fn show(&self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let answer = session.get(&RequestPath::new("/v1/peers")).await?;
+    async fn show(&self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
+        let response = session.get(&RequestPath::new("/v1/peers")).await?;
         if !output.wants_table() {
-            return print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?);
+            return print::out_as(&output, &render_objects(&[response], true, &output, self.no_headers)?);
         }
-        let lines = lines(&answer, now_ms(), output == Output::Wide);
+        let lines = lines(&response, now_ms(), output == OutputFormat::Wide);
         let now = now_ms();
         match lines.len() {
             1 => crate::cli::output::note::note("No peers were seen since the node started."),
             _ => print::out(&align(if self.no_headers { &lines[1..] } else { &lines }))?,
         }
-        for cut in answer["cuts"].as_array().into_iter().flatten() {
+        for cut in response["cuts"].as_array().into_iter().flatten() {
             let until = match cut["until"].as_u64() {
                 Some(until) => format!("for another {}", human_duration(until.saturating_sub(now))),
                 None => "until `driftless peers heal`".to_owned(),
@@ -98,11 +98,11 @@ impl Peers {
     }
 }
 
-async fn cut(session: &Session, name: Option<String>, duration: Option<String>) -> Result<(), Failure> {
+async fn cut(session: &CliSession, name: Option<String>, duration: Option<String>) -> Result<(), CliError> {
     if let Some(text) = &duration
         && parse_duration(text).is_none()
     {
-        return Err(Failure::Usage(format!("--for: {text:?} is not a duration such as 10m")));
+        return Err(CliError::Usage(format!("--for: {text:?} is not a duration such as 10m")));
     }
     let peer = name.unwrap_or_else(|| "all".to_owned());
     let mut body = json!({"peer": peer});
@@ -111,28 +111,28 @@ async fn cut(session: &Session, name: Option<String>, duration: Option<String>) 
     }
     session.post(&RequestPath::new("/v1/peers/cut"), &body).await?;
     let until = duration.map_or_else(String::new, |duration| format!(" for {duration}"));
-    print::out(&format!("{} cut{until}\n", shown(&peer)))
+    print::out(&format!("{} cut{until}\n", peer_label(&peer)))
 }
 
-async fn heal(session: &Session, name: Option<String>) -> Result<(), Failure> {
+async fn heal(session: &CliSession, name: Option<String>) -> Result<(), CliError> {
     let peer = name.unwrap_or_else(|| "all".to_owned());
-    let answer = session.post(&RequestPath::new("/v1/peers/heal"), &json!({"peer": peer})).await?;
-    match answer["wasCut"].as_bool() {
+    let response = session.post(&RequestPath::new("/v1/peers/heal"), &json!({"peer": peer})).await?;
+    match response["wasCut"].as_bool() {
         Some(false) if peer == "all" => print::out("no peer was cut here; the node reconnects immediately\n"),
-        Some(false) => print::out(&format!("{} was not cut here\n", shown(&peer))),
-        _ => print::out(&format!("{} healed\n", shown(&peer))),
+        Some(false) => print::out(&format!("{} was not cut here\n", peer_label(&peer))),
+        _ => print::out(&format!("{} healed\n", peer_label(&peer))),
     }
 }
 
-fn shown(peer: &str) -> String {
+fn peer_label(peer: &str) -> String {
     if peer == "all" { "all peers".to_owned() } else { format!("peer {peer}") }
 }
 
-fn lines(answer: &Value, now: u64, wide: bool) -> Vec<Vec<String>> {
+fn lines(response: &Value, now: u64, wide: bool) -> Vec<Vec<String>> {
     let header = ["NAME", "KIND", "REGION", "STATE", "SINCE", "LAST-HEARD", "LAG", "LAST-ACKED"];
     let more: &[&str] = if wide { &["LAG-BYTES", "LAG-SECONDS", "IN-FLIGHT", "REASON"] } else { &["REASON"] };
     let mut lines = vec![header.iter().chain(more).map(|name| (*name).to_owned()).collect::<Vec<_>>()];
-    let mut peers: Vec<&Value> = answer["peers"].as_array().into_iter().flatten().collect();
+    let mut peers: Vec<&Value> = response["peers"].as_array().into_iter().flatten().collect();
     peers.sort_by_key(|peer| (peer["kind"].as_str(), peer["name"].as_str()));
     for peer in peers {
         let text = |key: &str| peer[key].as_str().unwrap_or("-").to_owned();

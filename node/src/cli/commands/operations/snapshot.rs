@@ -8,9 +8,9 @@ use driftless_model::request::RequestPath;
 
 use super::bundle_file::{self, Contents};
 use crate::cli::arguments::Global;
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::data_dir::data_dir;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// File mode of a snapshot, which contains all of the node's data and, with --with-keys, its private keys.
 const FILE_MODE: u32 = 0o600;
@@ -31,7 +31,7 @@ Examples:
   driftless --data-dir hub snapshot save hub.snapshot --with-keys
   driftless snapshot inspect hub.snapshot
   driftless snapshot restore hub.snapshot --data-dir new-hub")]
-pub enum Snapshot {
+pub enum SnapshotCommand {
     /// Write a snapshot of the running node
     Save {
         /// Output file, written atomically
@@ -61,11 +61,11 @@ pub enum Snapshot {
     },
 }
 
-impl Snapshot {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+impl SnapshotCommand {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), CliError> {
         match self {
             Self::Save { file, with_keys } => {
-                let session = Session::open(global)?;
+                let session = CliSession::open(global)?;
                 let query = RequestPath::new("/v1/snapshot").with_some("keys", with_keys.then_some("true"));
                 let download = session.client.download(query.as_str()).await?;
                 let bytes = bundle_file::write(download, Some(&file), FILE_MODE).await?;
@@ -83,15 +83,15 @@ impl Snapshot {
     }
 }
 
-fn restore(global: &Global, file: &str, alone: bool) -> Result<(), Failure> {
+fn restore(global: &Global, file: &str, alone: bool) -> Result<(), CliError> {
     let dir = data_dir(global);
     let mut restoration =
-        Restoration::new(&dir, alone).map_err(|error| Failure::Refused(error.to_string()))?;
+        Restoration::new(&dir, alone).map_err(|error| CliError::Refused(error.to_string()))?;
     bundle_file::read(file, &mut |part| {
-        restoration.take(part).map_err(|error| Failure::Refused(error.to_string()))
+        restoration.take(part).map_err(|error| CliError::Refused(error.to_string()))
     })?;
     let (restored, notes) =
-        restoration.finish_with_notes().map_err(|error| Failure::Refused(error.to_string()))?;
+        restoration.finish_with_notes().map_err(|error| CliError::Refused(error.to_string()))?;
     let dir = dir.display();
     let command = if restored.is_hub { "hub" } else { "edge" };
     crate::cli::output::note::note(&format!("{} events of {} are in {dir}", restored.events, restored.maker));

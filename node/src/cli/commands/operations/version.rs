@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::cli::arguments::Global;
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Show the client and node versions
 ///
@@ -27,7 +27,7 @@ Examples:
   driftless version
   driftless version --client
   driftless version --nodes -n shop")]
-pub struct Version {
+pub struct VersionCommand {
     /// Show only the client version
     #[arg(long)]
     pub client: bool,
@@ -60,10 +60,10 @@ struct NodeRow {
     lacks: Vec<&'static str>,
 }
 
-impl Version {
-    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+impl VersionCommand {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let show = |text: String| if output.wants_table() { print::out(&text) } else { Ok(()) };
         let client = BuildVersion {
             git_version: concat!("v", env!("CARGO_PKG_VERSION")).to_owned(),
@@ -72,10 +72,14 @@ impl Version {
         show(client.lines("Client"))?;
         let mut answer = json!({"clientVersion": client});
         if !self.client {
-            let session = Session::open(global)?;
+            let session = CliSession::open(global)?;
             answer["serverVersion"] = session.get(&RequestPath::new("/version")).await?;
             let server = BuildVersion::deserialize(&answer["serverVersion"]);
-            show(server.map_err(|error| Failure::answer("the version", error.to_string()))?.lines("Server"))?;
+            show(
+                server
+                    .map_err(|error| CliError::unexpected_response("the version", error.to_string()))?
+                    .lines("Server"),
+            )?;
             if self.nodes {
                 let nodes = nodes(&session, global.namespace.as_deref()).await?;
                 show(table(&nodes))?;
@@ -97,7 +101,7 @@ impl BuildVersion {
     }
 }
 
-async fn nodes(session: &Session, namespace: Option<&str>) -> Result<Vec<NodeRow>, Failure> {
+async fn nodes(session: &CliSession, namespace: Option<&str>) -> Result<Vec<NodeRow>, CliError> {
     let row = |role, namespace: Option<&str>, node: NodeVersion| {
         let lacks = Capabilities::CURRENT.iter().filter(|it| !node.capabilities.contains(*it));
         let (lacks, namespace) = (lacks.map(|it| it.name()).collect(), namespace.map(str::to_owned));
@@ -130,8 +134,8 @@ async fn nodes(session: &Session, namespace: Option<&str>) -> Result<Vec<NodeRow
     Ok(rows)
 }
 
-async fn items(session: &Session, kind: Kind, namespace: Option<&str>) -> Result<Vec<Value>, Failure> {
-    let mut list = session.list(&Resource::of_kind(kind).path(namespace, None), false).await?;
+async fn items(session: &CliSession, kind: Kind, namespace: Option<&str>) -> Result<Vec<Value>, CliError> {
+    let mut list = session.list(&CliResourceType::of_kind(kind).path(namespace, None), false).await?;
     Ok(list["items"].as_array_mut().map(std::mem::take).unwrap_or_default())
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use driftless_content::oci::{Descriptor, MANIFEST_BYTES_MAX, MANIFESTS, Manifest, Platforms, Reference};
+use driftless_content::oci::{Descriptor, MANIFEST_BYTES_MAX, MANIFESTS, OciManifest, Platforms, Reference};
 use driftless_content::registry::{folder_of, tags};
 use driftless_content::{Digest, on_disk};
 use driftless_format::size::{human_size, parse_size};
@@ -19,11 +19,11 @@ use driftless_model::request::RequestPath;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use crate::cli::client::context::Session;
-use crate::cli::client::{Ask, ClientError};
-use crate::cli::commands::catalog::images::{Bytes, Images as _, pass};
-use crate::cli::commands::catalog::registry::Registry;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::{ClientError, ClientRequest};
+use crate::cli::commands::catalog::images::{BlobSourceReader, ImageSource as _, upload_blob};
+use crate::cli::commands::catalog::registry::RemoteRepository;
+use crate::cli::failure::CliError;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
 
@@ -68,39 +68,45 @@ pub struct Mirror {
 }
 
 /// One pass that copies all matching tags from the upstream to the hub.
-struct Round<'a> {
+struct MirrorRound<'a> {
     mirror: &'a Mirror,
-    session: &'a Session,
-    upstream: Arc<Registry>,
+    session: &'a CliSession,
+    upstream: Arc<RemoteRepository>,
     /// URL path of the repository in the hub's registry.
-    at_hub: String,
+    hub_path: String,
     /// Blob bytes copied so far for the current tag.
     bytes: u64,
     manifests: usize,
 }
 
 impl Mirror {
-    pub(super) async fn run(&self, session: &Session) -> Result<(), Failure> {
+    pub(super) async fn run(&self, session: &CliSession) -> Result<(), CliError> {
         let reference: Reference =
-            self.repository.parse().map_err(|error| Failure::Usage(format!("{error}")))?;
+            self.repository.parse().map_err(|error| CliError::Usage(format!("{error}")))?;
         if self.repository.rsplit('/').next().is_some_and(|last| last.contains([':', '@'])) {
-            return Err(Failure::Usage(
+            return Err(CliError::Usage(
                 "give the repository without a tag or digest, and select tags with --tags".to_owned(),
             ));
         }
         if let Some(path) = &self.credentials {
             std::fs::File::open(path)
-                .map_err(|error| Failure::io("read", path.display().to_string(), error))?;
+                .map_err(|error| CliError::io("read", path.display().to_string(), error))?;
         }
         let namespace = RequestPath::new("/v2").segment(&session.namespace);
         let at_hub =
             format!("{}/{}/{}", namespace.as_str(), folder_of(&reference.registry), reference.repository);
         loop {
             let (reference, is_plain) = (reference.clone(), self.plain_http);
-            let upstream = on_disk(move || Registry::of(&reference, is_plain)).await?;
+            let upstream = on_disk(move || RemoteRepository::of(&reference, is_plain)).await?;
             let upstream = Arc::new(upstream.with_logins(self.credentials.clone()));
-            let mut round =
-                Round { mirror: self, session, upstream, at_hub: at_hub.clone(), bytes: 0, manifests: 0 };
+            let mut round = MirrorRound {
+                mirror: self,
+                session,
+                upstream,
+                hub_path: at_hub.clone(),
+                bytes: 0,
+                manifests: 0,
+            };
             let outcome = round.run().await;
             let pause = round.upstream.pause().map(|pause| pause.min(PAUSE_MAX));
             if let Some(pause) = pause {
@@ -109,7 +115,7 @@ impl Mirror {
             let Some(every) = self.every else { return outcome };
             match outcome {
                 Ok(()) => {}
-                Err(Failure::ReaderGone) => return Err(Failure::ReaderGone),
+                Err(CliError::BrokenPipe) => return Err(CliError::BrokenPipe),
                 Err(failure) => note(&format!("Warning: {}", failure.causes())),
             }
             tokio::time::sleep(every.max(pause.unwrap_or_default())).await;
@@ -117,17 +123,18 @@ impl Mirror {
     }
 }
 
-impl Round<'_> {
-    async fn run(&mut self) -> Result<(), Failure> {
+impl MirrorRound<'_> {
+    async fn run(&mut self) -> Result<(), CliError> {
         // Check the caller's permission at the hub first, before using up any of the upstream's rate limit.
         self.session
             .post(&RequestPath::new("/v1/content").segment(&self.session.namespace), &json!({"digests": []}))
             .await?;
-        let all = self.ask(Registry::tags).await?;
-        let chosen: Vec<&String> = all.iter().filter(|tag| tags::is_chosen(&self.mirror.tags, tag)).collect();
+        let all = self.call_upstream(RemoteRepository::tags).await?;
+        let chosen: Vec<&String> =
+            all.iter().filter(|tag| tags::matches_any_pattern(&self.mirror.tags, tag)).collect();
         let repository = &self.mirror.repository;
         if chosen.is_empty() {
-            return Err(Failure::Refused(format!(
+            return Err(CliError::Refused(format!(
                 "none of the {} tags of {repository} matches --tags",
                 all.len()
             )));
@@ -135,7 +142,7 @@ impl Round<'_> {
         let (mut good, mut failures) = (0, 0);
         for tag in &chosen {
             (self.bytes, self.manifests) = (0, 0);
-            match self.image(tag, &all).await {
+            match self.copy_image(tag, &all).await {
                 Ok(has_changed) => {
                     (good, failures) = (good + 1, 0);
                     if has_changed {
@@ -145,8 +152,7 @@ impl Round<'_> {
                 Err(failure) => {
                     note(&format!("Warning: {repository}:{tag}: {}", failure.causes()));
                     // Count only upstream and hub outages: broken images must not block later tags permanently.
-                    let is_of_hub =
-                        matches!(&failure, Failure::Client(ClientError::Refused(found)) if found.code >= 500);
+                    let is_of_hub = matches!(&failure, CliError::Client(ClientError::Refused(found)) if found.code >= 500);
                     failures += usize::from(self.manifests == 0 || is_of_hub);
                     if self.upstream.pause().is_some() || failures == FAILURES_MAX {
                         break;
@@ -158,101 +164,101 @@ impl Round<'_> {
         if good == chosen.len() {
             print::out(&format!("{summary}\n"))
         } else {
-            Err(Failure::Refused(summary))
+            Err(CliError::Refused(summary))
         }
     }
 
     /// Copies an image, then its signatures, and sets the tag last. Returns whether anything changed at the hub.
-    async fn image(&mut self, tag: &str, all: &BTreeSet<String>) -> Result<bool, Failure> {
+    async fn copy_image(&mut self, tag: &str, all: &BTreeSet<String>) -> Result<bool, CliError> {
         let image = self.resolve(tag).await?;
         self.copy(image, 0).await?;
         for referrer in
-            self.ask(move |upstream| upstream.listed_referrers(image)).await?.into_iter().flatten()
+            self.call_upstream(move |upstream| upstream.listed_referrers(image)).await?.into_iter().flatten()
         {
             self.copy(referrer.digest, 0).await?;
         }
-        for tag in tags::beside(image).iter().filter(|tag| all.contains(*tag)) {
+        for tag in tags::cosign_tags(image).iter().filter(|tag| all.contains(*tag)) {
             let signatures = self.resolve(tag).await?;
             self.copy(signatures, 0).await?;
-            self.set(tag, signatures).await?;
+            self.set_tag(tag, signatures).await?;
         }
-        Ok(self.set(tag, image).await? || self.manifests > 0)
+        Ok(self.set_tag(tag, image).await? || self.manifests > 0)
     }
 
-    async fn resolve(&self, tag: &str) -> Result<Digest, Failure> {
+    async fn resolve(&self, tag: &str) -> Result<Digest, CliError> {
         let tag = tag.to_owned();
-        let found = self.ask(move |upstream| match upstream.digest_of(&tag)? {
+        let found = self.call_upstream(move |upstream| match upstream.digest_of(&tag)? {
             Some(digest) => Ok(Some(digest)),
             None => upstream.find(&tag).map(|found| found.map(|found| found.digest)),
         });
         found.await?.ok_or_else(|| {
-            Failure::Refused("the upstream lists the tag but has no manifest for it".to_owned())
+            CliError::Refused("the upstream lists the tag but has no manifest for it".to_owned())
         })
     }
 
     /// Copies a manifest after everything that it references, so that a manifest at the hub is always complete and
     /// later rounds can skip it.
-    async fn copy(&mut self, digest: Digest, depth: usize) -> Result<(), Failure> {
+    async fn copy(&mut self, digest: Digest, depth: usize) -> Result<(), CliError> {
         let path = self.path("manifests", &digest.to_string());
         if self.digest_at_hub(&path).await?.is_some() {
             return Ok(());
         }
         self.manifests += 1;
-        let refused = |why: &str| Failure::Refused(format!("manifest {digest}: {why}"));
+        let refused = |why: &str| CliError::Refused(format!("manifest {digest}: {why}"));
         if self.manifests > MANIFESTS_MAX || depth > DEPTH_MAX {
             return Err(refused("the image has too many manifests"));
         }
-        let (media_type, bytes) = self.ask(move |upstream| manifest_of(upstream, digest)).await?;
-        let manifest = Manifest::parse(&bytes).map_err(|why| refused(&why))?;
+        let (media_type, bytes) = self.call_upstream(move |upstream| manifest_of(upstream, digest)).await?;
+        let manifest = OciManifest::parse(&bytes).map_err(|why| refused(&why))?;
         for child in manifest.children(&Platforms::new()).cloned().collect::<Vec<_>>() {
             if child.is_manifest() {
                 Box::pin(self.copy(child.digest, depth + 1)).await?;
             } else if self.digest_at_hub(&self.path("blobs", &child.digest.to_string())).await?.is_none() {
                 let size = child.size.ok_or_else(|| refused("it references a blob without a size"))?;
-                self.blob(child, size).await?;
+                self.copy_blob(child, size).await?;
             }
         }
         self.put(&path, &media_type, bytes).await
     }
 
     /// Streams a blob from the upstream to the hub, which verifies the digest and discards the blob on a mismatch.
-    async fn blob(&mut self, blob: Descriptor, size: u64) -> Result<(), Failure> {
+    async fn copy_blob(&mut self, blob: Descriptor, size: u64) -> Result<(), CliError> {
         self.bytes = self.bytes.saturating_add(size);
         if self.bytes > self.mirror.max_size {
-            return Err(Failure::Refused(format!(
+            return Err(CliError::Refused(format!(
                 "it adds more than {}; see --max-size",
                 human_size(self.mirror.max_size)
             )));
         }
         let (upstream, digest) = (Arc::clone(&self.upstream), blob.digest);
         let path = self.path("blobs", "uploads/").with("digest", &digest.to_string());
-        let open = move || Ok(Box::new(upstream.open(&blob)?.take(size)) as Bytes);
-        pass(self.session, &path, digest, open, ProgressBar::hidden()).await
+        let open = move || Ok(Box::new(upstream.open(&blob)?.take(size)) as BlobSourceReader);
+        upload_blob(self.session, &path, digest, open, ProgressBar::hidden()).await
     }
 
     /// Points a tag at a manifest already stored at the hub. Returns whether the tag changed.
-    async fn set(&self, tag: &str, digest: Digest) -> Result<bool, Failure> {
+    async fn set_tag(&self, tag: &str, digest: Digest) -> Result<bool, CliError> {
         let path = self.path("manifests", tag);
         if self.digest_at_hub(&path).await? == Some(digest) {
             return Ok(false);
         }
         let source = self.path("manifests", &digest.to_string());
-        let head = self.session.client.answer(Ask::head(source.as_str())).await?;
+        let head = self.session.client.answer(ClientRequest::head(source.as_str())).await?;
         let media_type = head.headers.get("content-type").and_then(|value| value.to_str().ok());
-        let text = self.session.client.text(Ask::get(source.as_str())).await?;
+        let text = self.session.client.text(ClientRequest::get(source.as_str())).await?;
         if Digest::of(text.as_bytes()) != digest {
-            return Err(Failure::Refused(format!("manifest {digest} is not valid UTF-8")));
+            return Err(CliError::Refused(format!("manifest {digest} is not valid UTF-8")));
         }
         self.put(&path, media_type.unwrap_or_default(), text.into_bytes()).await.map(|()| true)
     }
 
-    async fn put(&self, path: &RequestPath, media_type: &str, bytes: Vec<u8>) -> Result<(), Failure> {
+    async fn put(&self, path: &RequestPath, media_type: &str, bytes: Vec<u8>) -> Result<(), CliError> {
         let media_type = MANIFESTS.into_iter().find(|known| *known == media_type).unwrap_or_default();
-        Ok(self.session.client.json(Ask::put(path.as_str(), media_type, bytes)).await.map(drop)?)
+        Ok(self.session.client.json(ClientRequest::put(path.as_str(), media_type, bytes)).await.map(drop)?)
     }
 
-    async fn digest_at_hub(&self, path: &RequestPath) -> Result<Option<Digest>, Failure> {
-        match self.session.client.answer(Ask::head(path.as_str())).await.map_err(Failure::from) {
+    async fn digest_at_hub(&self, path: &RequestPath) -> Result<Option<Digest>, CliError> {
+        match self.session.client.answer(ClientRequest::head(path.as_str())).await.map_err(CliError::from) {
             Err(failure) if failure.is_not_found() => Ok(None),
             answer => Ok(answer?
                 .headers
@@ -261,24 +267,28 @@ impl Round<'_> {
         }
     }
 
-    async fn ask<T: Send + 'static>(&self, question: impl FnOnce(&Registry) -> T + Send + 'static) -> T {
+    async fn call_upstream<T: Send + 'static>(
+        &self,
+        request: impl FnOnce(&RemoteRepository) -> T + Send + 'static,
+    ) -> T {
         let upstream = Arc::clone(&self.upstream);
-        on_disk(move || question(&upstream)).await
+        on_disk(move || request(&upstream)).await
     }
 
     fn path(&self, what: &str, name: &str) -> RequestPath {
-        let path = RequestPath::new(&format!("{}/{what}/{name}", self.at_hub));
+        let path = RequestPath::new(&format!("{}/{what}/{name}", self.hub_path));
         path.with_some("pushed", (what == "manifests").then_some("true"))
     }
 }
 
 /// Returns the media type and the bytes of a manifest.
-fn manifest_of(upstream: &Registry, digest: Digest) -> Result<(String, Vec<u8>), Failure> {
+fn manifest_of(upstream: &RemoteRepository, digest: Digest) -> Result<(String, Vec<u8>), CliError> {
     let found = upstream.find(&digest.to_string())?;
-    let found = found.ok_or_else(|| Failure::Refused(format!("the upstream lacks the manifest {digest}")))?;
+    let found =
+        found.ok_or_else(|| CliError::Refused(format!("the upstream lacks the manifest {digest}")))?;
     let mut bytes = vec![];
     let read = upstream.open(&found)?.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes);
-    read.map_err(|error| Failure::io("read", format!("manifest {digest}"), error))?;
+    read.map_err(|error| CliError::io("read", format!("manifest {digest}"), error))?;
     Ok((found.media_type, bytes))
 }
 

@@ -16,7 +16,7 @@ const USER: &str = "driftless";
 
 /// A container registry client that `registry settings` can configure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Client {
+pub enum RegistryClient {
     /// containerd 1.6 or later, with config_path = "/etc/containerd/certs.d"
     Containerd,
     /// k3s
@@ -28,7 +28,7 @@ pub enum Client {
 }
 
 /// Connection details for a registry client. Address, namespace and token contain no characters that need quoting.
-pub(super) struct Settings {
+pub(super) struct RegistryClientSettings {
     pub(super) address: String,
     pub(super) namespace: String,
     pub(super) token: String,
@@ -38,13 +38,13 @@ pub(super) struct Settings {
     pub(super) registries: BTreeSet<String>,
 }
 
-impl Settings {
-    pub(super) fn text_for(&self, client: Client) -> String {
+impl RegistryClientSettings {
+    pub(super) fn text_for(&self, client: RegistryClient) -> String {
         let files = match client {
-            Client::Containerd => self.containerd(),
-            Client::K3s => self.k3s(),
-            Client::Podman => self.podman(),
-            Client::Docker => {
+            RegistryClient::Containerd => self.containerd(),
+            RegistryClient::K3s => self.k3s(),
+            RegistryClient::Podman => self.podman(),
+            RegistryClient::Docker => {
                 return format!("{:#}\n", json!({"auths": {&self.address: {"auth": self.basic()}}}));
             }
         };

@@ -7,19 +7,19 @@ use driftless_core::replica::merge_patch;
 use driftless_model::request::{Parameter, RequestPath};
 use serde_json::Value;
 
-use crate::cli::arguments::{Files, Intent, Limit};
-use crate::cli::client::context::Session;
+use crate::cli::arguments::{Intent, Limit, ManifestFiles};
+use crate::cli::client::context::CliSession;
 use crate::cli::client::query::batch;
-use crate::cli::client::resource_names::Resource;
+use crate::cli::client::resource_names::CliResourceType;
 use crate::cli::commands::fleet::rollout::start::{Pace, keep_base};
 use crate::cli::commands::history::conflicts::{confirm, lost_paths};
-use crate::cli::failure::Failure;
-use crate::cli::manifest::live::present;
-use crate::cli::manifest::preview::Planned;
-use crate::cli::manifest::{Manifest, each, read, three_way};
+use crate::cli::failure::CliError;
+use crate::cli::manifest::live::fetch_live;
+use crate::cli::manifest::preview::PlannedChanges;
+use crate::cli::manifest::{ResourceManifest, read, send_manifests, three_way};
 
 /// Maximum number of manifests for which unchanged resources are listed. Above it, they are only counted.
-const TOLD_MAX: usize = 100;
+const LISTED_MAX: usize = 100;
 /// Maximum number of attempts to patch a resource that other clients are modifying concurrently.
 const ATTEMPTS_MAX: usize = 5;
 
@@ -44,7 +44,7 @@ Examples:
 pub struct Apply {
     /// Manifest files to read.
     #[command(flatten)]
-    pub files: Files,
+    pub files: ManifestFiles,
     /// The `--reason` and `--dry-run` options.
     #[command(flatten)]
     pub intent: Intent,
@@ -60,9 +60,9 @@ pub struct Apply {
 }
 
 impl Apply {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         if !self.rollout && self.pace != Pace::default() {
-            return Err(Failure::Usage("waves and budgets need --rollout. Nothing was changed.".to_owned()));
+            return Err(CliError::Usage("waves and budgets need --rollout. Nothing was changed.".to_owned()));
         }
         let mut manifests = read(&self.files, &session.namespace)?;
         // Write referenced resources first, so that no site sees a dangling reference.
@@ -74,24 +74,31 @@ impl Apply {
         let total = manifests.len();
         let mut steps = steps(session, manifests).await?;
         planned(&steps, self.rollout).check(session, self.limit.max_sites()).await?;
-        if total > TOLD_MAX {
-            steps.retain(|step| !step.is_done || (self.rollout && step.can_move()));
+        if total > LISTED_MAX {
+            steps.retain(|step| !step.is_unchanged || (self.rollout && step.can_roll_out()));
         }
         // Rollouts need no batch id: they are undone with `rollout abort`, not `revert --all`.
-        let batch = batch(steps.iter().filter(|step| !step.is_done && !self.rollout).count())?;
-        let how = How {
+        let batch = batch(steps.iter().filter(|step| !step.is_unchanged && !self.rollout).count())?;
+        let write_parameters = WriteParameters {
             batch: batch.as_deref(),
             reason: self.intent.reason.as_deref(),
             dry_run: self.intent.dry_run(),
             max_sites: self.limit.max_sites(),
         };
-        let outcome = each(&steps, &self.limit, async |step| {
-            if self.rollout && step.can_move() {
-                return self.roll_out(session, step, how).await;
+        let outcome = send_manifests(&steps, &self.limit, async |step| {
+            if self.rollout && step.can_roll_out() {
+                return self.roll_out(session, step, write_parameters).await;
             }
-            let (outcome, _) =
-                make(session, &step.manifest, step.live.clone(), &step.conflicts, how, false).await?;
-            Ok(format!("{} {}{}", step.manifest.reported(), outcome.said(), self.intent.suffix()))
+            let (outcome, _) = apply_to_live(
+                session,
+                &step.manifest,
+                step.live.clone(),
+                &step.conflicts,
+                write_parameters,
+                false,
+            )
+            .await?;
+            Ok(format!("{} {}{}", step.manifest.display_name(), outcome.as_str(), self.intent.suffix()))
         })
         .await;
         if steps.len() < total {
@@ -106,8 +113,13 @@ impl Apply {
 
     /// Applies a manifest while keeping sites on the current revision, then starts the rollouts that deliver the
     /// change.
-    async fn roll_out(&self, session: &Session, step: &Step, how: How<'_>) -> Result<String, Failure> {
-        let Step { manifest, conflicts, .. } = step;
+    async fn roll_out(
+        &self,
+        session: &CliSession,
+        step: &ApplyStep,
+        write_parameters: WriteParameters<'_>,
+    ) -> Result<String, CliError> {
+        let ApplyStep { manifest, conflicts, .. } = step;
         let mut live = session.find(&manifest.path()).await?;
         let is_new = live.is_none();
         if is_new {
@@ -115,17 +127,18 @@ impl Apply {
             // revision.
             let mut draft = manifest.clone();
             merge_patch(&mut draft.value, &serde_json::json!({"spec": {"lifecycle": "Draft"}}));
-            apply(session, &draft, how).await?;
+            apply(session, &draft, write_parameters).await?;
             live = session.find(&manifest.path()).await?;
         }
         let (outcome, subjects) = match live {
-            Some(_) => make(session, manifest, live, conflicts, how, true).await?,
-            None => (Applied::Created, vec![Value::Null]),
+            Some(_) => apply_to_live(session, manifest, live, conflicts, write_parameters, true).await?,
+            None => (ManifestOutcome::Created, vec![Value::Null]),
         };
-        let outcome = if is_new { Applied::Created } else { outcome };
-        let mut lines = vec![format!("{} {}{}", manifest.reported(), outcome.said(), self.intent.suffix())];
+        let outcome = if is_new { ManifestOutcome::Created } else { outcome };
+        let mut lines =
+            vec![format!("{} {}{}", manifest.display_name(), outcome.as_str(), self.intent.suffix())];
         for subject in subjects {
-            lines.push(match how.dry_run {
+            lines.push(match write_parameters.dry_run {
                 Some(_) => "a rollout would start".to_owned(),
                 None => self.pace.start(session, &manifest.namespace, subject, &self.intent).await?,
             });
@@ -135,18 +148,18 @@ impl Apply {
 }
 
 /// A manifest to apply, with the current state of its resource.
-struct Step {
-    manifest: Manifest,
+struct ApplyStep {
+    manifest: ResourceManifest,
     live: Option<Value>,
     /// JSON pointers of the paths that the manifest sets and that have an unresolved conflict.
     conflicts: Vec<String>,
     /// Whether the resource already matches the manifest.
-    is_done: bool,
+    is_unchanged: bool,
 }
 
-impl Step {
+impl ApplyStep {
     /// Returns whether the manifest can be delivered by a rollout. A new app cannot, because no site runs it yet.
-    fn can_move(&self) -> bool {
+    fn can_roll_out(&self) -> bool {
         match self.manifest.resource.kind {
             "Profile" => {
                 self.live.is_some()
@@ -157,36 +170,36 @@ impl Step {
     }
 }
 
-impl AsRef<Manifest> for Step {
-    fn as_ref(&self) -> &Manifest {
+impl AsRef<ResourceManifest> for ApplyStep {
+    fn as_ref(&self) -> &ResourceManifest {
         &self.manifest
     }
 }
 
-async fn steps(session: &Session, manifests: Vec<Manifest>) -> Result<Vec<Step>, Failure> {
-    let targets: Vec<_> = manifests.iter().map(Manifest::target).collect();
-    let live = present(session, &targets).await?;
+async fn steps(session: &CliSession, manifests: Vec<ResourceManifest>) -> Result<Vec<ApplyStep>, CliError> {
+    let targets: Vec<_> = manifests.iter().map(ResourceManifest::target).collect();
+    let live = fetch_live(session, &targets).await?;
     let mut lost = lost_paths(session, &targets).await?;
-    let step = |(manifest, live): (Manifest, Option<Value>)| {
-        let wanted = three_way::with_last_applied(&manifest.value);
+    let step = |(manifest, live): (ResourceManifest, Option<Value>)| {
+        let desired = three_way::with_last_applied(&manifest.value);
         let mut conflicts = lost.remove(&manifest.target()).unwrap_or_default();
-        conflicts.retain(|path| live.is_some() && wanted.pointer(path).is_some());
-        let is_same = live.as_ref().is_some_and(|live| three_way::patch(live, &wanted).is_none());
-        Step { is_done: is_same && conflicts.is_empty(), manifest, live, conflicts }
+        conflicts.retain(|path| live.is_some() && desired.pointer(path).is_some());
+        let is_same = live.as_ref().is_some_and(|live| three_way::patch(live, &desired).is_none());
+        ApplyStep { is_unchanged: is_same && conflicts.is_empty(), manifest, live, conflicts }
     };
     Ok(manifests.into_iter().zip(live).map(step).collect())
 }
 
 /// Result of applying one manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cli) enum Applied {
+pub(in crate::cli) enum ManifestOutcome {
     Created,
     Configured,
     Unchanged,
 }
 
-impl Applied {
-    pub(in crate::cli) fn said(self) -> &'static str {
+impl ManifestOutcome {
+    pub(in crate::cli) fn as_str(self) -> &'static str {
         match self {
             Self::Created => "created",
             Self::Configured => "configured",
@@ -197,7 +210,7 @@ impl Applied {
 
 /// Query parameters sent with each write.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::cli) struct How<'a> {
+pub(in crate::cli) struct WriteParameters<'a> {
     pub(in crate::cli) reason: Option<&'a str>,
     pub(in crate::cli) dry_run: Option<&'a str>,
     pub(in crate::cli) max_sites: Option<Parameter<'a>>,
@@ -206,18 +219,18 @@ pub(in crate::cli) struct How<'a> {
 
 /// Collects the combined change set of the manifests for the `--max-sites` check. New sites are excluded, because they
 /// run nothing yet.
-fn planned(steps: &[Step], in_waves: bool) -> Planned {
-    let mut planned = Planned::default();
-    for Step { manifest, live, .. } in
-        steps.iter().filter(|step| !(step.is_done || in_waves && step.can_move()))
+fn planned(steps: &[ApplyStep], in_waves: bool) -> PlannedChanges {
+    let mut planned = PlannedChanges::default();
+    for ApplyStep { manifest, live, .. } in
+        steps.iter().filter(|step| !(step.is_unchanged || in_waves && step.can_roll_out()))
     {
-        let wanted = three_way::with_last_applied(&manifest.value);
+        let desired = three_way::with_last_applied(&manifest.value);
         match live {
-            None if manifest.resource == Resource::of_kind(Kind::Site) => {}
-            None => planned.change(manifest.resource, &Value::Null, wanted),
+            None if manifest.resource == CliResourceType::of_kind(Kind::Site) => {}
+            None => planned.change(manifest.resource, &Value::Null, desired),
             Some(live) => {
                 let mut would_be = live.clone();
-                merge_patch(&mut would_be, &three_way::patch(live, &wanted).unwrap_or_default());
+                merge_patch(&mut would_be, &three_way::patch(live, &desired).unwrap_or_default());
                 planned.change(manifest.resource, live, would_be);
             }
         }
@@ -227,11 +240,13 @@ fn planned(steps: &[Step], in_waves: bool) -> Planned {
 
 /// Applies one manifest.
 pub(in crate::cli) async fn apply(
-    session: &Session,
-    manifest: &Manifest,
-    how: How<'_>,
-) -> Result<Applied, Failure> {
-    Ok(make(session, manifest, session.find(&manifest.path()).await?, &[], how, false).await?.0)
+    session: &CliSession,
+    manifest: &ResourceManifest,
+    write_parameters: WriteParameters<'_>,
+) -> Result<ManifestOutcome, CliError> {
+    Ok(apply_to_live(session, manifest, session.find(&manifest.path()).await?, &[], write_parameters, false)
+        .await?
+        .0)
 }
 
 /// Applies a manifest given the resource's current state `live`, retrying on version conflicts. `conflicts` lists the
@@ -239,38 +254,39 @@ pub(in crate::cli) async fn apply(
 ///
 /// With `in_waves`, sites stay on their current revision, and the result includes the subjects of the rollouts to
 /// start.
-async fn make(
-    session: &Session,
-    manifest: &Manifest,
+async fn apply_to_live(
+    session: &CliSession,
+    manifest: &ResourceManifest,
     live: Option<Value>,
     conflicts: &[String],
-    how: How<'_>,
+    write_parameters: WriteParameters<'_>,
     in_waves: bool,
-) -> Result<(Applied, Vec<Value>), Failure> {
-    let wanted = three_way::with_last_applied(&manifest.value);
+) -> Result<(ManifestOutcome, Vec<Value>), CliError> {
+    let desired = three_way::with_last_applied(&manifest.value);
     let parameters = |query: RequestPath| {
-        let query = query.with_some("reason", how.reason).with_some("dryRun", how.dry_run);
-        query.with_parameter(how.max_sites).with_some("batch", how.batch)
+        let query =
+            query.with_some("reason", write_parameters.reason).with_some("dryRun", write_parameters.dry_run);
+        query.with_parameter(write_parameters.max_sites).with_some("batch", write_parameters.batch)
     };
     let mut live = match live {
         Some(live) => live,
-        None => match session.post(&parameters(manifest.collection()), &wanted).await {
-            Ok(_) => return Ok((Applied::Created, vec![])),
+        None => match session.post(&parameters(manifest.collection()), &desired).await {
+            Ok(_) => return Ok((ManifestOutcome::Created, vec![])),
             // Another client created the resource concurrently; patch it instead.
-            Err(failure) if failure.is_already_there() => session.get(&manifest.path()).await?,
+            Err(failure) if failure.is_already_exists() => session.get(&manifest.path()).await?,
             Err(failure) => return Err(failure),
         },
     };
     // A patch can resolve a conflict to a plain value, but not to a non-empty map, which needs `confirm`.
     let is_map =
-        |path: &&String| wanted.pointer(path).and_then(Value::as_object).is_some_and(|map| !map.is_empty());
+        |path: &&String| desired.pointer(path).and_then(Value::as_object).is_some_and(|map| !map.is_empty());
     let (maps, values): (Vec<&String>, Vec<&String>) = conflicts.iter().partition(is_map);
-    let mut outcome = Applied::Unchanged;
+    let mut outcome = ManifestOutcome::Unchanged;
     let mut subjects = vec![];
     for attempt in 1.. {
-        let mut patch = three_way::patch(&live, &wanted).unwrap_or_default();
+        let mut patch = three_way::patch(&live, &desired).unwrap_or_default();
         for path in &values {
-            name(&mut patch, path, &wanted);
+            force_into_patch(&mut patch, path, &desired);
         }
         if in_waves {
             subjects = keep_base(&live, &mut patch);
@@ -284,7 +300,7 @@ async fn make(
         patch["metadata"]["resourceVersion"] = read_at["metadata"]["resourceVersion"].clone();
         match session.merge_patch(&parameters(manifest.path()), &patch).await {
             Ok(_) => {
-                outcome = Applied::Configured;
+                outcome = ManifestOutcome::Configured;
                 break;
             }
             Err(failure) if failure.is_conflict() && !is_outdated && attempt < ATTEMPTS_MAX => {
@@ -293,17 +309,17 @@ async fn make(
             Err(failure) => return Err(failure),
         }
     }
-    if !maps.is_empty() && how.dry_run.is_none() {
-        confirm(session, &manifest.target(), &maps, how.reason).await?;
-        outcome = Applied::Configured;
+    if !maps.is_empty() && write_parameters.dry_run.is_none() {
+        confirm(session, &manifest.target(), &maps, write_parameters.reason).await?;
+        outcome = ManifestOutcome::Configured;
     }
     Ok((outcome, subjects))
 }
 
 /// Adds the manifest's value at `path` to the patch even if the resource already has it, so that the write resolves a
 /// conflict there.
-fn name(patch: &mut Value, path: &str, wanted: &Value) {
-    let Some(value) = wanted.pointer(path) else { return };
+fn force_into_patch(patch: &mut Value, path: &str, desired: &Value) {
+    let Some(value) = desired.pointer(path) else { return };
     let mut at = patch;
     for key in pointer::keys(path) {
         if !at.is_object() && !at.is_null() {

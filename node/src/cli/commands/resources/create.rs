@@ -2,10 +2,10 @@
 
 use clap::Args;
 
-use crate::cli::arguments::{Files, Intent, Limit};
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
-use crate::cli::manifest::{each, read};
+use crate::cli::arguments::{Intent, Limit, ManifestFiles};
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
+use crate::cli::manifest::{read, send_manifests};
 
 /// Create resources from manifests; fails for resources that already exist
 #[derive(Debug, Args)]
@@ -13,10 +13,10 @@ use crate::cli::manifest::{each, read};
 Examples:
   driftless create -f site.yaml
   driftless create -f override.yaml --reason 'INC-42 second till'")]
-pub struct Create {
+pub struct CreateCommand {
     /// Manifest files to read.
     #[command(flatten)]
-    pub files: Files,
+    pub files: ManifestFiles,
     /// The `--reason` and `--dry-run` options.
     #[command(flatten)]
     pub intent: Intent,
@@ -25,12 +25,12 @@ pub struct Create {
     pub limit: Limit,
 }
 
-impl Create {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+impl CreateCommand {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let manifests = read(&self.files, &session.namespace)?;
-        each(&manifests, &self.limit, async |manifest| {
+        send_manifests(&manifests, &self.limit, async |manifest| {
             session.post(&self.limit.on(self.intent.on(manifest.collection())), &manifest.value).await?;
-            Ok(format!("{} created{}", manifest.reported(), self.intent.suffix()))
+            Ok(format!("{} created{}", manifest.display_name(), self.intent.suffix()))
         })
         .await
     }
@@ -48,7 +48,7 @@ Examples:
 pub struct Replace {
     /// Manifest files to read.
     #[command(flatten)]
-    pub files: Files,
+    pub files: ManifestFiles,
     /// The `--reason` and `--dry-run` options.
     #[command(flatten)]
     pub intent: Intent,
@@ -58,11 +58,11 @@ pub struct Replace {
 }
 
 impl Replace {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let manifests = read(&self.files, &session.namespace)?;
-        each(&manifests, &self.limit, async |manifest| {
+        send_manifests(&manifests, &self.limit, async |manifest| {
             session.put(&self.limit.on(self.intent.on(manifest.path())), &manifest.value).await?;
-            Ok(format!("{} replaced{}", manifest.reported(), self.intent.suffix()))
+            Ok(format!("{} replaced{}", manifest.display_name(), self.intent.suffix()))
         })
         .await
     }

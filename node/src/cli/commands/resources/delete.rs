@@ -2,14 +2,14 @@
 
 use clap::Args;
 
-use crate::cli::arguments::{Files, Removal};
-use crate::cli::client::context::Session;
+use crate::cli::arguments::{ManifestFiles, Removal};
+use crate::cli::client::context::CliSession;
 use crate::cli::client::query::batch;
-use crate::cli::client::resource_names::{Named, parse_named};
-use crate::cli::failure::Failure;
-use crate::cli::manifest::live::{Target, matching};
-use crate::cli::manifest::preview::Planned;
-use crate::cli::manifest::{Manifest, read, send_all};
+use crate::cli::client::resource_names::{ResourceArgument, parse_named};
+use crate::cli::failure::CliError;
+use crate::cli::manifest::live::{ResourceKey, matching};
+use crate::cli::manifest::preview::PlannedChanges;
+use crate::cli::manifest::{ResourceManifest, read, send_all};
 use crate::cli::output::print;
 
 /// Delete resources
@@ -45,66 +45,66 @@ pub struct Delete {
 }
 
 impl Delete {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let targets = self.targets(session).await?;
-        let mut planned = Planned::default();
+        let mut planned = PlannedChanges::default();
         targets.iter().for_each(|(resource, namespace, name)| planned.delete(*resource, namespace, name));
         planned.check(session, self.removal.limit.max_sites()).await?;
         let intent = &self.removal.intent;
         let batch = batch(targets.len())?;
-        let send = async |(resource, namespace, name): &Target| {
+        let send = async |(resource, namespace, name): &ResourceKey| {
             let path = resource.path(Some(namespace), Some(name)).with_some("batch", batch.as_deref());
             session.delete(&self.removal.limit.on(intent.on(path))).await
         };
-        let mut is_whole = true;
-        let tell = |(resource, _, name): &Target, outcome| match outcome {
+        let mut all_succeeded = true;
+        let report = |(resource, _, name): &ResourceKey, outcome| match outcome {
             Ok(_) => print::out(&format!("{} deleted{}\n", resource.reported(name), intent.suffix())),
-            Err(failure @ Failure::ReaderGone) => Err(failure),
+            Err(failure @ CliError::BrokenPipe) => Err(failure),
             Err(failure) if failure.is_not_found() && self.removal.ignore_not_found => Ok(()),
             Err(failure) => {
-                is_whole = false;
+                all_succeeded = false;
                 crate::cli::output::note::note(&failure.report().unwrap_or_default());
                 Ok(())
             }
         };
-        send_all(&targets, Target::clone, &self.removal.limit, send, tell).await?;
-        if is_whole { Ok(()) } else { Err(Failure::Told(1)) }
+        send_all(&targets, ResourceKey::clone, &self.removal.limit, send, report).await?;
+        if all_succeeded { Ok(()) } else { Err(CliError::AlreadyReported(1)) }
     }
 
-    async fn targets(&self, session: &Session) -> Result<Vec<Target>, Failure> {
+    async fn targets(&self, session: &CliSession) -> Result<Vec<ResourceKey>, CliError> {
         if !self.filenames.is_empty() {
-            let files = Files { filenames: self.filenames.clone(), recursive: self.recursive };
+            let files = ManifestFiles { filenames: self.filenames.clone(), recursive: self.recursive };
             let manifests = read(&files, &session.namespace)?;
-            return Ok(manifests.iter().map(Manifest::target).collect());
+            return Ok(manifests.iter().map(ResourceManifest::target).collect());
         }
         let mut targets = Vec::new();
-        let mut wide = false;
+        let mut is_bulk = false;
         for named in parse_named(&self.names)? {
             match named {
-                Named::One(resource, name) if !self.all && self.selector.is_none() => {
+                ResourceArgument::One(resource, name) if !self.all && self.selector.is_none() => {
                     targets.push((resource, session.namespace.clone(), name));
                 }
-                Named::One(..) => {
-                    return Err(Failure::Usage("a name cannot be combined with --all or -l".to_owned()));
+                ResourceArgument::One(..) => {
+                    return Err(CliError::Usage("a name cannot be combined with --all or -l".to_owned()));
                 }
-                Named::All(resource) if self.all || self.selector.is_some() => {
-                    wide = true;
+                ResourceArgument::All(resource) if self.all || self.selector.is_some() => {
+                    is_bulk = true;
                     targets.extend(matching(session, resource, self.selector.as_deref()).await?);
                 }
-                Named::All(resource) => {
-                    return Err(Failure::Usage(format!(
+                ResourceArgument::All(resource) => {
+                    return Err(CliError::Usage(format!(
                         "which {}? Name them, or pass --all or -l LABELS",
                         resource.plural
                     )));
                 }
             }
         }
-        if wide && targets.is_empty() {
+        if is_bulk && targets.is_empty() {
             crate::cli::output::note::note("No resources found.");
             return Ok(targets);
         }
-        if wide && !self.removal.limit.yes && self.removal.intent.dry_run().is_none() {
-            return Err(Failure::Refused(format!(
+        if is_bulk && !self.removal.limit.yes && self.removal.intent.dry_run().is_none() {
+            return Err(CliError::Refused(format!(
                 "this deletes {} resources of namespace {}; pass --yes to confirm, or preview with \
                  --dry-run. Nothing was deleted.",
                 targets.len(),

@@ -6,11 +6,11 @@ use driftless_format::time::{human_duration, parse_rfc3339};
 use driftless_model::request::RequestPath;
 use serde_json::{Map, Value};
 
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::{Named, Resource, parse_named};
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{CliResourceType, ResourceArgument, parse_named};
 use crate::cli::commands::fleet::trace;
 use crate::cli::commands::history::{changes, conflicts};
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 use crate::cli::output::table::align;
 
@@ -35,15 +35,15 @@ pub struct Describe {
 }
 
 impl Describe {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let mut first = true;
         for named in parse_named(&self.names)? {
             let (resource, objects) = match named {
-                Named::One(resource, name) => (
+                ResourceArgument::One(resource, name) => (
                     resource,
                     vec![session.get(&resource.path(Some(&session.namespace), Some(&name))).await?],
                 ),
-                Named::All(resource) => {
+                ResourceArgument::All(resource) => {
                     let path = resource.path(Some(&session.namespace), None);
                     let list =
                         session.get(&path.with_some("labelSelector", self.selector.as_deref())).await?;
@@ -60,7 +60,11 @@ impl Describe {
     }
 }
 
-async fn describe(session: &Session, resource: Resource, object: Value) -> Result<String, Failure> {
+async fn describe(
+    session: &CliSession,
+    resource: CliResourceType,
+    object: Value,
+) -> Result<String, CliError> {
     let mut text = head(&object);
     for section in ["spec", "status"] {
         if let Some(Value::Object(fields)) = object.get(section) {
@@ -204,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_reads_well() {
+    fn profile_description_is_aligned_and_nested() {
         let profile = json!({
             "apiVersion": "driftless.dev/v1", "kind": "Profile",
             "metadata": {"name": "store-base", "namespace": "acme", "labels": {"a": "1", "b": "2"}},

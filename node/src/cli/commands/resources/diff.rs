@@ -5,14 +5,14 @@ use driftless_format::yaml::to_yaml;
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
-use crate::cli::arguments::Files;
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
-use crate::cli::manifest::live::present;
-use crate::cli::manifest::preview::{Planned, text};
-use crate::cli::manifest::{Manifest, UNDER_WAY_MAX, read, three_way};
+use crate::cli::arguments::ManifestFiles;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
+use crate::cli::manifest::live::fetch_live;
+use crate::cli::manifest::preview::{PlannedChanges, text};
+use crate::cli::manifest::{IN_FLIGHT_MAX, ResourceManifest, read, three_way};
 use crate::cli::output::text_diff::unified;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Show what apply would change, without changing anything
 ///
@@ -29,7 +29,7 @@ Examples:
 pub struct Diff {
     /// Manifest files to compare.
     #[command(flatten)]
-    pub files: Files,
+    pub files: ManifestFiles,
     /// Output format: yaml, json or jsonpath=TEMPLATE
     #[arg(long, short, value_name = "FORM")]
     pub output: Option<String>,
@@ -37,29 +37,33 @@ pub struct Diff {
 
 impl Diff {
     /// Runs the comparison, and returns whether something differs.
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<bool, Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default())
-            .map_err(|error| Failure::Usage(error.to_string()))?;
-        if output == Output::Name {
-            return Err(Failure::Usage(
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<bool, CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default())
+            .map_err(|error| CliError::Usage(error.to_string()))?;
+        if output == OutputFormat::Name {
+            return Err(CliError::Usage(
                 "diff does not support -o name; use yaml, json or jsonpath".to_owned(),
             ));
         }
-        let mut planned = Planned::default();
+        let mut planned = PlannedChanges::default();
         let mut differences = Vec::new();
         let manifests = read(&self.files, &session.namespace)?;
-        let targets: Vec<_> = manifests.iter().map(Manifest::target).collect();
-        let live = present(session, &targets).await?;
+        let targets: Vec<_> = manifests.iter().map(ResourceManifest::target).collect();
+        let live = fetch_live(session, &targets).await?;
         let both = stream::iter(manifests.iter().zip(live)).map(async |(manifest, live)| {
             let merged = merged(session, manifest, live.as_ref()).await;
             merged.map(|merged| (manifest, live.unwrap_or_default(), merged))
         });
-        let mut both = std::pin::pin!(both.buffered(UNDER_WAY_MAX));
+        let mut both = std::pin::pin!(both.buffered(IN_FLIGHT_MAX));
         while let Some((manifest, live, merged)) = both.next().await.transpose()? {
             let Some(merged) = merged else { continue };
-            let path = format!("{}/{}", manifest.namespace, manifest.reported());
-            let diff =
-                unified(&format!("live/{path}"), &format!("merged/{path}"), &shown(&live), &shown(&merged));
+            let path = format!("{}/{}", manifest.namespace, manifest.display_name());
+            let diff = unified(
+                &format!("live/{path}"),
+                &format!("merged/{path}"),
+                &comparable_yaml(&live),
+                &comparable_yaml(&merged),
+            );
             if output.wants_table() {
                 print::out(&diff)?;
             }
@@ -80,7 +84,7 @@ impl Diff {
         }
         let impact = planned.impact(session, None).await?;
         match output {
-            Output::Table | Output::Wide => print::out(&text(&impact))?,
+            OutputFormat::Table | OutputFormat::Wide => print::out(&text(&impact))?,
             output => {
                 let answer = json!({"differences": differences, "impact": impact});
                 print::out_as(&output, &render_objects(&[answer], true, &output, false)?)?;
@@ -92,10 +96,10 @@ impl Diff {
 
 /// Returns the resource as the node would store it (by a dry run), or `None` if it already matches the manifest.
 async fn merged(
-    session: &Session,
-    manifest: &Manifest,
+    session: &CliSession,
+    manifest: &ResourceManifest,
     live: Option<&Value>,
-) -> Result<Option<Value>, Failure> {
+) -> Result<Option<Value>, CliError> {
     let wanted = three_way::with_last_applied(&manifest.value);
     let Some(live) = live else {
         return session.post(&manifest.collection().with("dryRun", "All"), &wanted).await.map(Some);
@@ -107,7 +111,7 @@ async fn merged(
 }
 
 /// Formats a resource as YAML for diffing, without server-set fields and the last-applied annotation.
-pub(in crate::cli::commands) fn shown(resource: &Value) -> String {
+pub(in crate::cli::commands) fn comparable_yaml(resource: &Value) -> String {
     let mut resource = resource.clone();
     if resource.is_null() {
         return String::new();

@@ -19,9 +19,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::get::hide_managed_fields;
 use crate::cli::arguments::{Intent, Limit};
 use crate::cli::client::ClientError;
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::{Resource, parse_several};
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{CliResourceType, parse_several};
+use crate::cli::failure::CliError;
 use crate::cli::manifest::{from_documents, three_way};
 use crate::cli::output::print;
 
@@ -40,7 +40,7 @@ const HINT: &str = "\
 Examples:
   driftless edit profile/store-base
   driftless edit override store-17.replicas --reason 'INC-42 second till'")]
-pub struct Edit {
+pub struct EditCommand {
     /// KIND/NAME… or KIND NAME…; edited one at a time
     #[arg(required = true)]
     pub names: Vec<String>,
@@ -52,11 +52,11 @@ pub struct Edit {
     pub limit: Limit,
 }
 
-impl Edit {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+impl EditCommand {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         // The terminal sends Ctrl-C to the editor and to this process. Only the editor should react.
         let interrupts = signal(SignalKind::interrupt());
-        let _ignored = interrupts.map_err(|source| Failure::io("listen to", "Ctrl-C", source))?;
+        let _ignored = interrupts.map_err(|source| CliError::io("listen to", "Ctrl-C", source))?;
         for (resource, name) in parse_several(&self.names)? {
             if self.edit(session, resource, &name).await? {
                 print::out(&format!("{} edited{}\n", resource.reported(&name), self.intent.suffix()))?
@@ -68,19 +68,24 @@ impl Edit {
     }
 
     /// Edits one resource, and returns whether it was changed.
-    async fn edit(&self, session: &Session, resource: Resource, name: &str) -> Result<bool, Failure> {
+    async fn edit(
+        &self,
+        session: &CliSession,
+        resource: CliResourceType,
+        name: &str,
+    ) -> Result<bool, CliError> {
         let path = resource.path(Some(&session.namespace), Some(name));
         let mut live = session.get(&path).await?;
         hide_managed_fields(&mut live);
-        let file = File::new(name)?;
+        let file = EditFile::new(name)?;
         let mut offered = format!("{HINT}{}", to_yaml(&live));
         let mut refusal = None;
         for _ in 0..ROUNDS_MAX {
-            let edited = file.edited(&offered).await?;
+            let edited = file.edit(&offered).await?;
             if edited == offered || is_empty(&edited) {
                 break;
             }
-            let why = match wanted(&edited, &live) {
+            let why = match parse_edited(&edited, &live) {
                 Ok(wanted) => match three_way::difference(&live, &wanted) {
                     None => return Ok(false),
                     Some(patch) => {
@@ -88,8 +93,8 @@ impl Edit {
                         {
                             Ok(_) => return Ok(true),
                             // Reopen the editor only after a rejection by the node. Editing cannot fix other errors.
-                            Err(failure @ Failure::Client(ClientError::Refused(_))) => failure,
-                            Err(failure) => return Err(file.kept(failure)),
+                            Err(failure @ CliError::Client(ClientError::Refused(_))) => failure,
+                            Err(failure) => return Err(file.keep_on_failure(failure)),
                         }
                     }
                 },
@@ -100,22 +105,22 @@ impl Edit {
         }
         match refusal {
             None => Ok(false),
-            Some(why) => Err(file.kept(why)),
+            Some(why) => Err(file.keep_on_failure(why)),
         }
     }
 }
 
 /// Parses the edited text into a resource, checking that its kind, name and namespace are unchanged.
-fn wanted(edited: &str, live: &Value) -> Result<Value, Failure> {
+fn parse_edited(edited: &str, live: &Value) -> Result<Value, CliError> {
     let namespace = live["metadata"]["namespace"].as_str().unwrap_or_default();
     let manifests = from_documents(parse("edited", edited.as_bytes())?, namespace)?;
     let [manifest] = manifests.as_slice() else {
-        return Err(Failure::Refused("the edited file must contain exactly one resource".to_owned()));
+        return Err(CliError::Refused("the edited file must contain exactly one resource".to_owned()));
     };
     let same = |pointer: &str| manifest.value.pointer(pointer) == live.pointer(pointer);
     match ["/kind", "/metadata/name", "/metadata/namespace"].into_iter().find(|pointer| !same(pointer)) {
         None => Ok(manifest.value.clone()),
-        Some(pointer) => Err(Failure::Refused(format!(
+        Some(pointer) => Err(CliError::Refused(format!(
             "{} cannot be changed; create another resource instead",
             pointer.trim_start_matches('/').replace('/', ".")
         ))),
@@ -123,9 +128,9 @@ fn wanted(edited: &str, live: &Value) -> Result<Value, Failure> {
 }
 
 /// Returns the edited text with the error prepended as a comment, replacing any earlier header comment.
-fn with_reason(edited: &str, why: &Failure) -> String {
-    let said = why.report().unwrap_or_default();
-    let reason: String = said.lines().map(|line| format!("# {line}\n")).collect();
+fn with_reason(edited: &str, why: &CliError) -> String {
+    let message = why.report().unwrap_or_default();
+    let reason: String = message.lines().map(|line| format!("# {line}\n")).collect();
     let body: String = lines_of_body(edited).map(|line| format!("{line}\n")).collect();
     format!("{HINT}#\n{reason}#\n{body}")
 }
@@ -139,45 +144,45 @@ fn lines_of_body(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Temporary file that the editor opens. It is removed on drop, unless it holds edits that could not be saved.
-struct File {
+struct EditFile {
     path: PathBuf,
     keep: std::cell::Cell<bool>,
 }
 
-impl File {
-    fn new(name: &str) -> Result<Self, Failure> {
+impl EditFile {
+    fn new(name: &str) -> Result<Self, CliError> {
         let path = std::env::temp_dir().join(format!("driftless-edit-{name}-{}.yaml", std::process::id()));
         // `create_new` fails on existing files and symlinks, which another user may have planted. The file is readable
         // only by its owner.
         let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-        made.map_err(|source| Failure::io("create", path.display().to_string(), source))?;
+        made.map_err(|source| CliError::io("create", path.display().to_string(), source))?;
         Ok(Self { path, keep: false.into() })
     }
 
     /// Writes `offered` to the file, runs the editor, and returns the saved text.
-    async fn edited(&self, offered: &str) -> Result<String, Failure> {
+    async fn edit(&self, offered: &str) -> Result<String, CliError> {
         let shown = || self.path.display().to_string();
         let written = OpenOptions::new().write(true).truncate(true).open(&self.path);
         written
             .and_then(|mut file| file.write_all(offered.as_bytes()))
-            .map_err(|source| Failure::io("write", shown(), source))?;
+            .map_err(|source| CliError::io("write", shown(), source))?;
         open_editor(&self.path).await?;
-        driftless_format::text::read_file(&self.path).map_err(|source| Failure::io("read", shown(), source))
+        driftless_format::text::read_file(&self.path).map_err(|source| CliError::io("read", shown(), source))
     }
 
     /// Marks the file to be kept on drop, and returns `failure` with the file's path appended.
-    fn kept(&self, failure: Failure) -> Failure {
+    fn keep_on_failure(&self, failure: CliError) -> CliError {
         self.keep.set(true);
-        let said = failure.report().unwrap_or_default();
-        Failure::Refused(format!(
+        let message = failure.report().unwrap_or_default();
+        CliError::Refused(format!(
             "{}\nNothing was changed. What you wrote is in {}",
-            said.trim_start_matches("error: "),
+            message.trim_start_matches("error: "),
             self.path.display()
         ))
     }
 }
 
-impl Drop for File {
+impl Drop for EditFile {
     fn drop(&mut self) {
         if !self.keep.get() {
             // Ignore errors: the system cleans up the temporary directory eventually.
@@ -186,16 +191,16 @@ impl Drop for File {
     }
 }
 
-async fn open_editor(path: &Path) -> Result<(), Failure> {
+async fn open_editor(path: &Path) -> Result<(), CliError> {
     let named = |name: &str| std::env::var(name).ok().filter(|editor| !editor.trim().is_empty());
     let editor = named("KUBE_EDITOR").or_else(|| named("EDITOR")).unwrap_or_else(|| "vi".to_owned());
     // Run through the shell, because the editor variable may contain arguments.
     let status = Command::new("sh").arg("-c").arg(format!("{editor} \"$0\"")).arg(path).status().await;
-    let status = status.map_err(|source| Failure::io("start", editor.clone(), source))?;
+    let status = status.map_err(|source| CliError::io("start", editor.clone(), source))?;
     if status.success() {
         Ok(())
     } else {
-        Err(Failure::Refused(format!(
+        Err(CliError::Refused(format!(
             "the editor {editor:?} ended with {status}; set KUBE_EDITOR or EDITOR to use another. Nothing \
              was changed"
         )))
@@ -218,22 +223,22 @@ mod tests {
         })
     }
 
-    fn change(from: &str, to: &str) -> Result<Option<Value>, Failure> {
+    fn change(from: &str, to: &str) -> Result<Option<Value>, CliError> {
         let text = to_yaml(&profile());
         assert!(text.contains(from), "{text}");
-        let wanted = wanted(&format!("{HINT}{}", text.replace(from, to)), &profile())?;
+        let wanted = parse_edited(&format!("{HINT}{}", text.replace(from, to)), &profile())?;
         Ok(three_way::difference(&profile(), &wanted))
     }
 
     #[test]
-    fn only_what_was_changed_is_sent() {
+    fn patch_contains_only_edited_fields() {
         assert_eq!(change("a: 1", "a: 1").unwrap(), None);
         assert_eq!(change("a: 1", "a: 3").unwrap(), Some(json!({"spec": {"values": {"a": 3}}})));
         assert_eq!(change("    a: 1\n", "").unwrap(), Some(json!({"spec": {"values": {"a": null}}})));
     }
 
     #[test]
-    fn another_resource_or_none_is_not_an_edit() {
+    fn edit_rejects_changed_identity_or_missing_resource() {
         for (from, to) in [
             ("name: store-base", "name: other"),
             ("namespace: acme", "namespace: other"),
@@ -246,10 +251,10 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_edit_is_shown_again_with_one_reason_on_top() {
+    fn rejected_edit_reopens_with_only_the_latest_error() {
         let body = "kind: Profile\n# a comment of mine\nspec: {}\n";
-        let first = with_reason(&format!("{HINT}{body}"), &Failure::Refused("no\nway".into()));
-        let second = with_reason(&first, &Failure::Refused("still no".into()));
+        let first = with_reason(&format!("{HINT}{body}"), &CliError::Refused("no\nway".into()));
+        let second = with_reason(&first, &CliError::Refused("still no".into()));
         assert_eq!(second, format!("{HINT}#\n# error: still no\n#\n{body}"));
         assert!(first.contains("# error: no\n# way\n"), "{first}");
         assert!(is_empty(HINT) && is_empty("\n \n") && !is_empty(body));

@@ -7,9 +7,9 @@ use driftless_api::schemas;
 use driftless_model::request::RequestPath;
 use serde_json::Value;
 
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 use crate::cli::output::table::align;
 
@@ -55,7 +55,7 @@ pub struct Explain {
 }
 
 impl ApiResources {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let mut lines = Vec::new();
         for path in ["/api/v1", "/apis/driftless.dev/v1"] {
             let list = session.get(&RequestPath::new(path)).await?;
@@ -98,19 +98,19 @@ impl ApiResources {
 
 impl Explain {
     /// Prints the Markdown field reference for all kinds (`explain --all`).
-    pub(in crate::cli) fn reference(&self) -> Result<(), Failure> {
+    pub(in crate::cli) fn reference(&self) -> Result<(), CliError> {
         print::out(&markdown::reference(&schemas()))
     }
 
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let path = self.path.as_deref().unwrap_or_default();
         let mut keys = path.split('.');
-        let resource = Resource::parse(keys.next().unwrap_or_default())?;
+        let resource = CliResourceType::parse(keys.next().unwrap_or_default())?;
         let document = session.get(&RequestPath::new("/openapi/v3/apis/driftless.dev/v1")).await?;
         let schemas = Schemas(&document["components"]["schemas"]);
         let mut schema = schemas
             .of_kind(resource.kind)
-            .ok_or_else(|| Failure::Refused(format!("the node has no schema of {}", resource.kind)))?;
+            .ok_or_else(|| CliError::Refused(format!("the node has no schema of {}", resource.kind)))?;
         let fields: Vec<&str> = keys.collect();
         for (at, key) in fields.iter().enumerate() {
             schema = schemas.field(schema, key).ok_or_else(|| {
@@ -124,7 +124,7 @@ impl Explain {
                         known.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ")
                     )
                 };
-                Failure::Refused(format!("field {key:?} of {parent} does not exist; {hint}"))
+                CliError::Refused(format!("field {key:?} of {parent} does not exist; {hint}"))
             })?;
         }
         let mut text = format!("GROUP:      driftless.dev\nKIND:       {}\nVERSION:    v1\n", resource.kind);
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_found_through_references_and_lists() {
+    fn field_lookup_follows_references_and_arrays() {
         let document = json!({
             "Site": {"type": "object", "x-kubernetes-group-version-kind": [{"kind": "Site"}],
                      "properties": {"spec": {"$ref": "#/components/schemas/Spec"}}},

@@ -6,12 +6,12 @@ use hyper::http::uri::PathAndQuery;
 use serde_json::{Value, json};
 
 use super::watch;
-use crate::cli::client::Ask;
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::{Named, Resource, parse_named};
-use crate::cli::failure::Failure;
+use crate::cli::client::ClientRequest;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{CliResourceType, ResourceArgument, parse_named};
+use crate::cli::failure::CliError;
 use crate::cli::output::table::{TableStyle, add_labels};
-use crate::cli::output::{Output, SortBy, print, render_answer, render_objects};
+use crate::cli::output::{OutputFormat, SortBy, print, render_objects, render_response};
 
 /// Show resources
 #[derive(Debug, Args)]
@@ -37,7 +37,7 @@ pub struct Get {
     pub raw: Option<String>,
     /// Output options.
     #[command(flatten)]
-    pub shown: Shown,
+    pub shown: GetOutputArgs,
     /// Only resources that match this label selector, such as class=store,country!=de
     #[arg(long, short = 'l', value_name = "LABELS")]
     pub selector: Option<String>,
@@ -60,7 +60,7 @@ pub struct Get {
 
 /// Output options of `get`: format, sorting and columns.
 #[derive(Debug, Clone, Default, Args)]
-pub struct Shown {
+pub struct GetOutputArgs {
     /// Output format: wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=HEADER:PATH,…
     #[arg(long, short, value_name = "FORM")]
     pub output: Option<String>,
@@ -79,105 +79,110 @@ pub struct Shown {
 }
 
 impl Get {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         if let Some(path) = &self.raw {
             return raw(session, path).await;
         }
-        let output = usage(Output::parse(self.shown.output.as_deref().unwrap_or_default()))?;
+        let output = usage(OutputFormat::parse(self.shown.output.as_deref().unwrap_or_default()))?;
         let sort_by = self.shown.sort_by.as_deref().map(SortBy::parse).transpose();
         let sort_by = usage(sort_by)?;
         let named = parse_named(&self.names)?;
         if self.watch {
             let [one] = named.as_slice() else {
-                return Err(Failure::Usage("-w can watch only one kind or one resource".to_owned()));
+                return Err(CliError::Usage("-w can watch only one kind or one resource".to_owned()));
             };
             let path = self.watched(session, one);
             return watch::follow(session, path, &output, self.style(&output), self.shown.show_labels).await;
         }
-        let (answers, missing) = self.answers(session, &named, &output).await?;
-        if !answers.is_empty() || missing.is_empty() {
-            self.print(answers, &output, sort_by.as_ref(), &named, &session.namespace)?;
+        let (responses, missing) = self.fetch(session, &named, &output).await?;
+        if !responses.is_empty() || missing.is_empty() {
+            self.print(responses, &output, sort_by.as_ref(), &named, &session.namespace)?;
         }
         missing
             .iter()
             .for_each(|failure| crate::cli::output::note::note(&failure.report().unwrap_or_default()));
-        if missing.is_empty() { Ok(()) } else { Err(Failure::Told(1)) }
+        if missing.is_empty() { Ok(()) } else { Err(CliError::AlreadyReported(1)) }
     }
 
     /// Fetches the named resources. Returns the responses, and the NotFound errors for missing resources.
-    async fn answers(
+    async fn fetch(
         &self,
-        session: &Session,
-        named: &[Named],
-        output: &Output,
-    ) -> Result<(Vec<(Resource, Value)>, Vec<Failure>), Failure> {
-        let mut answers = Vec::new();
+        session: &CliSession,
+        named: &[ResourceArgument],
+        output: &OutputFormat,
+    ) -> Result<(Vec<(CliResourceType, Value)>, Vec<CliError>), CliError> {
+        let mut responses = Vec::new();
         let mut missing = Vec::new();
         for one in named {
             let (resource, path) = match one {
-                Named::All(resource) => (*resource, self.collection(session, *resource)),
-                Named::One(resource, name) if self.all_namespaces => {
-                    return Err(Failure::Usage(format!(
+                ResourceArgument::All(resource) => (*resource, self.collection(session, *resource)),
+                ResourceArgument::One(resource, name) if self.all_namespaces => {
+                    return Err(CliError::Usage(format!(
                         "{} {name:?} is one resource of one namespace; leave out -A",
                         resource.singular
                     )));
                 }
-                Named::One(resource, name) => {
+                ResourceArgument::One(resource, name) => {
                     (*resource, resource.path(Some(&session.namespace), Some(name)))
                 }
             };
             let path = path.with_some("at", self.at.as_deref());
             let path = path.with_some("includeObject", output.wants_table().then(|| self.row_object()));
-            let answer = match one {
-                Named::All(_)
-                    if *output == Output::Name && resource.namespaced && self.shown.sort_by.is_none() =>
+            let response = match one {
+                ResourceArgument::All(_)
+                    if *output == OutputFormat::Name
+                        && resource.namespaced
+                        && self.shown.sort_by.is_none() =>
                 {
                     names(session, resource, path).await
                 }
-                Named::All(_) => {
+                ResourceArgument::All(_) => {
                     session
                         .list_with(&path, output.wants_table(), |item| Some(self.reduced(item, output)))
                         .await
                 }
-                Named::One(..) => {
-                    let ask = Ask::get(path.as_str()).as_table(output.wants_table());
-                    session.client.json(ask).await.map_err(Failure::from)
+                ResourceArgument::One(..) => {
+                    let ask = ClientRequest::get(path.as_str()).as_table(output.wants_table());
+                    session.client.json(ask).await.map_err(CliError::from)
                 }
             };
-            match answer {
-                Ok(answer) if matches!(one, Named::One(..)) => {
-                    answers.push((resource, self.reduced(answer, output)))
+            match response {
+                Ok(response) if matches!(one, ResourceArgument::One(..)) => {
+                    responses.push((resource, self.reduced(response, output)))
                 }
-                Ok(answer) => answers.push((resource, answer)),
+                Ok(response) => responses.push((resource, response)),
                 Err(failure) if failure.is_not_found() && self.ignore_not_found => {}
                 Err(failure) if failure.is_not_found() => missing.push(failure),
                 Err(failure) => return Err(failure),
             }
         }
-        Ok((answers, missing))
+        Ok((responses, missing))
     }
 
     fn print(
         &self,
-        mut answers: Vec<(Resource, Value)>,
-        output: &Output,
+        mut responses: Vec<(CliResourceType, Value)>,
+        output: &OutputFormat,
         sort_by: Option<&SortBy>,
-        named: &[Named],
+        named: &[ResourceArgument],
         namespace: &str,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CliError> {
         if !output.wants_table() {
             let single = named.len() == 1;
-            if let Some((_, answer)) = answers.pop_if(|_| single) {
-                return print::out_as(output, &render_answer(answer, output, sort_by, self.style(output))?);
+            if let Some((_, response)) = responses.pop_if(|_| single) {
+                return print::out_as(
+                    output,
+                    &render_response(response, output, sort_by, self.style(output))?,
+                );
             }
             let mut objects: Vec<Value> =
-                answers.into_iter().flat_map(|(_, answer)| objects(answer)).collect();
+                responses.into_iter().flat_map(|(_, response)| objects(response)).collect();
             if let Some(sort_by) = sort_by {
                 sort_by.sort(&mut objects)?;
             }
             return print::out_as(output, &render_objects(&objects, false, output, self.shown.no_headers)?);
         }
-        let groups = group_tables(answers);
+        let groups = group_tables(responses);
         let several = groups.len() > 1;
         let mut shown = 0;
         for (resource, mut table) in groups {
@@ -192,11 +197,12 @@ impl Get {
             }
             let gap = if shown > 0 { "\n" } else { "" };
             shown += 1;
-            print::out(&format!("{gap}{}", render_answer(table, output, sort_by, self.style(output))?))?;
+            print::out(&format!("{gap}{}", render_response(table, output, sort_by, self.style(output))?))?;
         }
         if shown == 0 {
-            let is_list =
-                named.iter().any(|named| matches!(named, Named::All(resource) if resource.namespaced));
+            let is_list = named
+                .iter()
+                .any(|named| matches!(named, ResourceArgument::All(resource) if resource.namespaced));
             match is_list && !self.all_namespaces {
                 true => {
                     crate::cli::output::note::note(&format!("No resources found in {namespace} namespace."))
@@ -208,25 +214,25 @@ impl Get {
         Ok(())
     }
 
-    fn style(&self, output: &Output) -> TableStyle {
+    fn style(&self, output: &OutputFormat) -> TableStyle {
         TableStyle {
-            wide: *output == Output::Wide,
+            wide: *output == OutputFormat::Wide,
             no_headers: self.shown.no_headers,
             with_namespace: self.all_namespaces,
         }
     }
 
-    fn watched(&self, session: &Session, named: &Named) -> RequestPath {
+    fn watched(&self, session: &CliSession, named: &ResourceArgument) -> RequestPath {
         match named {
-            Named::All(resource) => self.collection(session, *resource),
-            Named::One(resource, name) => {
+            ResourceArgument::All(resource) => self.collection(session, *resource),
+            ResourceArgument::One(resource, name) => {
                 let path = resource.path(Some(&session.namespace), None);
                 path.with("fieldSelector", &format!("metadata.name={name}"))
             }
         }
     }
 
-    fn collection(&self, session: &Session, resource: Resource) -> RequestPath {
+    fn collection(&self, session: &CliSession, resource: CliResourceType) -> RequestPath {
         let namespace = (!self.all_namespaces).then_some(session.namespace.as_str());
         resource
             .path(namespace, None)
@@ -245,7 +251,7 @@ impl Get {
     }
 
     /// Strips `managedFields` from an object or row unless they are shown, so that long lists use little memory.
-    fn reduced(&self, mut item: Value, output: &Output) -> Value {
+    fn reduced(&self, mut item: Value, output: &OutputFormat) -> Value {
         if !self.shown.show_managed_fields {
             let object = if output.wants_table() { item.get_mut("object") } else { Some(&mut item) };
             object.into_iter().for_each(hide_managed_fields);
@@ -262,7 +268,11 @@ pub(in crate::cli::commands) fn hide_managed_fields(object: &mut Value) {
 }
 
 /// Lists only the names of a kind. A table has them first, and costs the node less than whole objects.
-async fn names(session: &Session, resource: Resource, path: RequestPath) -> Result<Value, Failure> {
+async fn names(
+    session: &CliSession,
+    resource: CliResourceType,
+    path: RequestPath,
+) -> Result<Value, CliError> {
     let name = |mut row: Value| Some(row["cells"][0].take());
     let mut table = session.list_with(&path.with("includeObject", "None"), true, name).await?;
     let names = table["rows"].as_array_mut().into_iter().flatten();
@@ -273,22 +283,22 @@ async fn names(session: &Session, resource: Resource, path: RequestPath) -> Resu
     Ok(list)
 }
 
-async fn raw(session: &Session, path: &str) -> Result<(), Failure> {
+async fn raw(session: &CliSession, path: &str) -> Result<(), CliError> {
     if !path.starts_with('/') || path.parse::<PathAndQuery>().is_err() {
-        return Err(Failure::Usage(format!("--raw: {path:?} is not an API path such as /v1/digest")));
+        return Err(CliError::Usage(format!("--raw: {path:?} is not an API path such as /v1/digest")));
     }
-    print::exact(&session.client.text(Ask::get(path)).await?)
+    print::exact(&session.client.text(ClientRequest::get(path)).await?)
 }
 
 /// Converts an invalid output option into a usage error.
-fn usage<T>(parsed: Result<T, crate::cli::output::OutputError>) -> Result<T, Failure> {
-    parsed.map_err(|error| Failure::Usage(error.to_string()))
+fn usage<T>(parsed: Result<T, crate::cli::output::OutputError>) -> Result<T, CliError> {
+    parsed.map_err(|error| CliError::Usage(error.to_string()))
 }
 
-fn objects(answer: Value) -> Vec<Value> {
-    let kind = answer["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(str::to_owned);
-    let version = answer["apiVersion"].clone();
-    match (answer, kind) {
+fn objects(response: Value) -> Vec<Value> {
+    let kind = response["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(str::to_owned);
+    let version = response["apiVersion"].clone();
+    match (response, kind) {
         (Value::Object(mut list), Some(kind)) if list.get("items").is_some_and(Value::is_array) => {
             let Some(Value::Array(mut items)) = list.remove("items") else { return Vec::new() };
             for item in items.iter_mut().filter_map(Value::as_object_mut) {
@@ -302,25 +312,25 @@ fn objects(answer: Value) -> Vec<Value> {
 }
 
 /// Merges the tables of consecutive responses for the same kind.
-fn group_tables(answers: Vec<(Resource, Value)>) -> Vec<(Resource, Value)> {
-    let mut groups: Vec<(Resource, Value)> = Vec::new();
-    for (resource, mut answer) in answers {
+fn group_tables(responses: Vec<(CliResourceType, Value)>) -> Vec<(CliResourceType, Value)> {
+    let mut groups: Vec<(CliResourceType, Value)> = Vec::new();
+    for (resource, mut response) in responses {
         match groups.last_mut() {
             Some((last, table)) if *last == resource => {
                 if let (Some(rows), Value::Array(more)) =
-                    (table["rows"].as_array_mut(), answer["rows"].take())
+                    (table["rows"].as_array_mut(), response["rows"].take())
                 {
                     rows.extend(more);
                 }
             }
-            _ => groups.push((resource, answer)),
+            _ => groups.push((resource, response)),
         }
     }
     groups
 }
 
 /// Prefixes each row's name with its kind, for output that mixes several kinds.
-fn name_rows(resource: Resource, table: &mut Value) {
+fn name_rows(resource: CliResourceType, table: &mut Value) {
     for row in table["rows"].as_array_mut().into_iter().flatten() {
         if let Some(name) = row["cells"][0].as_str().map(str::to_owned) {
             row["cells"][0] = json!(resource.reported(&name));
@@ -339,11 +349,11 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_one_kind_share_a_table() {
-        let site = Resource::of_kind(Kind::Site);
-        let profile = Resource::of_kind(Kind::Profile);
-        let answers = vec![(site, table("a")), (site, table("b")), (profile, table("c"))];
-        let mut groups = group_tables(answers);
+    fn rows_of_same_kind_are_merged_into_one_table() {
+        let site = CliResourceType::of_kind(Kind::Site);
+        let profile = CliResourceType::of_kind(Kind::Profile);
+        let responses = vec![(site, table("a")), (site, table("b")), (profile, table("c"))];
+        let mut groups = group_tables(responses);
         assert_eq!(groups.len(), 2);
         assert_eq!(groups[0].1["rows"].as_array().map(Vec::len), Some(2));
         name_rows(site, &mut groups[0].1);
@@ -351,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn items_of_a_list_say_what_they_are() {
+    fn list_items_get_kind_and_api_version() {
         let list = json!({"kind": "SiteList", "apiVersion": "driftless.dev/v1", "items": [{"metadata": {}}]});
         assert_eq!(objects(list)[0]["kind"], "Site");
         assert_eq!(objects(json!({"kind": "Site"})).len(), 1);

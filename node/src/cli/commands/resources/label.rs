@@ -5,13 +5,13 @@ use driftless_core::replica::merge_patch;
 use serde_json::{Map, Value, json};
 
 use crate::cli::arguments::{Intent, Limit};
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::query::batch;
-use crate::cli::client::resource_names::{Named, parse_named};
-use crate::cli::failure::Failure;
+use crate::cli::client::resource_names::{ResourceArgument, parse_named};
+use crate::cli::failure::CliError;
 use crate::cli::manifest::arguments::parse_label_change;
-use crate::cli::manifest::live::{Target, matching, present};
-use crate::cli::manifest::preview::Planned;
+use crate::cli::manifest::live::{ResourceKey, fetch_live, matching};
+use crate::cli::manifest::preview::PlannedChanges;
 use crate::cli::manifest::send_all;
 use crate::cli::output::print;
 
@@ -26,7 +26,7 @@ Examples:
 pub struct Label {
     /// Resources to change and the labels to set or remove.
     #[command(flatten)]
-    pub change: Change,
+    pub change: MetadataChangeArgs,
 }
 
 /// Set or remove annotations
@@ -38,12 +38,12 @@ Examples:
 pub struct Annotate {
     /// Resources to change and the annotations to set or remove.
     #[command(flatten)]
-    pub change: Change,
+    pub change: MetadataChangeArgs,
 }
 
 /// Arguments of `label` and `annotate`.
 #[derive(Debug, Args)]
-pub struct Change {
+pub struct MetadataChangeArgs {
     /// KIND/NAME…, KIND NAME…, or KIND with --all or -l; then KEY=VALUE to set and KEY- to remove
     #[arg(required = true)]
     pub words: Vec<String>,
@@ -65,26 +65,26 @@ pub struct Change {
 }
 
 impl Label {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         self.change.run(session, "labels", "labeled").await
     }
 }
 
 impl Annotate {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         self.change.run(session, "annotations", "annotated").await
     }
 }
 
-type Changes = Vec<(String, Option<String>)>;
+type KeyChanges = Vec<(String, Option<String>)>;
 
-impl Change {
-    async fn run(self, session: &Session, field: &'static str, done: &str) -> Result<(), Failure> {
+impl MetadataChangeArgs {
+    async fn run(self, session: &CliSession, field: &'static str, done: &str) -> Result<(), CliError> {
         let (named, changes) = self.split()?;
         let targets = self.targets(session, named).await?;
         let mut steps = Vec::with_capacity(targets.len());
-        let mut planned = Planned::default();
-        for (target, live) in targets.iter().cloned().zip(present(session, &targets).await?) {
+        let mut planned = PlannedChanges::default();
+        for (target, live) in targets.iter().cloned().zip(fetch_live(session, &targets).await?) {
             let (resource, namespace, name) = &target;
             let live = match live {
                 Some(live) => live,
@@ -92,7 +92,7 @@ impl Change {
                 None => session.get(&resource.path(Some(namespace), Some(name))).await?,
             };
             let fields = patch(&live["metadata"][field], &changes, self.overwrite)
-                .map_err(|why| Failure::Refused(format!("{} {why}", resource.reported(name))))?;
+                .map_err(|why| CliError::Refused(format!("{} {why}", resource.reported(name))))?;
             let change = fields.map(|fields| json!({"metadata": {field: fields}}));
             if let Some(change) = &change {
                 let mut would_be = live.clone();
@@ -103,7 +103,7 @@ impl Change {
         }
         planned.check(session, self.limit.max_sites()).await?;
         let batch = batch(steps.iter().filter(|(_, change)| change.is_some()).count())?;
-        let send = async |((resource, namespace, name), change): &(Target, Option<Value>)| {
+        let send = async |((resource, namespace, name), change): &(ResourceKey, Option<Value>)| {
             let Some(change) = change else { return Ok(format!("not {done}")) };
             let path = self.limit.on(self.intent.on(resource.path(Some(namespace), Some(name))));
             session
@@ -111,32 +111,38 @@ impl Change {
                 .await
                 .map(|_| done.to_owned())
         };
-        let mut is_whole = true;
-        let tell = |((resource, _, name), _): &(Target, Option<Value>), outcome| match outcome {
-            Ok(said) => print::out(&format!("{} {said}{}\n", resource.reported(name), self.intent.suffix())),
-            Err(failure @ Failure::ReaderGone) => Err(failure),
+        let mut all_succeeded = true;
+        let report = |((resource, _, name), _): &(ResourceKey, Option<Value>), outcome| match outcome {
+            Ok(verb) => print::out(&format!("{} {verb}{}\n", resource.reported(name), self.intent.suffix())),
+            Err(failure @ CliError::BrokenPipe) => Err(failure),
             Err(failure) => {
-                is_whole = false;
+                all_succeeded = false;
                 crate::cli::output::note::note(&failure.report().unwrap_or_default());
                 Ok(())
             }
         };
-        send_all(&steps, |(target, _)| target.clone(), &self.limit, send, tell).await?;
-        if is_whole { Ok(()) } else { Err(Failure::Told(1)) }
+        send_all(&steps, |(target, _)| target.clone(), &self.limit, send, report).await?;
+        if all_succeeded { Ok(()) } else { Err(CliError::AlreadyReported(1)) }
     }
 
-    async fn targets(&self, session: &Session, named: Vec<Named>) -> Result<Vec<Target>, Failure> {
+    async fn targets(
+        &self,
+        session: &CliSession,
+        named: Vec<ResourceArgument>,
+    ) -> Result<Vec<ResourceKey>, CliError> {
         let mut targets = Vec::new();
         for named in named {
             match named {
-                Named::One(resource, name) => targets.push((resource, session.namespace.clone(), name)),
-                Named::All(resource) => {
+                ResourceArgument::One(resource, name) => {
+                    targets.push((resource, session.namespace.clone(), name))
+                }
+                ResourceArgument::All(resource) => {
                     targets.extend(matching(session, resource, self.selector.as_deref()).await?);
                 }
             }
         }
         if targets.is_empty() {
-            Err(Failure::Refused("no matching resources found".to_owned()))
+            Err(CliError::Refused("no matching resources found".to_owned()))
         } else {
             Ok(targets)
         }
@@ -144,35 +150,34 @@ impl Change {
 
     /// Splits the arguments into resource names and key changes. The changes begin at the first argument that contains
     /// `=` or ends in `-`.
-    fn split(&self) -> Result<(Vec<Named>, Changes), Failure> {
+    fn split(&self) -> Result<(Vec<ResourceArgument>, KeyChanges), CliError> {
         let is_change = |word: &String| word.contains('=') || word.ends_with('-');
-        let at =
-            self.words.iter().position(is_change).ok_or_else(|| {
-                Failure::Usage("name a key to change: KEY=VALUE sets, KEY- removes".to_owned())
-            })?;
+        let at = self.words.iter().position(is_change).ok_or_else(|| {
+            CliError::Usage("name a key to change: KEY=VALUE sets, KEY- removes".to_owned())
+        })?;
         let named = parse_named(&self.words[..at])?;
-        let is_wide = self.all || self.selector.is_some();
+        let is_bulk = self.all || self.selector.is_some();
         for named in &named {
             match named {
-                Named::One(..) if is_wide => {
+                ResourceArgument::One(..) if is_bulk => {
                     let why = "a name cannot be combined with --all or -l";
-                    return Err(Failure::Usage(why.to_owned()));
+                    return Err(CliError::Usage(why.to_owned()));
                 }
-                Named::All(resource) if !is_wide => {
+                ResourceArgument::All(resource) if !is_bulk => {
                     let kinds = resource.plural;
                     let why = format!("which {kinds}? Name them, or pass --all or -l LABELS");
-                    return Err(Failure::Usage(why));
+                    return Err(CliError::Usage(why));
                 }
-                Named::One(..) | Named::All(_) => {}
+                ResourceArgument::One(..) | ResourceArgument::All(_) => {}
             }
         }
         let changes = self.words[at..].iter().map(|word| parse_label_change(word)).collect::<Result<_, _>>();
-        Ok((named, changes.map_err(|error| Failure::Usage(error.to_string()))?))
+        Ok((named, changes.map_err(|error| CliError::Usage(error.to_string()))?))
     }
 }
 
 /// Returns the merge patch for a label or annotation map, or `None` if nothing changes.
-fn patch(live: &Value, changes: &Changes, overwrite: bool) -> Result<Option<Map<String, Value>>, String> {
+fn patch(live: &Value, changes: &KeyChanges, overwrite: bool) -> Result<Option<Map<String, Value>>, String> {
     let mut fields = Map::new();
     for (key, value) in changes {
         match (live[key].as_str(), value) {
@@ -196,10 +201,17 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn change(text: &str) -> Change {
+    fn change(text: &str) -> MetadataChangeArgs {
         let words = text.split(' ').map(str::to_owned).collect();
         let intent = Intent { reason: None, dry_run: "none".into() };
-        Change { words, all: false, selector: None, overwrite: false, intent, limit: Limit::default() }
+        MetadataChangeArgs {
+            words,
+            all: false,
+            selector: None,
+            overwrite: false,
+            intent,
+            limit: Limit::default(),
+        }
     }
 
     #[test]
@@ -210,13 +222,13 @@ mod tests {
         for wrong in ["site/a", "site/a b", "x=1 y=2", "sites x=1", "site/a x=1 y"] {
             assert!(change(wrong).split().is_err(), "{wrong}");
         }
-        let wide = |words| Change { all: true, ..change(words) };
+        let wide = |words| MetadataChangeArgs { all: true, ..change(words) };
         assert_eq!(wide("sites x=1").split().unwrap().0.len(), 1);
         assert!(wide("site/a x=1").split().is_err(), "one, or all?");
     }
 
     #[test]
-    fn another_value_is_not_overwritten_by_accident() {
+    fn existing_value_needs_overwrite_flag() {
         let live = json!({"class": "store"});
         let set = |value: &str| vec![("class".to_owned(), Some(value.to_owned()))];
         assert!(patch(&live, &set("store"), false).unwrap().is_none());

@@ -7,9 +7,9 @@ use driftless_format::yaml;
 use serde_json::Value;
 
 use crate::cli::arguments::{Intent, Limit};
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// Change fields of a resource
@@ -18,7 +18,7 @@ use crate::cli::output::print;
 Examples:
   driftless patch profile/store-base -p '{\"spec\": {\"values\": {\"pos\": {\"replicas\": 3}}}}'
   driftless patch profile/base --type json -p '[{\"op\": \"remove\", \"path\": \"/spec/values/pos\"}]'")]
-pub struct Patch {
+pub struct PatchCommand {
     /// KIND/NAME or KIND NAME
     #[arg(required = true, num_args = 1..=2)]
     pub names: Vec<String>,
@@ -48,11 +48,11 @@ pub enum PatchType {
     Json,
 }
 
-impl Patch {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+impl PatchCommand {
+    pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let named = resource_names::parse_several(&self.names)?;
         let [(resource, name)] = named.as_slice() else {
-            return Err(Failure::Usage("patch takes exactly one resource".to_owned()));
+            return Err(CliError::Usage("patch takes exactly one resource".to_owned()));
         };
         let patch = self.read()?;
         let path = resource.path(Some(&session.namespace), Some(name));
@@ -65,29 +65,29 @@ impl Patch {
         let same =
             before["spec"] == after["spec"] && before["metadata"]["labels"] == after["metadata"]["labels"];
         let same = same && before["metadata"]["annotations"] == after["metadata"]["annotations"];
-        let said = if same { "patched (no change)" } else { "patched" };
-        print::out(&format!("{} {said}{}\n", resource.reported(name), self.intent.suffix()))
+        let verb = if same { "patched (no change)" } else { "patched" };
+        print::out(&format!("{} {verb}{}\n", resource.reported(name), self.intent.suffix()))
     }
 
-    fn read(&self) -> Result<Value, Failure> {
+    fn read(&self) -> Result<Value, CliError> {
         let (name, text) = match (&self.patch, &self.patch_file) {
             (Some(text), _) => ("--patch".to_owned(), text.clone()),
             (None, Some(file)) => {
                 let shown = file.display().to_string();
                 let text = driftless_format::text::read_file(file);
-                (shown.clone(), text.map_err(|source| Failure::io("read", shown, source))?)
+                (shown.clone(), text.map_err(|source| CliError::io("read", shown, source))?)
             }
-            (None, None) => return Err(Failure::Usage("--patch or --patch-file is needed".to_owned())),
+            (None, None) => return Err(CliError::Usage("--patch or --patch-file is needed".to_owned())),
         };
         let mut documents = yaml::parse(&name, text.as_bytes())?;
-        let wanted = match self.kind {
+        let expected = match self.kind {
             PatchType::Merge => "an object, as in {\"spec\": {\"priority\": 100}}",
             PatchType::Json => "a list of operations, as in [{\"op\": \"remove\", \"path\": \"/spec/x\"}]",
         };
         match (documents.len(), documents.pop().map(|document| document.value), self.kind) {
             (1, Some(value @ Value::Object(_)), PatchType::Merge) => Ok(value),
             (1, Some(value @ Value::Array(_)), PatchType::Json) => Ok(value),
-            _ => Err(Failure::Usage(format!("{name}: a patch of this type is {wanted}"))),
+            _ => Err(CliError::Usage(format!("{name}: a patch of this type is {expected}"))),
         }
     }
 }

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escapes_are_those_of_go() {
+    fn escapes_match_go() {
         for (text, expected) in [
             (r"plain é", Some("plain é")),
             (r"\u00e9\U0001F600\x41\101\t", Some("é😀AA\t")),

@@ -4,10 +4,10 @@ use std::cmp::Ordering;
 
 use serde_json::Value;
 
-use super::{Comparison, Filter, Node, Step, text_of};
+use super::{ComparisonOperator, JsonPathFilter, JsonPathStep, TemplateNode, text_of};
 
 /// Maximum number of values that one expression may match, which bounds chains such as `..*`.
-const REACHED_MAX: usize = 1_000_000;
+const MATCHES_MAX: usize = 1_000_000;
 
 /// Error evaluating a JSONPath expression. Nothing was printed.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -49,19 +49,19 @@ pub enum EvalError {
         right: &'static str,
     },
     /// The expression matches more than a million values.
-    #[error("jsonpath: the expression reaches more than {REACHED_MAX} values; narrow it down")]
+    #[error("jsonpath: the expression reaches more than {MATCHES_MAX} values; narrow it down")]
     TooMuch,
 }
 
-pub(super) fn render(nodes: &[Node], here: &Value, out: &mut String) -> Result<(), EvalError> {
+pub(super) fn render(nodes: &[TemplateNode], here: &Value, out: &mut String) -> Result<(), EvalError> {
     for node in nodes {
         match node {
-            Node::Text(text) => out.push_str(text),
-            Node::Path(steps) => {
+            TemplateNode::Text(text) => out.push_str(text),
+            TemplateNode::Path(steps) => {
                 let found: Vec<String> = find(steps, here)?.into_iter().map(text_of).collect();
                 out.push_str(&found.join(" "));
             }
-            Node::Range { over, body } => {
+            TemplateNode::Range { over, body } => {
                 for item in find(over, here)? {
                     render(body, item, out)?;
                 }
@@ -71,16 +71,16 @@ pub(super) fn render(nodes: &[Node], here: &Value, out: &mut String) -> Result<(
     Ok(())
 }
 
-pub(super) fn find<'a>(steps: &'a [Step], here: &'a Value) -> Result<Vec<&'a Value>, EvalError> {
+pub(super) fn find<'a>(steps: &'a [JsonPathStep], here: &'a Value) -> Result<Vec<&'a Value>, EvalError> {
     steps.iter().try_fold(vec![here], |reached, step| walk(step, &reached))
 }
 
 /// Applies one step to all values matched by the preceding steps.
-fn walk<'a>(step: &'a Step, reached: &[&'a Value]) -> Result<Vec<&'a Value>, EvalError> {
+fn walk<'a>(step: &'a JsonPathStep, reached: &[&'a Value]) -> Result<Vec<&'a Value>, EvalError> {
     let mut next = Vec::new();
     match step {
-        Step::Literal(value) => next.push(value),
-        Step::Union(parts) => {
+        JsonPathStep::Literal(value) => next.push(value),
+        JsonPathStep::Union(parts) => {
             for part in parts {
                 next.extend(walk(part, reached)?);
                 limit(&next)?;
@@ -97,32 +97,38 @@ fn walk<'a>(step: &'a Step, reached: &[&'a Value]) -> Result<Vec<&'a Value>, Eva
 }
 
 fn limit(reached: &[&Value]) -> Result<(), EvalError> {
-    if reached.len() > REACHED_MAX { Err(EvalError::TooMuch) } else { Ok(()) }
+    if reached.len() > MATCHES_MAX { Err(EvalError::TooMuch) } else { Ok(()) }
 }
 
-fn walk_from<'a>(step: &'a Step, value: &'a Value, next: &mut Vec<&'a Value>) -> Result<(), EvalError> {
+fn walk_from<'a>(
+    step: &'a JsonPathStep,
+    value: &'a Value,
+    next: &mut Vec<&'a Value>,
+) -> Result<(), EvalError> {
     match step {
-        Step::Literal(_) | Step::Union(_) => unreachable!("these steps take all values at once"),
-        Step::Key(key) => next.extend(value.get(key)),
-        Step::QuotedKey(key) => next.extend(quoted_key(value, key)),
-        Step::All => match value {
+        JsonPathStep::Literal(_) | JsonPathStep::Union(_) => {
+            unreachable!("these steps take all values at once")
+        }
+        JsonPathStep::Key(key) => next.extend(value.get(key)),
+        JsonPathStep::QuotedKey(key) => next.extend(quoted_key(value, key)),
+        JsonPathStep::All => match value {
             Value::Array(items) => next.extend(items),
             Value::Object(map) => next.extend(map.values()),
             _ => {}
         },
-        Step::Descend => descend(value, next)?,
+        JsonPathStep::Descend => descend(value, next)?,
         // Null counts as a missing list.
-        Step::Index(_) | Step::Slice { .. } if value.is_null() => {}
-        Step::Index(index) => {
+        JsonPathStep::Index(_) | JsonPathStep::Slice { .. } if value.is_null() => {}
+        JsonPathStep::Index(index) => {
             let items = list(value)?;
             let out_of_bounds = EvalError::OutOfBounds { index: *index, length: items.len() };
             next.push(position(*index, items.len()).and_then(|at| items.get(at)).ok_or(out_of_bounds)?);
         }
-        Step::Slice { start, end, step } => {
+        JsonPathStep::Slice { start, end, step } => {
             let items = list(value)?;
             next.extend(slice(items, start.unwrap_or(0), *end)?.iter().step_by(*step));
         }
-        Step::Filter(filter) => {
+        JsonPathStep::Filter(filter) => {
             for item in list(value)? {
                 if matches(filter, item)? {
                     next.push(item);
@@ -198,7 +204,7 @@ fn type_of(value: &Value) -> &'static str {
 }
 
 /// Returns whether a filter selects an item. A comparison with a missing field is false, even with `!=`.
-fn matches(filter: &Filter, item: &Value) -> Result<bool, EvalError> {
+fn matches(filter: &JsonPathFilter, item: &Value) -> Result<bool, EvalError> {
     let left = find(&filter.left, item);
     let Some((comparison, right)) = &filter.compare else {
         return match left {
@@ -210,7 +216,7 @@ fn matches(filter: &Filter, item: &Value) -> Result<bool, EvalError> {
     };
     let Some(left) = single(&left?)? else { return Ok(false) };
     let Some(right) = single(&find(right, item)?)? else { return Ok(false) };
-    holds(*comparison, left, right)
+    compare(*comparison, left, right)
 }
 
 fn single<'a>(found: &[&'a Value]) -> Result<Option<&'a Value>, EvalError> {
@@ -221,7 +227,7 @@ fn single<'a>(found: &[&'a Value]) -> Result<Option<&'a Value>, EvalError> {
     }
 }
 
-fn holds(comparison: Comparison, left: &Value, right: &Value) -> Result<bool, EvalError> {
+fn compare(comparison: ComparisonOperator, left: &Value, right: &Value) -> Result<bool, EvalError> {
     let incomparable = EvalError::Incomparable { left: type_of(left), right: type_of(right) };
     let order = match (left, right) {
         (Value::String(left), Value::String(right)) => left.cmp(right),
@@ -231,18 +237,18 @@ fn holds(comparison: Comparison, left: &Value, right: &Value) -> Result<bool, Ev
         },
         // Booleans support only equality.
         (Value::Bool(left), Value::Bool(right))
-            if matches!(comparison, Comparison::Equal | Comparison::NotEqual) =>
+            if matches!(comparison, ComparisonOperator::Equal | ComparisonOperator::NotEqual) =>
         {
             left.cmp(right)
         }
         _ => return Err(incomparable),
     };
     Ok(match comparison {
-        Comparison::Equal => order == Ordering::Equal,
-        Comparison::NotEqual => order != Ordering::Equal,
-        Comparison::Less => order == Ordering::Less,
-        Comparison::LessOrEqual => order != Ordering::Greater,
-        Comparison::Greater => order == Ordering::Greater,
-        Comparison::GreaterOrEqual => order != Ordering::Less,
+        ComparisonOperator::Equal => order == Ordering::Equal,
+        ComparisonOperator::NotEqual => order != Ordering::Equal,
+        ComparisonOperator::Less => order == Ordering::Less,
+        ComparisonOperator::LessOrEqual => order != Ordering::Greater,
+        ComparisonOperator::Greater => order == Ordering::Greater,
+        ComparisonOperator::GreaterOrEqual => order != Ordering::Less,
     })
 }

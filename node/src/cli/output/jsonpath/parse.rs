@@ -3,7 +3,7 @@
 use serde_json::{Number, Value};
 
 use super::escapes::unescape;
-use super::{Comparison, EXPRESSION_BYTES_MAX, Filter, Node, Step};
+use super::{ComparisonOperator, EXPRESSION_BYTES_MAX, JsonPathFilter, JsonPathStep, TemplateNode};
 
 /// Syntax error in a JSONPath expression. Positions are 1-based character offsets.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -41,14 +41,14 @@ const NESTING_MAX: usize = 16;
 /// Characters that end a key within a filter.
 const FILTER_SIGNS: &str = "!<>=)";
 
-pub(super) fn template(text: &str) -> Result<Vec<Node>, ParseError> {
-    let mut cursor = Cursor::new(text)?;
+pub(super) fn template(text: &str) -> Result<Vec<TemplateNode>, ParseError> {
+    let mut cursor = JsonPathScanner::new(text)?;
     // A stack whose bottom is the template itself. Each open range pushes a level.
-    let mut levels: Vec<(usize, Vec<Step>, Vec<Node>)> = vec![(0, Vec::new(), Vec::new())];
+    let mut levels: Vec<(usize, Vec<JsonPathStep>, Vec<TemplateNode>)> = vec![(0, Vec::new(), Vec::new())];
     while !cursor.at_end() {
         let literal = cursor.take_while(|c| c != '{');
         if !literal.is_empty() {
-            push(&mut levels, Node::Text(literal));
+            push(&mut levels, TemplateNode::Text(literal));
         }
         if cursor.eat('{') {
             action(&mut cursor, &mut levels)?;
@@ -63,13 +63,13 @@ pub(super) fn template(text: &str) -> Result<Vec<Node>, ParseError> {
     }
 }
 
-pub(super) fn relaxed_path(text: &str) -> Result<Vec<Step>, ParseError> {
-    let mut cursor = Cursor::new(text.trim())?;
+pub(super) fn relaxed_path(text: &str) -> Result<Vec<JsonPathStep>, ParseError> {
+    let mut cursor = JsonPathScanner::new(text.trim())?;
     let braced = cursor.eat('{');
     cursor.skip_spaces();
     let mut steps = Vec::new();
     if cursor.peek().is_some_and(|c| !".[$@}".contains(c)) {
-        steps.push(Step::Key(cursor.key("")?));
+        steps.push(JsonPathStep::Key(cursor.key("")?));
     }
     steps.extend(path(&mut cursor, 0)?);
     if braced && !cursor.eat('}') {
@@ -81,12 +81,15 @@ pub(super) fn relaxed_path(text: &str) -> Result<Vec<Step>, ParseError> {
     Ok(steps)
 }
 
-fn push(levels: &mut [(usize, Vec<Step>, Vec<Node>)], node: Node) {
+fn push(levels: &mut [(usize, Vec<JsonPathStep>, Vec<TemplateNode>)], node: TemplateNode) {
     levels.last_mut().expect("the template itself is never popped").2.push(node);
 }
 
 /// Parses the content of a pair of braces: a path, the start of a range, or its end.
-fn action(cursor: &mut Cursor, levels: &mut Vec<(usize, Vec<Step>, Vec<Node>)>) -> Result<(), ParseError> {
+fn action(
+    cursor: &mut JsonPathScanner,
+    levels: &mut Vec<(usize, Vec<JsonPathStep>, Vec<TemplateNode>)>,
+) -> Result<(), ParseError> {
     let start = cursor.position();
     cursor.skip_spaces();
     if cursor.eat_word("range") {
@@ -100,16 +103,16 @@ fn action(cursor: &mut Cursor, levels: &mut Vec<(usize, Vec<Step>, Vec<Node>)>) 
         }
         cursor.skip_spaces();
         let (_, over, body) = levels.pop().expect("its length was just checked");
-        push(levels, Node::Range { over, body });
+        push(levels, TemplateNode::Range { over, body });
     } else {
         let steps = path(cursor, 0)?;
-        push(levels, Node::Path(steps));
+        push(levels, TemplateNode::Path(steps));
     }
     if cursor.eat('}') { Ok(()) } else { Err(cursor.expected("}")) }
 }
 
 /// Parses steps up to the end of an action, or of one side of a filter. `nesting` counts the filters around them.
-fn path(cursor: &mut Cursor, nesting: usize) -> Result<Vec<Step>, ParseError> {
+fn path(cursor: &mut JsonPathScanner, nesting: usize) -> Result<Vec<JsonPathStep>, ParseError> {
     let ends = if nesting > 0 { FILTER_SIGNS } else { "" };
     let mut steps = Vec::new();
     loop {
@@ -120,17 +123,17 @@ fn path(cursor: &mut Cursor, nesting: usize) -> Result<Vec<Step>, ParseError> {
             Some('.') => {
                 cursor.skip();
                 if cursor.eat('.') {
-                    steps.push(Step::Descend);
+                    steps.push(JsonPathStep::Descend);
                 }
                 match cursor.peek() {
                     Some('*') => {
                         cursor.skip();
-                        steps.push(Step::All);
+                        steps.push(JsonPathStep::All);
                     }
                     // `{.}` is the value itself, and `.[0]` means `[0]`.
                     None | Some('[' | '}' | ' ') => {}
                     Some(c) if ends.contains(c) => {}
-                    Some(_) => steps.push(Step::Key(cursor.key(ends)?)),
+                    Some(_) => steps.push(JsonPathStep::Key(cursor.key(ends)?)),
                 }
             }
             Some('[') => {
@@ -140,15 +143,17 @@ fn path(cursor: &mut Cursor, nesting: usize) -> Result<Vec<Step>, ParseError> {
                     return Err(cursor.expected("]"));
                 }
             }
-            Some('"' | '\'') => steps.push(Step::Literal(Value::String(cursor.quoted_text()?))),
-            Some(c) if "+-".contains(c) || c.is_ascii_digit() => steps.push(Step::Literal(cursor.number()?)),
-            Some(c) if c.is_alphabetic() => steps.push(Step::Literal(truth_value(cursor)?)),
+            Some('"' | '\'') => steps.push(JsonPathStep::Literal(Value::String(cursor.quoted_text()?))),
+            Some(c) if "+-".contains(c) || c.is_ascii_digit() => {
+                steps.push(JsonPathStep::Literal(cursor.number()?))
+            }
+            Some(c) if c.is_alphabetic() => steps.push(JsonPathStep::Literal(boolean(cursor)?)),
             _ => return Ok(steps),
         }
     }
 }
 
-fn truth_value(cursor: &mut Cursor) -> Result<Value, ParseError> {
+fn boolean(cursor: &mut JsonPathScanner) -> Result<Value, ParseError> {
     let at = cursor.position();
     match cursor.take_while(char::is_alphanumeric).as_str() {
         "true" => Ok(Value::Bool(true)),
@@ -161,7 +166,7 @@ fn truth_value(cursor: &mut Cursor) -> Result<Value, ParseError> {
     }
 }
 
-fn bracket(cursor: &mut Cursor, nesting: usize) -> Result<Step, ParseError> {
+fn bracket(cursor: &mut JsonPathScanner, nesting: usize) -> Result<JsonPathStep, ParseError> {
     cursor.skip_spaces();
     if cursor.eat('?') {
         return filter(cursor, nesting);
@@ -173,33 +178,33 @@ fn bracket(cursor: &mut Cursor, nesting: usize) -> Result<Step, ParseError> {
         parts.push(selection(cursor)?);
         cursor.skip_spaces();
     }
-    if parts.len() == 1 { Ok(parts.remove(0)) } else { Ok(Step::Union(parts)) }
+    if parts.len() == 1 { Ok(parts.remove(0)) } else { Ok(JsonPathStep::Union(parts)) }
 }
 
 /// Parses a quoted key, an index, a slice or `*`.
-fn selection(cursor: &mut Cursor) -> Result<Step, ParseError> {
+fn selection(cursor: &mut JsonPathScanner) -> Result<JsonPathStep, ParseError> {
     match cursor.peek() {
         Some('*') => {
             cursor.skip();
-            return Ok(Step::All);
+            return Ok(JsonPathStep::All);
         }
-        Some('\'' | '"') => return Ok(Step::QuotedKey(cursor.quoted_key()?)),
+        Some('\'' | '"') => return Ok(JsonPathStep::QuotedKey(cursor.quoted_key()?)),
         Some(c) if c == '-' || c == ':' || c.is_ascii_digit() => {}
         _ => return Err(cursor.expected("an index, a quoted key, * or ?()")),
     }
     let start = cursor.integer()?;
     if !cursor.eat(':') {
-        return start.map(Step::Index).ok_or_else(|| cursor.expected("an index"));
+        return start.map(JsonPathStep::Index).ok_or_else(|| cursor.expected("an index"));
     }
     let end = cursor.integer()?;
     let step = if cursor.eat(':') { cursor.integer()? } else { None };
     match usize::try_from(step.unwrap_or(1)) {
-        Ok(step @ 1..) => Ok(Step::Slice { start, end, step }),
+        Ok(step @ 1..) => Ok(JsonPathStep::Slice { start, end, step }),
         _ => Err(cursor.expected("a step of at least 1 before this")),
     }
 }
 
-fn filter(cursor: &mut Cursor, nesting: usize) -> Result<Step, ParseError> {
+fn filter(cursor: &mut JsonPathScanner, nesting: usize) -> Result<JsonPathStep, ParseError> {
     if nesting >= NESTING_MAX {
         return Err(ParseError::TooMuch { what: "nested filters", max: NESTING_MAX });
     }
@@ -214,15 +219,15 @@ fn filter(cursor: &mut Cursor, nesting: usize) -> Result<Step, ParseError> {
     if !cursor.eat(')') {
         return Err(cursor.expected("==, !=, <, <=, >, >= or )"));
     }
-    Ok(Step::Filter(Box::new(Filter { left, compare })))
+    Ok(JsonPathStep::Filter(Box::new(JsonPathFilter { left, compare })))
 }
 
-struct Cursor {
+struct JsonPathScanner {
     chars: Vec<char>,
     next: usize,
 }
 
-impl Cursor {
+impl JsonPathScanner {
     fn new(text: &str) -> Result<Self, ParseError> {
         if text.len() > EXPRESSION_BYTES_MAX {
             return Err(ParseError::TooMuch { what: "bytes", max: EXPRESSION_BYTES_MAX });
@@ -350,15 +355,15 @@ impl Cursor {
         }
     }
 
-    fn comparison(&mut self) -> Option<Comparison> {
+    fn comparison(&mut self) -> Option<ComparisonOperator> {
         let pair = (self.peek()?, self.chars.get(self.next + 1).copied());
         let (found, length) = match pair {
-            ('=', Some('=')) => (Comparison::Equal, 2),
-            ('!', Some('=')) => (Comparison::NotEqual, 2),
-            ('<', Some('=')) => (Comparison::LessOrEqual, 2),
-            ('>', Some('=')) => (Comparison::GreaterOrEqual, 2),
-            ('<', _) => (Comparison::Less, 1),
-            ('>', _) => (Comparison::Greater, 1),
+            ('=', Some('=')) => (ComparisonOperator::Equal, 2),
+            ('!', Some('=')) => (ComparisonOperator::NotEqual, 2),
+            ('<', Some('=')) => (ComparisonOperator::LessOrEqual, 2),
+            ('>', Some('=')) => (ComparisonOperator::GreaterOrEqual, 2),
+            ('<', _) => (ComparisonOperator::Less, 1),
+            ('>', _) => (ComparisonOperator::Greater, 1),
             _ => return None,
         };
         self.next += length;

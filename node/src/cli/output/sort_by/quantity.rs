@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantities_are_told_from_other_text() {
+    fn quantities_parse_and_other_strings_do_not() {
         for (text, expected) in [
             ("1500m", Some(1_500_000_000)),
             ("1.5", Some(1_500_000_000)),

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use driftless_core::ids::Author;
 
-use super::{Network, converse, dial, failed};
+use super::{QuicRuntime, dial, failed, sync_connection};
 use crate::space::receipt::{poll, poll_async};
 use crate::{Error, Receipt, Store};
 
 /// Initial and maximum backoff between two connection attempts.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
 
 impl Store {
     /// Keeps this store in sync with the one that serves at an address, until the link is dropped.
@@ -27,11 +27,11 @@ impl Store {
             return Err(Error::Exchange("the address names no host".to_owned()));
         }
         let any = if addresses.iter().all(SocketAddr::is_ipv4) { "0.0.0.0:0" } else { "[::]:0" };
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedLinkState {
             store: self.clone(),
-            network: Network::start(any, quinn::EndpointConfig::default(), None)?,
+            network: QuicRuntime::start(any, quinn::EndpointConfig::default(), None)?,
             is_over: AtomicBool::new(false),
-            status: Mutex::new(Status { state: LinkState::Connecting, peer: None }),
+            status: Mutex::new(StoreLinkStatus { state: LinkState::Connecting, peer: None }),
         });
         let running = shared.clone();
         Ok(Link { shared, thread: Some(thread::spawn(move || running.run(&addresses))) })
@@ -41,7 +41,7 @@ impl Store {
 /// A persistent connection to another store, which reconnects automatically: see [`Store::connect`]. Dropping it ends
 /// the connection.
 pub struct Link {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLinkState>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -99,38 +99,38 @@ impl Drop for Link {
 }
 
 /// State shared by a link and its thread.
-struct Shared {
+struct SharedLinkState {
     store: Store,
-    network: Network,
+    network: QuicRuntime,
     is_over: AtomicBool,
-    status: Mutex<Status>,
+    status: Mutex<StoreLinkStatus>,
 }
 
-struct Status {
+struct StoreLinkStatus {
     state: LinkState,
     /// The store that authenticated last.
     peer: Option<Author>,
 }
 
-impl Shared {
+impl SharedLinkState {
     /// Connects to the addresses in round-robin order, until the link is dropped.
     fn run(&self, addresses: &[SocketAddr]) {
-        let mut pause = PAUSES.0;
+        let mut pause = BACKOFF.0;
         for address in addresses.iter().cycle().take_while(|_| !self.is_over.load(Ordering::Relaxed)) {
-            let is_greeted = Cell::new(false);
+            let is_authenticated = Cell::new(false);
             let greeted = |peer| {
-                is_greeted.set(true);
-                *self.status() = Status { state: LinkState::Connected, peer: Some(peer) };
+                is_authenticated.set(true);
+                *self.status() = StoreLinkStatus { state: LinkState::Connected, peer: Some(peer) };
             };
             let dialled = self.network.handle().block_on(dial(&self.network.endpoint, *address));
             let outcome = dialled.and_then(|(connection, streams)| {
-                converse(&self.store, &connection, &self.network, streams, greeted)
+                sync_connection(&self.store, &connection, &self.network, streams, greeted)
             });
             let reason =
                 outcome.map_or_else(|error| error.to_string(), |()| "the other side has ended it".to_owned());
             self.status().state = LinkState::Disconnected(reason);
             // Back off exponentially while the handshake keeps failing.
-            pause = if is_greeted.get() { PAUSES.0 } else { (pause * 2).min(PAUSES.1) };
+            pause = if is_authenticated.get() { BACKOFF.0 } else { (pause * 2).min(BACKOFF.1) };
             thread::park_timeout(pause);
         }
     }
@@ -142,7 +142,7 @@ impl Shared {
             .read(move |member| commits.iter().all(|commit| member.holders(commit).any(|it| it == peer)))?)
     }
 
-    fn status(&self) -> MutexGuard<'_, Status> {
+    fn status(&self) -> MutexGuard<'_, StoreLinkStatus> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -12,7 +12,7 @@ fn a_member_synchronises_while_unauthenticated_clients_hold_connections() {
     let copy = shop.replica(dir.path().join("copy")).unwrap();
     shop.put("tills/17", &2, "opening day").unwrap();
     let server = shop.serve("127.0.0.1:0").unwrap();
-    let clients = Network::start("127.0.0.1:0", EndpointConfig::default(), None).unwrap();
+    let clients = QuicRuntime::start("127.0.0.1:0", EndpointConfig::default(), None).unwrap();
     let connect = || clients.handle().block_on(dial(&clients.endpoint, server.address()));
     let mut idle: Vec<_> = (0..CONNECTIONS_MAX + 20).map(|_| connect().unwrap()).collect();
     // Some of them begin a handshake, and never finish it.

@@ -1,6 +1,6 @@
 //! Converts a program's splices of a text into stored edits.
 
-use super::edit::{Character, Edit, Id, edits};
+use super::edit::{Character, CharacterId, TextEdit, edits};
 use super::{base, generation, merge};
 use crate::value::Children;
 
@@ -19,10 +19,10 @@ pub(crate) struct Splice {
 pub(crate) struct Editor {
     characters: Vec<Character>,
     generation: String,
-    next: Id,
+    next: CharacterId,
     /// The writer's latest stored edit, if the text as it was read has all of it.
-    latest: Option<Edit>,
-    edits: Vec<Edit>,
+    latest: Option<TextEdit>,
+    edits: Vec<TextEdit>,
 }
 
 impl Editor {
@@ -31,12 +31,12 @@ impl Editor {
         let generation = Some(generation(stored)).filter(|_| base(read) == base(stored))?;
         let mut known = edits(stored);
         let counter = known.iter().map(|edit| edit.id.counter + edit.length).max()?;
-        let is_read = |edit: &Edit| {
+        let is_read = |edit: &TextEdit| {
             let (key, node) = edit.stored(&generation);
             read.get(&key) == Some(&node)
         };
         let latest = known.pop().filter(|edit| *edit.id.writer == *writer && is_read(edit));
-        let next = Id { counter, writer: writer.into() };
+        let next = CharacterId { counter, writer: writer.into() };
         Some(Self { characters: merge::characters(read), generation, next, latest, edits: vec![] })
     }
 
@@ -50,7 +50,7 @@ impl Editor {
         let removed: Vec<Character> = self.characters.drain(start..end).collect();
         for run in removed.chunk_by(|a, b| a.id.plus(1) == b.id) {
             let length = run.len() as u64;
-            self.edits.push(Edit {
+            self.edits.push(TextEdit {
                 id: self.next.clone(),
                 target: run[0].id.clone(),
                 length,
@@ -61,8 +61,9 @@ impl Editor {
         if splice.inserted.is_empty() {
             return;
         }
-        let target = start.checked_sub(1).map_or_else(Id::start, |before| self.characters[before].id.clone());
-        let edit = Edit::insertion(self.next.clone(), target, &splice.inserted);
+        let target =
+            start.checked_sub(1).map_or_else(CharacterId::start, |before| self.characters[before].id.clone());
+        let edit = TextEdit::insertion(self.next.clone(), target, &splice.inserted);
         let character = |(value, index)| Character { id: edit.id.plus(index), value };
         self.characters.splice(start..start, splice.inserted.chars().zip(0..).map(character));
         self.next.counter += edit.length;
@@ -70,8 +71,8 @@ impl Editor {
     }
 
     /// Adds an insertion. One that continues the writer's last insertion extends its register.
-    fn insert(&mut self, edit: Edit) {
-        let is_continued = |last: &mut Edit| {
+    fn insert(&mut self, edit: TextEdit) {
+        let is_continued = |last: &mut TextEdit| {
             last.inserted.as_ref().is_some_and(|typed| typed.len() < TYPED_BYTES_MAX)
                 && last.id.plus(last.length) == edit.id
                 && last.id.plus(last.length - 1) == edit.target
@@ -80,7 +81,7 @@ impl Editor {
         self.edits.push(match last {
             Some(last) => {
                 let typed = last.inserted.into_iter().chain(edit.inserted).collect::<String>();
-                Edit::insertion(last.id, last.target, &typed)
+                TextEdit::insertion(last.id, last.target, &typed)
             }
             None => edit,
         });

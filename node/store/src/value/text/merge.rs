@@ -13,7 +13,7 @@ use std::sync::Arc;
 use automerge::legacy::{ElementId, Key, ObjectId, Op, OpId, OpType};
 use automerge::{ActorId, Automerge, Change, ExpandedChange, ObjType, ReadDoc as _, ScalarValue};
 
-use super::edit::{Character, Edit, Id, edits};
+use super::edit::{Character, CharacterId, TextEdit, edits};
 use crate::value::Children;
 
 thread_local! {
@@ -37,13 +37,13 @@ pub(super) fn characters(keys: &Children) -> Vec<Character> {
     })
 }
 
-fn merge(edits: &[Edit]) -> Option<Vec<Character>> {
+fn merge(edits: &[TextEdit]) -> Option<Vec<Character>> {
     let mut cuts = BTreeSet::new();
     for edit in edits {
         let offsets = if edit.inserted.is_some() { [1, 1] } else { [0, edit.length] };
         cuts.extend(offsets.map(|offset| (edit.target.writer.clone(), edit.target.counter + offset)));
     }
-    let mut builder = Builder::default();
+    let mut builder = AutomergeTextBuilder::default();
     let root = Op {
         action: OpType::Make(ObjType::List),
         obj: ObjectId::Root,
@@ -51,7 +51,7 @@ fn merge(edits: &[Edit]) -> Option<Vec<Character>> {
         pred: vec![].into(),
         insert: false,
     };
-    builder.push(&Id::start().plus(1), vec![root]);
+    builder.push(&CharacterId::start().plus(1), vec![root]);
     for edit in edits {
         // The counters of an honest writer's edits never overlap.
         if builder.actors.get(&edit.id.writer).is_some_and(|actor| edit.id.counter < actor.next_counter) {
@@ -76,11 +76,11 @@ fn merge(edits: &[Edit]) -> Option<Vec<Character>> {
 }
 
 #[derive(Default)]
-struct Builder {
+struct AutomergeTextBuilder {
     changes: Vec<Change>,
     actors: BTreeMap<Arc<str>, Actor>,
     /// Each span with the id of its first character. An element's value is its index here.
-    spans: Vec<(Id, Vec<char>)>,
+    spans: Vec<(CharacterId, Vec<char>)>,
     /// The length of each span, by its writer and first counter.
     lengths: BTreeMap<(Arc<str>, u64), u64>,
 }
@@ -91,10 +91,10 @@ struct Actor {
     next_counter: u64,
 }
 
-impl Builder {
-    fn insert(&mut self, edit: &Edit, string: &str, cuts: &BTreeSet<(Arc<str>, u64)>) {
-        let at = |id: &Id| (id.writer.clone(), id.counter);
-        let mut after = if edit.target == Id::start() {
+impl AutomergeTextBuilder {
+    fn insert(&mut self, edit: &TextEdit, string: &str, cuts: &BTreeSet<(Arc<str>, u64)>) {
+        let at = |id: &CharacterId| (id.writer.clone(), id.counter);
+        let mut after = if edit.target == CharacterId::start() {
             ElementId::Head
         } else {
             let containing = self.lengths.range(..=at(&edit.target)).next_back();
@@ -122,8 +122,8 @@ impl Builder {
         self.actors.entry(end.writer).or_default().next_counter = end.counter;
     }
 
-    fn delete(&mut self, edit: &Edit) {
-        let Id { counter, writer } = &edit.target;
+    fn delete(&mut self, edit: &TextEdit) {
+        let CharacterId { counter, writer } = &edit.target;
         let spans = self.lengths.range((writer.clone(), *counter)..(writer.clone(), counter + edit.length));
         let deletion = |((_, first), _): (&(Arc<str>, u64), &u64)| {
             let element = OpId(*first, actor(writer));
@@ -137,7 +137,7 @@ impl Builder {
     }
 
     /// Adds a change that depends on all earlier ones, which include everything that it refers to.
-    fn push(&mut self, id: &Id, operations: Vec<Op>) {
+    fn push(&mut self, id: &CharacterId, operations: Vec<Op>) {
         let state = self.actors.entry(id.writer.clone()).or_default();
         state.changes += 1;
         state.next_counter = id.counter + operations.len() as u64;

@@ -6,36 +6,36 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use driftless_core::event::version_vector::{CHAINS_MAX, Vector};
+use driftless_core::event::version_vector::{CHAINS_MAX, VersionVector};
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 
-use crate::proto::engine::sessions::Sessions;
-use crate::proto::frame::{Ask, Frame, Held, ShortDigest};
+use crate::proto::engine::sessions::SessionTable;
+use crate::proto::frame::{Frame, ScopeSummary, ShortDigest, VectorRequest};
 use crate::proto::interest::{Class, SessionId};
 use crate::proto::output::Output;
-use crate::proto::reconciliation::iblt::Sketch;
-use crate::proto::reconciliation::summary::{Summary, first_bytes};
-use crate::proto::session::Session;
-use crate::proto::session::scopes::Known;
+use crate::proto::reconciliation::iblt::Iblt;
+use crate::proto::reconciliation::summary::{ReplicaSummary, first_bytes};
+use crate::proto::session::PeerSession;
+use crate::proto::session::scopes::PeerVectors;
 use crate::proto::this_node::ThisNode;
 
 /// Cache of this node's durable version vectors, and the summary of all its scopes.
 #[derive(Debug, Default)]
-pub(crate) struct OwnHoldings {
+pub(crate) struct LocalVectors {
     /// Version vectors of the scopes that a session has used or a disconnected peer may miss.
-    vectors: BTreeMap<Scope, Arc<Vector>>,
+    vectors: BTreeMap<Scope, Arc<VersionVector>>,
     /// The summary of all scopes, built at the first session with another hub.
-    summary: Option<Summary>,
+    summary: Option<ReplicaSummary>,
     /// Sessions that were sent a reduced version vector of a scope, so that the peer resends events lost from the local
     /// store.
-    told_less: BTreeSet<(Scope, SessionId)>,
+    understated: BTreeSet<(Scope, SessionId)>,
 }
 
 /// Version vectors of single scopes.
-impl OwnHoldings {
+impl LocalVectors {
     /// Returns the version vector of a scope, and caches it.
-    pub(crate) fn vector(&mut self, scope: &Scope, replica: &Replica) -> Arc<Vector> {
+    pub(crate) fn vector(&mut self, scope: &Scope, replica: &Replica) -> Arc<VersionVector> {
         if let Some(vector) = self.vectors.get(scope) {
             return vector.clone();
         }
@@ -48,17 +48,21 @@ impl OwnHoldings {
     }
 
     /// Returns the cached version vectors.
-    pub(crate) fn vectors(&self) -> &BTreeMap<Scope, Arc<Vector>> {
+    pub(crate) fn vectors(&self) -> &BTreeMap<Scope, Arc<VersionVector>> {
         &self.vectors
     }
 
     /// Returns the cached version vector of a scope, or an empty one.
-    pub(crate) fn kept(&self, scope: &Scope) -> Arc<Vector> {
+    pub(crate) fn cached(&self, scope: &Scope) -> Arc<VersionVector> {
         self.vectors.get(scope).cloned().unwrap_or_default()
     }
 
     /// Updates the cache after a commit changed a scope. Returns the version vectors before and after it.
-    pub(crate) fn follow(&mut self, scope: &Scope, replica: &Replica) -> (Arc<Vector>, Arc<Vector>) {
+    pub(crate) fn update(
+        &mut self,
+        scope: &Scope,
+        replica: &Replica,
+    ) -> (Arc<VersionVector>, Arc<VersionVector>) {
         let before = self.vectors.remove(scope).unwrap_or_else(|| {
             let before = replica.before(scope).map(|before| before.vector.clone());
             Arc::new(before.unwrap_or_default())
@@ -79,8 +83,8 @@ impl OwnHoldings {
     }
 
     /// Counts the events that this node stores and a peer has not acknowledged.
-    pub(crate) fn lag<'a>(&self, known: impl Iterator<Item = (&'a Scope, &'a Known)>) -> u64 {
-        let missing = |(scope, known): (&Scope, &Known)| {
+    pub(crate) fn lag<'a>(&self, known: impl Iterator<Item = (&'a Scope, &'a PeerVectors)>) -> u64 {
+        let missing = |(scope, known): (&Scope, &PeerVectors)| {
             self.vectors.get(scope).map_or(0, |own| own.missing_in(&known.acked))
         };
         known.map(missing).sum()
@@ -88,98 +92,99 @@ impl OwnHoldings {
 
     /// Returns this node's current version vectors of the scopes that satisfy `is_wanted` and have a version vector in
     /// the session.
-    pub(crate) fn noted(
+    pub(crate) fn tracked_by(
         &mut self,
-        session: &Session,
+        session: &PeerSession,
         is_wanted: impl Fn(&Scope) -> bool,
         replica: &Replica,
-    ) -> BTreeMap<Scope, Arc<Vector>> {
+    ) -> BTreeMap<Scope, Arc<VersionVector>> {
         let noted = session.scopes.with_vector().filter(|scope| is_wanted(scope));
         noted.map(|scope| (scope.clone(), self.vector(scope, replica))).collect()
     }
 }
 
 /// The summary of all scopes.
-impl OwnHoldings {
+impl LocalVectors {
     /// Returns the root digest over all scopes.
     pub(crate) fn root(&mut self, replica: &Replica) -> ShortDigest {
         self.summary(replica).root()
     }
 
     /// Returns the IBLT of all scope digests.
-    pub(crate) fn sketch(&mut self, replica: &Replica) -> Arc<Sketch> {
+    pub(crate) fn iblt(&mut self, replica: &Replica) -> Arc<Iblt> {
         self.summary(replica).sketch().clone()
     }
 
     /// Updates the summary after a commit, if it has been built.
-    pub(crate) fn follow_all(&mut self, changed: &[Scope], replica: &Replica) {
+    pub(crate) fn update_summary(&mut self, changed: &[Scope], replica: &Replica) {
         if let Some(summary) = &mut self.summary {
-            summary.follow(changed, replica);
+            summary.update(changed, replica);
         }
     }
 
     /// Returns the summary. The first call builds it from all scopes.
-    fn summary(&mut self, replica: &Replica) -> &mut Summary {
-        let kept = self.summary.take().filter(|summary| summary.is_of(replica));
-        self.summary.insert(kept.unwrap_or_else(|| Summary::of(replica)))
+    fn summary(&mut self, replica: &Replica) -> &mut ReplicaSummary {
+        let kept = self.summary.take().filter(|summary| summary.is_current(replica));
+        self.summary.insert(kept.unwrap_or_else(|| ReplicaSummary::of(replica)))
     }
 
     #[cfg(test)]
-    pub(crate) fn kept_summary(&mut self) -> Option<&mut Summary> {
+    pub(crate) fn kept_summary(&mut self) -> Option<&mut ReplicaSummary> {
         self.summary.as_mut()
     }
 }
 
 /// Sending version vectors.
-impl OwnHoldings {
-    /// Sends a peer this node's version vector of a scope. With `Ask::Restart`, the vector omits the events that the
+impl LocalVectors {
+    /// Sends a peer this node's version vector of a scope. With `VectorRequest::RestartProgress`, the vector omits the events that the
     /// local store lost.
-    pub(crate) fn tell(
+    pub(crate) fn send_vector(
         &mut self,
-        session: &mut Session,
+        session: &mut PeerSession,
         scope: &Scope,
-        ask: Ask,
+        ask: VectorRequest,
         replica: &Replica,
         out: &mut Vec<Output>,
     ) {
         let own = self.vector(scope, replica);
-        let vector = if ask == Ask::Restart { replica.asking(scope) } else { Vector::clone(&own) };
+        let vector =
+            if ask == VectorRequest::Restart { replica.asking(scope) } else { VersionVector::clone(&own) };
         if vector != *own {
-            self.told_less.insert((scope.clone(), session.id));
-        } else if !self.told_less.is_empty() {
-            self.told_less.remove(&(scope.clone(), session.id));
+            self.understated.insert((scope.clone(), session.id));
+        } else if !self.understated.is_empty() {
+            self.understated.remove(&(scope.clone(), session.id));
         }
         // A frame has at most `CHAINS_MAX` chains, so record only those as sent.
-        let told = if own.len() > CHAINS_MAX { Arc::new(own.iter().take(CHAINS_MAX).collect()) } else { own };
-        if ask == Ask::Reply {
-            session.scopes.tell(scope, told.clone());
+        let sent = if own.len() > CHAINS_MAX { Arc::new(own.iter().take(CHAINS_MAX).collect()) } else { own };
+        if ask == VectorRequest::Reply {
+            session.scopes.record_sent_vector(scope, sent.clone());
         }
         if session.is_hub() {
-            session.scopes.show(scope, told);
+            session.scopes.set_advertised(scope, sent);
         }
         session.send(&Frame::Vector { scope: scope.clone(), vector, ask }, Class::Control, out);
     }
 
     /// Sends the full version vector to the peers that got a reduced one, once the scope is repaired.
-    pub(crate) fn tell_the_rest(
+    pub(crate) fn correct_understated(
         &mut self,
-        sessions: &mut Sessions,
+        sessions: &mut SessionTable,
         node: &ThisNode,
         replica: &Replica,
         out: &mut Vec<Output>,
     ) {
-        for (scope, id) in std::mem::take(&mut self.told_less) {
+        for (scope, id) in std::mem::take(&mut self.understated) {
             let Some(session) = sessions.get_mut(id) else { continue };
             if replica.asking(&scope) != replica.vector(&scope) {
-                self.told_less.insert((scope, id));
+                self.understated.insert((scope, id));
             } else if session.shares(&scope, node) {
-                self.tell(session, &scope, Ask::Nothing, replica, out);
+                self.send_vector(session, &scope, VectorRequest::Nothing, replica, out);
             }
         }
     }
 }
 
 /// Returns the current event count and short digest of a scope. `own` is its version vector.
-pub(crate) fn held_now(scope: &Scope, own: &Vector, replica: &Replica) -> Held {
-    Held { events: own.events(), digest: first_bytes(&replica.digest(scope).0) }
+pub(crate) fn scope_digest(scope: &Scope, own: &VersionVector, replica: &Replica) -> ScopeSummary {
+    ScopeSummary { events: own.events(), digest: first_bytes(&replica.digest(scope).0) }
 }

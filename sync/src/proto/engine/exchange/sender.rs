@@ -8,21 +8,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use driftless_core::capability::Capability;
 use driftless_core::event::ChainId;
 use driftless_core::event::pack::Pack;
-use driftless_core::event::version_vector::Vector;
+use driftless_core::event::version_vector::VersionVector;
 use driftless_core::event::watermark::Watermark;
-use driftless_core::log::{Entry, LogRead};
+use driftless_core::log::{LogEntry, LogRead};
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 
-use crate::proto::engine::sessions::Sessions;
+use crate::proto::engine::sessions::SessionTable;
 use crate::proto::frame;
-use crate::proto::frame::codec::{Backlog, Codec, EVENTS_BYTES_MAX, EventsBody, Prefix};
+use crate::proto::frame::codec::{EVENTS_BYTES_MAX, EventsBody, EventsEncoder, Prefix, SenderBacklog};
 use crate::proto::interest::{Class, Interest, SessionId};
 use crate::proto::output::Output;
-use crate::proto::session::Session;
-use crate::proto::session::queue::{Cursor, Places};
-use crate::proto::status::Counters;
+use crate::proto::session::PeerSession;
+use crate::proto::session::queue::{RecordHeads, SendCursor};
+use crate::proto::status::EngineCounters;
 use crate::proto::this_node::ThisNode;
 
 /// Maximum number of scopes whose events one frame carries.
@@ -32,10 +32,10 @@ const READ_BYTES_MIN: usize = 256;
 /// Minimum number of events in one commit that indicates a burst of writes.
 const BURST_EVENTS_MIN: u64 = 4;
 /// Shortest time between two pushes in a burst, in milliseconds.
-const GATHER_MS: u64 = 50;
+const BURST_INTERVAL_MS: u64 = 50;
 
 /// The round-robin scheduler that sends events to all peers.
-pub(crate) struct Sender {
+pub(crate) struct EventSender {
     /// The log position as of the last commit that was pushed.
     position: u64,
     /// Sessions that may have events to send and an open window.
@@ -48,12 +48,12 @@ pub(crate) struct Sender {
     pushed_ms: Option<u64>,
     /// Highest sequence number per chain that was received from a hub, kept until every hub's cursor has passed it.
     via_hubs: BTreeMap<Scope, BTreeMap<ChainId, u64>>,
-    codec: Codec,
-    counters: Counters,
+    codec: EventsEncoder,
+    counters: EngineCounters,
 }
 
 /// Tracking of pending work.
-impl Sender {
+impl EventSender {
     pub(crate) fn new() -> Self {
         Self {
             position: 0,
@@ -62,8 +62,8 @@ impl Sender {
             paced: BTreeSet::new(),
             pushed_ms: None,
             via_hubs: BTreeMap::new(),
-            codec: Codec::default(),
-            counters: Counters::default(),
+            codec: EventsEncoder::default(),
+            counters: EngineCounters::default(),
         }
     }
 
@@ -76,10 +76,10 @@ impl Sender {
     ///
     /// Each frame costs the peer an fsync, so the commits of a burst are batched and all peers share their frames. A
     /// single write is never delayed, unless it directly follows a burst.
-    pub(crate) fn gather(&mut self, events: u64, now_ms: u64) -> Option<u64> {
+    pub(crate) fn schedule_push(&mut self, events: u64, now_ms: u64) -> Option<u64> {
         let at_ms = match self.pushed_ms {
             Some(planned_ms) if planned_ms > now_ms => planned_ms,
-            Some(last_ms) if events >= BURST_EVENTS_MIN => now_ms.max(last_ms + GATHER_MS),
+            Some(last_ms) if events >= BURST_EVENTS_MIN => now_ms.max(last_ms + BURST_INTERVAL_MS),
             _ => now_ms,
         };
         self.pushed_ms = Some(at_ms);
@@ -87,7 +87,7 @@ impl Sender {
     }
 
     /// Pauses sending to a session until `until_ms`, unless it is already paused.
-    pub(crate) fn pause(&mut self, session: &mut Session, until_ms: u64) {
+    pub(crate) fn pause(&mut self, session: &mut PeerSession, until_ms: u64) {
         if session.flow.paced_until_ms.is_none() {
             session.flow.paced_until_ms = Some(until_ms);
             self.paced.insert((until_ms, session.id));
@@ -100,7 +100,7 @@ impl Sender {
     }
 
     /// Forgets a session that has ended.
-    pub(crate) fn forget(&mut self, session: &Session) {
+    pub(crate) fn forget(&mut self, session: &PeerSession) {
         self.ready.remove(&session.id);
         session.flow.paced_until_ms.map(|at_ms| self.paced.remove(&(at_ms, session.id)));
     }
@@ -119,7 +119,7 @@ impl Sender {
 
     /// Drops the record of which events came from hubs once no hub's cursor can reach them. `uncommitted` lists the
     /// sessions whose events await a commit.
-    pub(crate) fn drop_passed(&mut self, sessions: &Sessions, uncommitted: &BTreeSet<SessionId>) {
+    pub(crate) fn drop_passed(&mut self, sessions: &SessionTable, uncommitted: &BTreeSet<SessionId>) {
         let is_idle = self.ready.is_empty() && !self.via_hubs.is_empty();
         if !is_idle || uncommitted.iter().any(|id| sessions.hub_ids().contains(id)) {
             return;
@@ -131,7 +131,7 @@ impl Sender {
 }
 
 /// Scheduling.
-impl Sender {
+impl EventSender {
     /// Returns whether any session can send immediately.
     pub(crate) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
@@ -143,7 +143,7 @@ impl Sender {
     }
 
     /// Marks the sessions whose pause has ended as ready.
-    pub(crate) fn resume_paced(&mut self, sessions: &mut Sessions, now_ms: u64) {
+    pub(crate) fn resume_paced(&mut self, sessions: &mut SessionTable, now_ms: u64) {
         while let Some((at_ms, id)) = self.paced.first().copied()
             && at_ms <= now_ms
         {
@@ -159,12 +159,12 @@ impl Sender {
     pub(crate) fn pump(
         &mut self,
         work_bytes_max: usize,
-        sessions: &mut Sessions,
+        sessions: &mut SessionTable,
         node: &ThisNode,
         replica: &Replica,
         out: &mut Vec<Output>,
     ) -> Result<(), StoreError> {
-        let mut reads = Reads::default();
+        let mut reads = SendCache::default();
         let mut work = 0;
         while work < work_bytes_max {
             let next = self.ready.range(next_session(self.turn)..).next().or_else(|| self.ready.first());
@@ -188,10 +188,10 @@ impl Sender {
     /// full or the session is paused.
     fn send_one(
         &mut self,
-        session: &mut Session,
+        session: &mut PeerSession,
         node: &ThisNode,
         replica: &Replica,
-        reads: &mut Reads,
+        reads: &mut SendCache,
         out: &mut Vec<Output>,
     ) -> Result<Option<usize>, StoreError> {
         let _step = tracing::trace_span!("send").entered();
@@ -216,10 +216,11 @@ impl Sender {
                 break;
             }
             cost += read.bytes.max(READ_BYTES_MIN);
-            let held = session.scopes.known_of(&scope).map(|known| known.held.clone()).unwrap_or_default();
+            let held =
+                session.scopes.known_of(&scope).map(|known| known.acked_or_sent.clone()).unwrap_or_default();
             let via = if session.is_hub() { self.via_hubs.get(&scope) } else { None };
             let chosen = choose(&read.log.entries, &held, via, cursor);
-            let is_skipped = |entry: &Entry| {
+            let is_skipped = |entry: &LogEntry| {
                 Watermark::tracks_chain(&entry.chain)
                     && !held.covers(&entry.chain, entry.last_seq)
                     && is_from_hub(entry, via, cursor)
@@ -232,7 +233,7 @@ impl Sender {
                 bytes += chosen.iter().map(|entry| entry.bytes.len()).sum::<usize>();
                 let whole = chosen.len() == read.log.entries.len();
                 let entries = chosen.into_iter().cloned().collect();
-                parts.push(Part { scope, after: cursor.after, entries, whole });
+                parts.push(FrameSection { scope, after: cursor.after, entries, whole });
             }
         }
         if !parts.is_empty() {
@@ -246,8 +247,8 @@ impl Sender {
 }
 
 /// Counters.
-impl Sender {
-    pub(crate) fn counters(&self) -> Counters {
+impl EventSender {
+    pub(crate) fn counters(&self) -> EngineCounters {
         self.counters
     }
 
@@ -258,8 +259,8 @@ impl Sender {
 }
 
 fn send_parts(
-    session: &mut Session,
-    parts: Vec<Part>,
+    session: &mut PeerSession,
+    parts: Vec<FrameSection>,
     body: &EventsBody,
     node: &ThisNode,
     replica: &Replica,
@@ -271,30 +272,30 @@ fn send_parts(
     session.flow.sent = if keep { body.next.clone() } else { Prefix::default() };
     let mut heads = Vec::with_capacity(parts.len());
     for part in parts {
-        let places: Places = part.entries.iter().map(|entry| (entry.chain, entry.last_seq)).collect();
+        let places: RecordHeads = part.entries.iter().map(|entry| (entry.chain, entry.last_seq)).collect();
         for (chain, seq) in places.iter() {
-            session.scopes.note_sent(&part.scope, *chain, *seq);
+            session.scopes.record_sent(&part.scope, *chain, *seq);
         }
         heads.push((part.scope, places));
     }
     let backlog = match (has_sent_all(session, node, replica), keep) {
-        (true, has_more) => Backlog::Complete { has_more },
-        (false, true) => Backlog::More,
-        (false, false) => Backlog::Drained,
+        (true, has_more) => SenderBacklog::Complete { has_more },
+        (false, true) => SenderBacklog::More,
+        (false, false) => SenderBacklog::Drained,
     };
     let bytes = frame::encode_events(session.next_sent, body, backlog);
     session.send_events(bytes, heads, (class, node.now_ms), out);
 }
 
 /// Returns whether the peer has been sent all configuration that the two share, and none of it is provisional here.
-fn has_sent_all(session: &mut Session, node: &ThisNode, replica: &Replica) -> bool {
+fn has_sent_all(session: &mut PeerSession, node: &ThisNode, replica: &Replica) -> bool {
     let is_unsent = session.is_comparing() || session.root_differs || session.queue.has_configuration();
     if is_unsent || !session.supports(Capability::CompleteStates) || (session.is_hub() && !node.is_hub()) {
         return false;
     }
     let scopes = &session.scopes;
     let is_sent = |scope: &Scope| {
-        let held = scopes.known_of(scope).map(|known| &known.held);
+        let held = scopes.known_of(scope).map(|known| &known.acked_or_sent);
         replica.complete_heads(scope).all(|(chain, seq)| held.is_some_and(|held| held.covers(&chain, seq)))
     };
     let is_provisional = |scope: &Scope| replica.provisional_boundary().has_scope(scope);
@@ -305,15 +306,15 @@ fn has_sent_all(session: &mut Session, node: &ThisNode, replica: &Replica) -> bo
         Some(Interest::All) | None => replica.is_catching_up(),
     };
     // A site's node may add scopes during a session, and queues nothing for them until the peer has replied.
-    let mut own = node.config.interest.listed().filter(|scope| session.takes(scope));
+    let mut own = node.config.interest.listed().filter(|scope| session.accepts(scope));
     !shares_provisional && session.queue.left_to_others.is_empty() && own.all(is_sent)
 }
 
 /// The log entries of one scope in an event frame.
-struct Part {
+struct FrameSection {
     scope: Scope,
     after: u64,
-    entries: Vec<Entry>,
+    entries: Vec<LogEntry>,
     /// Whether no entry of the read was filtered out.
     whole: bool,
 }
@@ -321,29 +322,29 @@ struct Part {
 /// Per-call cache of log reads and encoded frame bodies, so that peers at the same position share the read and the
 /// compression.
 #[derive(Default)]
-struct Reads {
+struct SendCache {
     /// Log reads by scope, start position and size limit.
     logs: BTreeMap<(Scope, u64, usize), SharedRead>,
     /// Encoded bodies by compression context and content.
-    bodies: BTreeMap<(u64, Vec<Stretch>), EventsBody>,
+    bodies: BTreeMap<(u64, Vec<LogSpan>), EventsBody>,
 }
 
 /// A range of a scope's log: the scope, the start position and the number of entries.
-type Stretch = (Scope, u64, usize);
+type LogSpan = (Scope, u64, usize);
 
 struct SharedRead {
     log: LogRead,
     bytes: usize,
 }
 
-impl Reads {
+impl SendCache {
     fn read(
         &mut self,
         scope: &Scope,
         after: u64,
         bytes_max: usize,
         replica: &Replica,
-        counters: &mut Counters,
+        counters: &mut EngineCounters,
     ) -> Result<&SharedRead, StoreError> {
         let key = (scope.clone(), after, bytes_max);
         if !self.logs.contains_key(&key) {
@@ -355,13 +356,13 @@ impl Reads {
         Ok(self.logs.get(&key).expect("inserted above if it was not there"))
     }
 
-    fn body(&mut self, parts: &[Part], prefix: &Prefix, codec: &mut Codec) -> EventsBody {
+    fn body(&mut self, parts: &[FrameSection], prefix: &Prefix, codec: &mut EventsEncoder) -> EventsBody {
         let entries = parts.iter().flat_map(|part| part.entries.iter().map(|entry| (&part.scope, entry)));
         let mut encode = || codec.encode(&Pack::of(entries.clone()), prefix);
         if parts.iter().any(|part| !part.whole) {
             return encode();
         }
-        let place = |part: &Part| (part.scope.clone(), part.after, part.entries.len());
+        let place = |part: &FrameSection| (part.scope.clone(), part.after, part.entries.len());
         let key = (prefix.serial, parts.iter().map(place).collect());
         self.bodies.entry(key).or_insert_with(encode).clone()
     }
@@ -369,18 +370,19 @@ impl Reads {
 
 /// Chooses the entries that a peer lacks and that no other hub will send it.
 fn choose<'a>(
-    entries: &'a [Entry],
-    held: &Vector,
+    entries: &'a [LogEntry],
+    held: &VersionVector,
     via_hubs: Option<&BTreeMap<ChainId, u64>>,
-    cursor: Cursor,
-) -> Vec<&'a Entry> {
-    let lacks =
-        |entry: &&Entry| !held.covers(&entry.chain, entry.last_seq) && !is_from_hub(entry, via_hubs, cursor);
+    cursor: SendCursor,
+) -> Vec<&'a LogEntry> {
+    let lacks = |entry: &&LogEntry| {
+        !held.covers(&entry.chain, entry.last_seq) && !is_from_hub(entry, via_hubs, cursor)
+    };
     entries.iter().filter(lacks).collect()
 }
 
 /// Returns whether an entry came from another hub, which is expected to deliver it to the peer too.
-fn is_from_hub(entry: &Entry, via_hubs: Option<&BTreeMap<ChainId, u64>>, cursor: Cursor) -> bool {
+fn is_from_hub(entry: &LogEntry, via_hubs: Option<&BTreeMap<ChainId, u64>>, cursor: SendCursor) -> bool {
     let last_seq = via_hubs.and_then(|via| via.get(&entry.chain));
     entry.last > cursor.all_until && last_seq.is_some_and(|seq| *seq >= entry.last_seq)
 }

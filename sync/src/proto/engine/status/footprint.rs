@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use driftless_core::event::ChainId;
-use driftless_core::event::version_vector::{Head, Vector};
+use driftless_core::event::version_vector::{ChainHead, VersionVector};
 use driftless_core::name::Scope;
 
-use crate::proto::engine::Engine;
+use crate::proto::engine::SyncEngine;
 use crate::proto::interest::SessionId;
-use crate::proto::session::Session;
-use crate::proto::session::queue::{Cursor, InFlight};
+use crate::proto::session::PeerSession;
+use crate::proto::session::queue::{InFlight, SendCursor};
 use crate::proto::session::scopes::ScopeSync;
 
 /// Counts and estimated size of the engine's per-peer state. Shared version vectors count once.
@@ -30,13 +30,13 @@ pub struct Footprint {
     pub bytes: usize,
 }
 
-impl Engine {
+impl SyncEngine {
     /// Measures the engine's per-peer state. Visits every session.
     pub fn footprint(&self) -> Footprint {
         let mut found = Footprint::default();
         let mut seen = BTreeSet::new();
         let mut vectors =
-            |vector: &Arc<Vector>| if seen.insert(Arc::as_ptr(vector)) { vector.len() } else { 0 };
+            |vector: &Arc<VersionVector>| if seen.insert(Arc::as_ptr(vector)) { vector.len() } else { 0 };
         found.chains += self.exchange.holdings.vectors().values().map(&mut vectors).sum::<usize>();
         let mut places = 0;
         for session in self.sessions.values() {
@@ -51,11 +51,11 @@ impl Engine {
             let parts = queue.in_flight().iter().flat_map(|frame| &frame.heads);
             places += parts.map(|(_, places)| places.len() * size_of::<(ChainId, u64)>()).sum::<usize>();
         }
-        found.bytes = found.sessions * size_of::<(SessionId, Session)>()
+        found.bytes = found.sessions * size_of::<(SessionId, PeerSession)>()
             + found.scopes * size_of::<(Scope, ScopeSync)>()
-            + self.exchange.holdings.vectors().len() * size_of::<(Scope, Arc<Vector>)>()
-            + found.chains * size_of::<(ChainId, Head)>()
-            + found.cursors * size_of::<(Scope, Cursor)>()
+            + self.exchange.holdings.vectors().len() * size_of::<(Scope, Arc<VersionVector>)>()
+            + found.chains * size_of::<(ChainId, ChainHead)>()
+            + found.cursors * size_of::<(Scope, SendCursor)>()
             + places;
         found
     }

@@ -1,15 +1,15 @@
 //! Reconnecting peers of which only one side has new events in a scope.
 
 use driftless_core::name::Kind;
-use driftless_core::replica::ClosingPolicy;
+use driftless_core::replica::EpochFencePolicy;
 
-use super::table::{HUB_EU, HUB_US, STORE_1, STORE_2, Table, interest, is_events};
+use super::table::{HUB_EU, HUB_US, STORE_1, STORE_2, TestNetwork, interest, is_events};
 use super::*;
 use crate::proto::PeerState;
 
 /// A hub and an edge that were in sync once.
-fn parted() -> (Table, usize, usize) {
-    let mut world = Table::set();
+fn synced_then_disconnected() -> (TestNetwork, usize, usize) {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.write(hub, Kind::Profile, "base", 1);
@@ -21,12 +21,12 @@ fn parted() -> (Table, usize, usize) {
     (world, hub, edge)
 }
 
-fn assert_in_sync(world: &Table, hub: usize, edge: usize) {
+fn assert_in_sync(world: &TestNetwork, hub: usize, edge: usize) {
     for (node, peer) in [(hub, edge), (edge, hub)] {
         let status = world.peer(node, peer);
         assert_eq!((status.state, status.lag_events), (PeerState::InSync, 0));
         let session = &world.nodes[node].engine.sessions.get(&world.session(node, peer)).unwrap();
-        assert!(!session.is_owed() && !session.scopes.is_unanswered());
+        assert!(!session.awaits_response() && !session.scopes.is_unanswered());
     }
     for scope in world.nodes[edge].replica.scopes() {
         assert_eq!(
@@ -38,8 +38,8 @@ fn assert_in_sync(world: &Table, hub: usize, edge: usize) {
 }
 
 #[test]
-fn events_follow_the_greeting_at_once_and_no_vector_is_needed() {
-    let (mut world, hub, edge) = parted();
+fn fast_forward_sends_events_right_after_the_handshake_without_vectors() {
+    let (mut world, hub, edge) = synced_then_disconnected();
     (2..9).for_each(|value| world.write(hub, Kind::Profile, "base", value));
     (2..9).for_each(|value| world.write(edge, Kind::Machine, "store-1.m1", value));
     world.connect(edge, hub);
@@ -56,7 +56,7 @@ fn events_follow_the_greeting_at_once_and_no_vector_is_needed() {
 #[test]
 fn a_scope_that_both_changed_is_compared_by_vectors() {
     for (by_hub, by_edge) in [(1, 1), (1, 5), (5, 1)] {
-        let (mut world, hub, edge) = parted();
+        let (mut world, hub, edge) = synced_then_disconnected();
         (0..by_hub).for_each(|value| world.write(hub, Kind::Override, "store-1.ops", value));
         (0..by_edge).for_each(|value| world.write(edge, Kind::Machine, "store-1.m1", 2 + value));
         world.connect(edge, hub);
@@ -67,9 +67,9 @@ fn a_scope_that_both_changed_is_compared_by_vectors() {
 }
 
 #[test]
-fn writes_during_the_greetings_arrive() {
+fn writes_during_the_handshake_arrive() {
     for writes in 0..4_usize {
-        let (mut world, hub, edge) = parted();
+        let (mut world, hub, edge) = synced_then_disconnected();
         world.write(hub, Kind::Profile, "base", 2);
         world.start(edge, hub);
         let mut value = 3;
@@ -90,9 +90,9 @@ fn writes_during_the_greetings_arrive() {
 }
 
 #[test]
-fn changes_from_elsewhere_during_the_greetings_are_no_fault() {
+fn changes_from_third_nodes_during_the_handshake_are_not_a_violation() {
     // The edge gets the missing events from another node of its site before the hub's reply.
-    let (mut world, hub, edge) = parted();
+    let (mut world, hub, edge) = synced_then_disconnected();
     world.write(hub, Kind::Override, "store-1.ops", 2);
     world.start(edge, hub);
     hand_over(&mut world, hub, edge);
@@ -101,7 +101,7 @@ fn changes_from_elsewhere_during_the_greetings_are_no_fault() {
 
     // The edge fences its earlier writer epochs, so it stores less than it advertised, and the hub learns that another
     // way.
-    let (mut world, hub, edge) = parted();
+    let (mut world, hub, edge) = synced_then_disconnected();
     for started_ms in 2..6 {
         let disk = world.nodes[edge].replica.store().fork();
         world.nodes[edge].replica = testing::open_site(disk, STORE_1, started_ms);
@@ -109,9 +109,9 @@ fn changes_from_elsewhere_during_the_greetings_are_no_fault() {
     }
     world.start(edge, hub);
     let site = Scope::site("acme", "store-1");
-    let policy = ClosingPolicy { boots_max: 1, boots_kept: 1 };
+    let policy = EpochFencePolicy { boots_max: 1, boots_kept: 1 };
     let said = world.nodes[edge].replica.vector(&site).events();
-    while world.nodes[edge].replica.close_boots(&site, policy, 1).unwrap() {}
+    while world.nodes[edge].replica.fence_old_epochs(&site, policy, 1).unwrap() {}
     world.commit(edge);
     assert!(world.nodes[edge].replica.vector(&site).events() < said);
     hand_over(&mut world, edge, hub);
@@ -120,7 +120,7 @@ fn changes_from_elsewhere_during_the_greetings_are_no_fault() {
 }
 
 /// Copies all of the site's events from one node to another, as a third node would relay them.
-fn hand_over(world: &mut Table, from: usize, to: usize) {
+fn hand_over(world: &mut TestNetwork, from: usize, to: usize) {
     let site = Scope::site("acme", "store-1");
     let read = world.nodes[from].replica.log(&site, 0, 1 << 20).unwrap();
     let records: Vec<_> = read.entries.iter().map(|entry| entry.bytes.clone()).collect();
@@ -129,10 +129,10 @@ fn hand_over(world: &mut Table, from: usize, to: usize) {
 }
 
 #[test]
-fn interest_that_changes_on_both_sides_at_any_time_is_followed() {
+fn concurrent_interest_changes_on_both_sides_converge() {
     const SCOPES: [&str; 4] = ["catalog/acme/a", "catalog/acme/b", "catalog/acme/c", "profiles/acme"];
     for seed in 0..u64::from(testing::cases(400)) {
-        let mut world = Table::set();
+        let mut world = TestNetwork::new();
         let hub = world.hub("hub-eu", HUB_EU, 1);
         let nodes = [STORE_1, STORE_2].map(|key| world.edge("store-1", key, 1));
         let mut random = seed;
@@ -176,7 +176,7 @@ fn interest_that_changes_on_both_sides_at_any_time_is_followed() {
 fn a_returning_hub_has_not_caught_up_in_the_middle_of_its_backlog() {
     const PROFILES: u64 = 600;
     for is_dialler in [true, false] {
-        let mut world = Table::set();
+        let mut world = TestNetwork::new();
         let [ahead, behind] =
             [("hub-eu", HUB_EU), ("hub-us", HUB_US)].map(|(name, key)| world.hub(name, key, 1));
         world.connect(behind, ahead);
@@ -184,7 +184,7 @@ fn a_returning_hub_has_not_caught_up_in_the_middle_of_its_backlog() {
         (0..PROFILES).for_each(|number| world.write(ahead, Kind::Profile, &format!("p{number}"), number));
         let (dialler, acceptor) = if is_dialler { (behind, ahead) } else { (ahead, behind) };
         world.start(dialler, acceptor);
-        let has_caught_up = |world: &Table| {
+        let has_caught_up = |world: &TestNetwork| {
             let seat = &world.nodes[behind];
             seat.engine.has_caught_up_with(world.session(behind, ahead), &seat.replica)
         };

@@ -13,7 +13,7 @@ const EDGE: usize = 1;
 const TRANSPORT_PERCENT: usize = 9;
 
 /// An empty edge whose interest is the whole corpus, and the hub that stores it.
-struct Join {
+struct InitialSync {
     star: Star,
     json_compressed: usize,
     events: usize,
@@ -26,12 +26,12 @@ fn everything(site: &str) -> Interest {
     interest(&scopes.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-impl Join {
+impl InitialSync {
     /// Creates 10,000 documents, each written once, with `group` documents per commit.
     fn new(group: usize) -> Self {
-        let mut star = Star::new(1, everything, Limits::default());
+        let mut star = Star::new(1, everything, EngineLimits::default());
         let mut json = vec![];
-        let mut write = |star: &mut Star, node, documents: &[corpus::Written]| {
+        let mut write = |star: &mut Star, node, documents: &[corpus::CorpusDocument]| {
             star.write(node, documents, group);
             for written in documents {
                 serde_json::to_writer(&mut json, &written.resource).unwrap();
@@ -39,7 +39,7 @@ impl Join {
             }
         };
         // The documents that the site wrote before it lost its disk.
-        let mut former = Star::new(1, everything, Limits::default());
+        let mut former = Star::new(1, everything, EngineLimits::default());
         former.connect(EDGE, 1 << 30, 0);
         former.pass(1_000);
         write(&mut former, EDGE, &corpus::machines());
@@ -90,7 +90,7 @@ fn is_configuration(scope: &Scope) -> bool {
 #[ignore = "second tier: large"]
 fn an_empty_edge_joins_for_little_more_than_its_documents() {
     for group in [1, 64] {
-        let mut join = Join::new(group);
+        let mut join = InitialSync::new(group);
         assert!(join.events >= corpus::PROFILES + corpus::MACHINES + corpus::APPS * corpus::RELEASES);
         join.star.connect(EDGE, SLOW, LATENCY_MS);
         join.finish();
@@ -107,10 +107,10 @@ fn an_empty_edge_joins_for_little_more_than_its_documents() {
 #[test]
 #[ignore = "second tier: large"]
 fn configuration_comes_first_and_a_change_overtakes_the_catalog() {
-    let mut join = Join::new(16);
+    let mut join = InitialSync::new(16);
     join.star.connect(EDGE, SLOW, LATENCY_MS);
     let usable = join.star.run_until(3_600_000, |star| star.is_complete(EDGE, is_configuration)).unwrap();
-    let catalog = |join: &Join| {
+    let catalog = |join: &InitialSync| {
         let replica = &join.star.seats[EDGE].replica;
         let scopes = replica.scopes().filter(|scope| !is_configuration(scope));
         scopes.map(|scope| replica.vector(scope).events()).sum::<u64>()
@@ -131,13 +131,13 @@ fn configuration_comes_first_and_a_change_overtakes_the_catalog() {
 
 #[test]
 #[ignore = "second tier: large"]
-fn a_transfer_goes_on_where_the_link_broke() {
-    let mut join = Join::new(16);
+fn transfer_resumes_after_a_link_failure() {
+    let mut join = InitialSync::new(16);
     for _ in 0..4 {
         join.star.connect(EDGE, SLOW, LATENCY_MS);
         join.star.pass(60_000);
         let under_way = join.star.session(EDGE).unwrap().queue.in_flight_bytes();
-        assert!((1..=Limits::default().window_bytes_first * 4).contains(&under_way), "{under_way}");
+        assert!((1..=EngineLimits::default().window_bytes_first * 4).contains(&under_way), "{under_way}");
         join.star.disconnect(EDGE);
         join.star.pass(5_000);
     }
@@ -149,9 +149,9 @@ fn a_transfer_goes_on_where_the_link_broke() {
 }
 
 #[test]
-fn a_capped_link_carries_no_more_than_it_may() {
+fn rate_limit_is_respected() {
     let rate = 20_000;
-    let limits = Limits { rate_bytes_per_second: Some(rate), ..Limits::default() };
+    let limits = EngineLimits { rate_bytes_per_second: Some(rate), ..EngineLimits::default() };
     let mut star = Star::new(1, everything, limits);
     star.write(HUB, &corpus::releases(0), 16);
     star.write(HUB, &corpus::releases(1), 16);

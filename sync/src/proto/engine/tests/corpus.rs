@@ -12,13 +12,13 @@ pub(super) const APPS: usize = 20;
 pub(super) const RELEASES: usize = 450;
 
 /// A document with its content, as an operator or a site would write it.
-pub(super) struct Written {
+pub(super) struct CorpusDocument {
     pub(super) kind: Kind,
     pub(super) name: String,
     pub(super) resource: Value,
 }
 
-impl Written {
+impl CorpusDocument {
     fn new(kind: Kind, name: String, labels: Value, spec: Value) -> Self {
         let resource = json!({
             "apiVersion": "driftless.dev/v1",
@@ -35,19 +35,19 @@ impl Written {
 }
 
 /// Returns the operators' profiles, of about 1 KB each.
-pub(super) fn profiles() -> Vec<Written> {
+pub(super) fn profiles() -> Vec<CorpusDocument> {
     let mut random = Random::new(1);
     (0..PROFILES).map(|number| profile(number, &mut random)).collect()
 }
 
 /// Returns the `Machine` documents that `store-1` reports.
-pub(super) fn machines() -> Vec<Written> {
+pub(super) fn machines() -> Vec<CorpusDocument> {
     let mut random = Random::new(2);
     (0..MACHINES).map(|number| machine(number, &mut random)).collect()
 }
 
 /// The releases of an app.
-pub(super) fn releases(app: usize) -> Vec<Written> {
+pub(super) fn releases(app: usize) -> Vec<CorpusDocument> {
     let mut random = Random::new(100 + app as u64);
     (0..RELEASES).map(|number| release(app, number, &mut random)).collect()
 }
@@ -96,7 +96,7 @@ fn version(random: &mut Random) -> String {
     format!("{}.{}.{}", random.below(6), random.below(30), random.below(20))
 }
 
-fn profile(number: usize, random: &mut Random) -> Written {
+fn profile(number: usize, random: &mut Random) -> CorpusDocument {
     let component = |random: &mut Random| {
         json!({
             "image": format!("registry.acme.example/{}/{}", word(random.below(24)), word(random.below(24))),
@@ -124,10 +124,10 @@ fn profile(number: usize, random: &mut Random) -> Written {
         "values": values,
     });
     let name = format!("{}-{}-{number:03}", word(number as u64), region);
-    Written::new(Kind::Profile, name, json!({"team": word(random.below(24))}), spec)
+    CorpusDocument::new(Kind::Profile, name, json!({"team": word(random.below(24))}), spec)
 }
 
-fn machine(number: usize, random: &mut Random) -> Written {
+fn machine(number: usize, random: &mut Random) -> CorpusDocument {
     let a = random.below(256);
     let b = random.below(256);
     let interface = |random: &mut Random, name: &str| {
@@ -155,10 +155,10 @@ fn machine(number: usize, random: &mut Random) -> Written {
         "bootId": hex(random, 16),
     });
     let labels = json!({"rack": format!("r{}", random.below(20)), "role": word(random.below(24))});
-    Written::new(Kind::Machine, format!("store-1.m{number:04}"), labels, spec)
+    CorpusDocument::new(Kind::Machine, format!("store-1.m{number:04}"), labels, spec)
 }
 
-fn release(app: usize, number: usize, random: &mut Random) -> Written {
+fn release(app: usize, number: usize, random: &mut Random) -> CorpusDocument {
     let name = app_name(app);
     let version = format!("{}.{}.{}", number / 100, (number / 10) % 10, number % 10);
     let artifact = |random: &mut Random, arch: &str| {
@@ -186,7 +186,7 @@ fn release(app: usize, number: usize, random: &mut Random) -> Written {
         "artifacts": [artifact(random, "amd64"), artifact(random, "arm64")],
     });
     let labels = json!({"channel": word(number as u64 % 2), "team": word(random.below(24))});
-    let mut written = Written::new(Kind::Release, format!("{name}.{number}"), labels, spec);
+    let mut written = CorpusDocument::new(Kind::Release, format!("{name}.{number}"), labels, spec);
     written.resource["metadata"]["annotations"] = json!({
         "description": format!("{name} for stores: {} and {}", word(random.below(24)), word(random.below(24))),
         "maintainer": format!("{}@acme.example", word(random.below(24))),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use driftless_core::ids::EventId;
 use driftless_core::name::Document;
-use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
 use driftless_core::store::MemoryStore;
 
 use super::*;
@@ -41,8 +41,8 @@ fn deleted() -> impl Iterator<Item = (Kind, String)> {
     apps.chain(overrides).chain(profiles)
 }
 
-fn delete(world: &mut Table, node: usize, kind: Kind, name: &str) {
-    let write = Write::new(document(kind, name), ChangeRequest::Delete, "ann", 1_700_000_000_000);
+fn delete(world: &mut TestNetwork, node: usize, kind: Kind, name: &str) {
+    let write = DocumentWrite::new(document(kind, name), ChangeRequest::Delete, "ann", 1_700_000_000_000);
     world.nodes[node].replica.write(write).unwrap();
     world.commit(node);
 }
@@ -55,8 +55,8 @@ fn wide_interest() -> Interest {
     interest(&scopes.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-struct Year {
-    world: Table,
+struct OfflineYear {
+    world: TestNetwork,
     hubs: [usize; 2],
     edge: usize,
     /// Snapshot of the edge's disk, taken when it had sent everything, 100 writes before it went offline.
@@ -64,10 +64,10 @@ struct Year {
     runs: u64,
 }
 
-impl Year {
+impl OfflineYear {
     /// Creates a fleet with a site that was in sync, kept writing while offline, and is about to reconnect.
     fn passed() -> Self {
-        let mut world = Table::set();
+        let mut world = TestNetwork::new();
         let hubs = [world.hub("hub-eu", HUB_EU, 1), world.hub("hub-us", HUB_US, 1)];
         world.connect(hubs[1], hubs[0]);
         let edge = world.edge("store-1", STORE_1, 1);
@@ -77,23 +77,23 @@ impl Year {
             world.write(hubs[0], kind, &name, 0);
         }
         world.connect(edge, hubs[0]);
-        machines(&mut world, edge, 0..MACHINES);
+        write_machines(&mut world, edge, 0..MACHINES);
         world.run();
         let image = world.nodes[edge].replica.store().fork();
         // These writes reach the hubs but are not in the disk snapshot.
-        machines(&mut world, edge, MACHINES..100);
-        world.pass(1_000);
+        write_machines(&mut world, edge, MACHINES..100);
+        world.advance_time(1_000);
         world.disconnect(edge, hubs[0], "the link is down");
         for number in 0..CHANGES {
             let (kind, name) = subject(number);
             world.write(hubs[(number % 2) as usize], kind, &name, number);
         }
-        world.pass(5_000);
+        world.advance_time(5_000);
         for (kind, name) in deleted() {
             delete(&mut world, hubs[0], kind, &name);
         }
-        world.pass(5_000);
-        machines(&mut world, edge, 100..100 + UNSENT);
+        world.advance_time(5_000);
+        write_machines(&mut world, edge, 100..100 + UNSENT);
         Self { world, hubs, edge, image, runs: 1 }
     }
 
@@ -101,11 +101,11 @@ impl Year {
     fn restart(&mut self, disk: MemoryStore) {
         self.runs += 1;
         let wanted = wide_interest();
-        self.world.nodes[self.edge] = Seat::new(kind_of("store-1"), STORE_1, self.runs, disk, wanted);
+        self.world.nodes[self.edge] = NetworkNode::new(kind_of("store-1"), STORE_1, self.runs, disk, wanted);
     }
 
     /// Returns the ids of the `Machine` events that a node stores. Each must occur once, by whichever path it arrived.
-    fn of_machines(&self, node: usize) -> BTreeSet<EventId> {
+    fn machine_event_ids(&self, node: usize) -> BTreeSet<EventId> {
         let replica = &self.world.nodes[node].replica;
         let mut ids = BTreeSet::new();
         for number in 0..MACHINES {
@@ -120,7 +120,7 @@ impl Year {
     /// Asserts that all nodes have converged, no deleted document has reappeared, and the site has the operators' other
     /// changes.
     fn check(&mut self) {
-        self.world.pass(10_000);
+        self.world.advance_time(10_000);
         let world = &self.world;
         let edge = self.edge;
         for hub in self.hubs {
@@ -145,14 +145,14 @@ fn spec(resource: Option<serde_json::Value>) -> Option<serde_json::Value> {
 }
 
 /// Writes each of `values` to one of the site's machines, in round-robin order.
-fn machines(world: &mut Table, edge: usize, values: std::ops::Range<u64>) {
+fn write_machines(world: &mut TestNetwork, edge: usize, values: std::ops::Range<u64>) {
     for value in values {
         world.write(edge, Kind::Machine, &format!("store-1.m{}", value % MACHINES), value);
     }
 }
 
 /// Asserts that every node shows the site's last write to each machine.
-fn newest_machines(year: &Year) {
+fn assert_newest_machines(year: &OfflineYear) {
     for node in year.hubs.into_iter().chain([year.edge]) {
         for value in 100 + UNSENT - MACHINES..100 + UNSENT {
             let name = format!("store-1.m{}", value % MACHINES);
@@ -163,17 +163,17 @@ fn newest_machines(year: &Year) {
 
 #[test]
 #[ignore = "second tier: large"]
-fn a_site_that_was_dark_for_a_year_brings_its_writes_once_through_whichever_hub() {
+fn site_offline_for_a_year_uploads_each_write_once_through_either_hub() {
     for through in [0, 1] {
-        let mut year = Year::passed();
-        let written = year.of_machines(year.edge);
+        let mut year = OfflineYear::passed();
+        let written = year.machine_event_ids(year.edge);
         assert_eq!(written.len() as u64, 100 + UNSENT);
         year.world.carried.clear();
         year.world.connect(year.edge, year.hubs[through]);
         year.check();
-        newest_machines(&year);
+        assert_newest_machines(&year);
         for hub in year.hubs {
-            assert_eq!(year.of_machines(hub), written);
+            assert_eq!(year.machine_event_ids(hub), written);
             assert_eq!(year.world.nodes[hub].replica.conflicted(), [], "no other node wrote there");
         }
     }
@@ -181,10 +181,10 @@ fn a_site_that_was_dark_for_a_year_brings_its_writes_once_through_whichever_hub(
 
 #[test]
 #[ignore = "second tier: large"]
-fn a_site_that_crashes_again_and_again_while_it_comes_back_brings_its_writes_once() {
-    let mut year = Year::passed();
-    let written = year.of_machines(year.edge);
-    let crash_after = |year: &mut Year, frames: usize| {
+fn site_that_crashes_repeatedly_during_catch_up_uploads_each_write_once() {
+    let mut year = OfflineYear::passed();
+    let written = year.machine_event_ids(year.edge);
+    let crash_after = |year: &mut OfflineYear, frames: usize| {
         let hub = year.hubs[frames % 2];
         year.world.start(year.edge, hub);
         for _ in 0..frames {
@@ -199,7 +199,7 @@ fn a_site_that_crashes_again_and_again_while_it_comes_back_brings_its_writes_onc
     // Each crash happens one frame later than the last, until one interrupts the upload. An early crash follows.
     for frames in 3..30 {
         crash_after(&mut year, frames);
-        if year.of_machines(year.hubs[0]).len() > 100 {
+        if year.machine_event_ids(year.hubs[0]).len() > 100 {
             break;
         }
     }
@@ -207,30 +207,30 @@ fn a_site_that_crashes_again_and_again_while_it_comes_back_brings_its_writes_onc
     let world = &year.world;
     let edge = year.edge;
     assert_ne!(world.digests(year.hubs[0], edge), world.digests(edge, edge), "no crash came too late");
-    let arrived = year.of_machines(year.hubs[0]).len() as u64;
+    let arrived = year.machine_event_ids(year.hubs[0]).len() as u64;
     assert!(100 < arrived && arrived < 100 + UNSENT, "{arrived} of its writes had arrived");
     year.world.connect(year.edge, year.hubs[0]);
     year.check();
-    newest_machines(&year);
+    assert_newest_machines(&year);
     for hub in year.hubs {
-        assert_eq!(year.of_machines(hub), written);
+        assert_eq!(year.machine_event_ids(hub), written);
     }
 }
 
 #[test]
 #[ignore = "second tier: large"]
-fn a_site_with_a_rolled_back_disk_gets_its_events_back_and_every_conflict_is_listed() {
-    let mut year = Year::passed();
+fn site_with_rolled_back_disk_recovers_its_events_and_lists_all_conflicts() {
+    let mut year = OfflineYear::passed();
     let image = year.image.fork();
     year.restart(image);
     // The edge is unaware of its writes after the snapshot, and keeps writing while offline.
-    machines(&mut year.world, year.edge, 1_000..1_000 + MACHINES / 2);
-    let before = year.of_machines(year.hubs[0]);
+    write_machines(&mut year.world, year.edge, 1_000..1_000 + MACHINES / 2);
+    let before = year.machine_event_ids(year.hubs[0]);
     assert_eq!(before.len(), 100, "the hubs hold what was sent before");
     year.world.connect(year.edge, year.hubs[1]);
     year.check();
     for node in year.hubs.into_iter().chain([year.edge]) {
-        let held = year.of_machines(node);
+        let held = year.machine_event_ids(node);
         assert!(held.is_superset(&before), "received events stay");
         assert_eq!(held.len() as u64, 100 + MACHINES / 2);
         let conflicted = year.world.nodes[node].replica.conflicted();
@@ -241,14 +241,14 @@ fn a_site_with_a_rolled_back_disk_gets_its_events_back_and_every_conflict_is_lis
 }
 
 #[test]
-fn a_hub_offline_for_a_month_brings_its_writes_and_does_not_win_by_being_late() {
-    let mut world = Table::set();
+fn hub_offline_for_a_month_uploads_its_writes_without_winning_by_late_arrival() {
+    let mut world = TestNetwork::new();
     let hubs = [world.hub("hub-eu", HUB_EU, 1), world.hub("hub-us", HUB_US, 1)];
     world.connect(hubs[1], hubs[0]);
     for number in 0..30 {
         world.write(hubs[0], Kind::Profile, &format!("p{number}"), 1);
     }
-    world.pass(1_000);
+    world.advance_time(1_000);
     world.disconnect(hubs[1], hubs[0], "partition");
     // Ten profiles are written once at the offline hub and often at the other; ten the other way round; ten are edited
     // at the offline hub and deleted at the other. Each side also creates profiles of its own.
@@ -269,14 +269,14 @@ fn a_hub_offline_for_a_month_brings_its_writes_and_does_not_win_by_being_late() 
     }
     let all = Kind::Profile;
     let names: Vec<Document> = (0..30).map(|number| document(all, &format!("p{number}"))).collect();
-    let ids = |world: &Table, node: usize| -> BTreeSet<EventId> {
+    let ids = |world: &TestNetwork, node: usize| -> BTreeSet<EventId> {
         let replica = &world.nodes[node].replica;
         names.iter().flat_map(|name| replica.history(name).unwrap()).map(|entry| entry.event.id()).collect()
     };
     let light = ids(&world, hubs[0]);
     let dark = ids(&world, hubs[1]);
     world.connect(hubs[1], hubs[0]);
-    world.pass(5_000);
+    world.advance_time(5_000);
     assert_eq!(world.digests(hubs[0], hubs[0]), world.digests(hubs[1], hubs[0]));
     for hub in hubs {
         assert_eq!(ids(&world, hub), &light | &dark, "no write is missing");

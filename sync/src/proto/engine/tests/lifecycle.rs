@@ -19,22 +19,22 @@ use super::*;
 use crate::proto::PeerKind;
 
 /// Range of the transport's idle timeout, after which it closes the session of a silent peer.
-const GIVEN_UP_MS: std::ops::Range<u64> = 10_000..12_500;
+const IDLE_TIMEOUT_MS: std::ops::Range<u64> = 10_000..12_500;
 /// Maximum time until a peer notices that a node has restarted: one ping interval.
 const RESET_MS: u64 = 5_000;
 /// Step by which simulated time advances, in milliseconds.
 const STEP_MS: u64 = 1_000;
 /// Maximum time for a fleet without faults to converge and clear its conditions, in milliseconds.
-const REST_MS: u64 = 35_000;
+const RECOVERY_MS: u64 = 35_000;
 const CASES: u64 = 20;
 
 const HUBS: [(&str, u16); 3] = [("hub-eu", HUB_EU), ("hub-us", HUB_US), ("hub-ap", 3)];
 const SITES: [(&str, u16); 2] = [("store-1", STORE_1), ("store-2", STORE_2)];
 
 #[test]
-fn a_fleet_says_of_itself_what_is_so() {
+fn peer_status_matches_the_model_under_random_faults() {
     for seed in seeds(CASES) {
-        let lived = std::panic::catch_unwind(|| live(seed));
+        let lived = std::panic::catch_unwind(|| run_seed(seed));
         if let Err(panic) = lived {
             eprintln!("repeat it with DRIFTLESS_SEED={seed} DRIFTLESS_CASES=1");
             std::panic::resume_unwind(panic);
@@ -44,25 +44,25 @@ fn a_fleet_says_of_itself_what_is_so() {
 
 /// In this seed the hub is partitioned, a site that it does not know yet dials it, and the hub writes.
 #[test]
-fn a_hub_counts_its_first_write_as_missed_by_a_hub_that_is_away() {
-    live(500_430);
+fn first_write_counts_as_lag_of_a_disconnected_hub() {
+    run_seed(500_430);
 }
 
 /// In this seed the other hub is killed, restarts and stops, while the session of its killed process is still open.
 #[test]
-fn a_session_of_a_dead_run_hides_no_write_from_the_lag() {
-    live(701_341);
+fn stale_session_does_not_hide_writes_from_the_lag() {
+    run_seed(701_341);
 }
 
 /// An operator cuts a hub off before the first handshake, and the next input is a commit.
 #[test]
-fn a_hub_that_never_greeted_misses_everything() {
-    let mut world = Table::set();
+fn hub_without_a_handshake_lags_by_all_events() {
+    let mut world = TestNetwork::new();
     let eu = world.hub("hub-eu", HUB_EU, 1);
     world.write(eu, Kind::Profile, "base", 1);
     let kind = PeerKind::Hub { name: "hub-us".into(), region: "us".into() };
     let peer = PeerInfo { key: testing::author(HUB_US), kind, dialled: false };
-    world.input(eu, Input::Connected { session: SessionId(900), peer });
+    world.input(eu, EngineInput::Connected { session: SessionId(900), peer });
     world.nodes[eu].engine.cut(CutTarget::All, None, &mut vec![]);
     world.write(eu, Kind::Profile, "base", 2);
     let held = &world.nodes[eu].replica;
@@ -70,25 +70,25 @@ fn a_hub_that_never_greeted_misses_everything() {
     assert_eq!(world.nodes[eu].engine.peers()[0].lag_events, events);
 }
 
-fn live(seed: u64) {
-    let mut fleet = Fleet::new(Random::new(seed));
+fn run_seed(seed: u64) {
+    let mut fleet = FleetModel::new(Random::new(seed));
     for _ in 0..fleet.random.within(5..25) {
-        fleet.happen();
+        fleet.random_action();
         // Some faults follow each other before any node has detected the first.
         let ms = if fleet.random.chance(400) { 3_000 } else { 20_000 };
         fleet.pass_up_to(ms);
     }
     // Heal all faults. The node with the copied data directory, if any, keeps running.
-    fleet.mend();
-    fleet.pass(REST_MS);
+    fleet.heal();
+    fleet.pass(RECOVERY_MS);
     fleet.reports_every_copy();
     fleet.end_copy();
-    fleet.pass(REST_MS);
-    fleet.is_well();
+    fleet.pass(RECOVERY_MS);
+    fleet.assert_healthy();
 }
 
 /// The model's state for one node.
-struct Machine {
+struct ModelNode {
     name: &'static str,
     key: u16,
     runs: bool,
@@ -98,7 +98,7 @@ struct Machine {
 }
 
 /// A half-open session, whose remote node is dead.
-struct Dangling {
+struct HalfOpenSession {
     node: usize,
     session: SessionId,
     /// Index of the dead node.
@@ -107,23 +107,24 @@ struct Dangling {
     given_up_ms: u64,
 }
 
-struct Fleet {
-    table: Table,
-    machines: Vec<Machine>,
+struct FleetModel {
+    table: TestNetwork,
+    machines: Vec<ModelNode>,
     hubs: usize,
-    dangling: Vec<Dangling>,
+    dangling: Vec<HalfOpenSession>,
     boots: u64,
     /// Whether the node with the copied data directory has ever run.
     has_copy: bool,
     random: Random,
 }
 
-impl Fleet {
+impl FleetModel {
     fn new(mut random: Random) -> Self {
-        let mut table = Table::set();
+        let mut table = TestNetwork::new();
         let hubs = random.within(2..4) as usize;
         let mut machines = vec![];
-        let machine = |(name, key), is_copy: bool| Machine { name, key, runs: !is_copy, died_ms: 0, is_copy };
+        let machine =
+            |(name, key), is_copy: bool| ModelNode { name, key, runs: !is_copy, died_ms: 0, is_copy };
         for hub in &HUBS[..hubs] {
             table.hub(hub.0, hub.1, 1);
             machines.push(machine(*hub, false));
@@ -137,7 +138,7 @@ impl Fleet {
         fleet
     }
 
-    fn happen(&mut self) {
+    fn random_action(&mut self) {
         let node = self.random.below(self.machines.len() as u64) as usize;
         match (self.random.below(10), self.machines[node].runs) {
             (0..3, true) => self.write(node),
@@ -156,7 +157,7 @@ impl Fleet {
                 self.kill(node);
             }
         }
-        self.says_what_is_so();
+        self.assert_reports_match();
     }
 
     fn write(&mut self, node: usize) {
@@ -174,7 +175,7 @@ impl Fleet {
     fn stop(&mut self, node: usize) {
         let mut outputs = vec![];
         self.table.nodes[node].engine.stop(&mut outputs);
-        self.table.carry(node, outputs);
+        self.table.route_outputs(node, outputs);
         self.table.run();
         self.kill(node);
     }
@@ -187,8 +188,14 @@ impl Fleet {
         for (own, (peer, session)) in ends {
             self.table.links.remove(&own);
             self.table.links.remove(&(peer, session));
-            let given_up_ms = now + self.random.within(GIVEN_UP_MS);
-            self.dangling.push(Dangling { node: peer, session, peer: node, heard_ms: now, given_up_ms });
+            let given_up_ms = now + self.random.within(IDLE_TIMEOUT_MS);
+            self.dangling.push(HalfOpenSession {
+                node: peer,
+                session,
+                peer: node,
+                heard_ms: now,
+                given_up_ms,
+            });
         }
         self.dangling.retain(|dangling| dangling.node != node);
         self.table.waiting.retain(|(to, _)| *to != node);
@@ -215,7 +222,7 @@ impl Fleet {
         let disk = self.table.nodes[disk].replica.store().fork();
         let seat = &self.table.nodes[node];
         let interest = seat.engine.node.config.interest.clone();
-        self.table.nodes[node] = Seat::new(seat.kind.clone(), seat.key, self.boots, disk, interest);
+        self.table.nodes[node] = NetworkNode::new(seat.kind.clone(), seat.key, self.boots, disk, interest);
     }
 
     fn cut(&mut self, node: usize) {
@@ -224,7 +231,7 @@ impl Fleet {
         let until_ms = self.random.chance(500).then(|| self.table.now + self.random.below(30_000));
         let mut outputs = vec![];
         self.table.nodes[node].engine.cut(target, until_ms, &mut outputs);
-        self.table.carry(node, outputs);
+        self.table.route_outputs(node, outputs);
         self.table.run();
     }
 
@@ -236,27 +243,27 @@ impl Fleet {
     fn pass(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(STEP_MS) {
             self.table.now += STEP_MS;
-            self.give_up();
+            self.expire_sessions();
             for node in 0..self.machines.len() {
                 if self.machines[node].runs {
-                    self.table.input(node, Input::Tick);
+                    self.table.input(node, EngineInput::Tick);
                     self.table.run();
                     self.dial(node);
                 }
             }
         }
-        self.says_what_is_so();
+        self.assert_reports_match();
     }
 
     /// Simulates the transport by closing half-open sessions that have timed out or been reset.
-    fn give_up(&mut self) {
+    fn expire_sessions(&mut self) {
         let now = self.table.now;
         let (ended, dangling) =
             std::mem::take(&mut self.dangling).into_iter().partition(|dangling| dangling.given_up_ms <= now);
         self.dangling = dangling;
-        for Dangling { node, session, heard_ms, .. } in ended {
+        for HalfOpenSession { node, session, heard_ms, .. } in ended {
             let silent_ms = now - heard_ms;
-            self.table.input(node, Input::Closed { session, reason: "lost".into(), silent_ms });
+            self.table.input(node, EngineInput::Closed { session, reason: "lost".into(), silent_ms });
         }
         self.table.run();
     }
@@ -287,12 +294,12 @@ impl Fleet {
 }
 
 /// Assertions against the model.
-impl Fleet {
+impl FleetModel {
     /// Asserts that the current reports of every running node agree with the model.
-    fn says_what_is_so(&self) {
+    fn assert_reports_match(&self) {
         for node in (0..self.machines.len()).filter(|node| self.machines[*node].runs) {
             for key in self.reported(node) {
-                assert!(self.were_two(key), "{} takes a restart for a copy", self.machines[node].name);
+                assert!(self.was_duplicated(key), "{} takes a restart for a copy", self.machines[node].name);
             }
             for status in self.table.nodes[node].engine.peers() {
                 let says_all = status.lag_events == 0
@@ -315,17 +322,19 @@ impl Fleet {
         let is_copied = self.has_copy && self.machines[node].key == SITES[0].1;
         let twice =
             self.table.nodes[node].engine.conditions().iter().filter_map(|condition| match condition {
-                Condition::SameKeyTwice { key } => Some(*key),
-                Condition::OwnHistoryRecovered { .. } if is_copied => None,
-                Condition::OwnHistoryRecovered { .. } => panic!("{} lost nothing", self.machines[node].name),
+                SyncCondition::SameKeyTwice { key } => Some(*key),
+                SyncCondition::OwnHistoryRecovered { .. } if is_copied => None,
+                SyncCondition::OwnHistoryRecovered { .. } => {
+                    panic!("{} lost nothing", self.machines[node].name)
+                }
             });
         twice.collect()
     }
 
     /// Returns whether two nodes with `key` are running, or were within the transport's idle timeout.
-    fn were_two(&self, key: Author) -> bool {
-        let lately = |machine: &&Machine| {
-            machine.runs || machine.died_ms + GIVEN_UP_MS.end + STEP_MS >= self.table.now
+    fn was_duplicated(&self, key: Author) -> bool {
+        let lately = |machine: &&ModelNode| {
+            machine.runs || machine.died_ms + IDLE_TIMEOUT_MS.end + STEP_MS >= self.table.now
         };
         self.machines.iter().filter(lately).filter(|machine| testing::author(machine.key) == key).count() > 1
     }
@@ -350,7 +359,7 @@ impl Fleet {
     }
 
     /// Heals every fault except the copied data directory.
-    fn mend(&mut self) {
+    fn heal(&mut self) {
         for node in 0..self.machines.len() {
             if !self.machines[node].runs && !self.machines[node].is_copy {
                 self.start(node);
@@ -379,7 +388,7 @@ impl Fleet {
     }
 
     /// Asserts that all running nodes are connected, have converged and report no condition.
-    fn is_well(&self) {
+    fn assert_healthy(&self) {
         let live: Vec<usize> = (0..self.machines.len()).filter(|node| self.machines[*node].runs).collect();
         for node in &live {
             let name = self.machines[*node].name;

@@ -1,8 +1,8 @@
 //! Tests that a node stops waiting for events that its disk lost and no peer has, however short its sessions are.
 
-use driftless_core::event::record::Record;
+use driftless_core::event::record::LogRecord;
 use driftless_core::event::record::gap::Gap;
-use driftless_core::event::version_vector::Head;
+use driftless_core::event::version_vector::ChainHead;
 
 use super::*;
 
@@ -11,8 +11,8 @@ const LARGE: usize = 3_000;
 
 /// Creates a hub that lost a segment of the profiles' log, and a second hub that received the whole log only if
 /// `is_shared`.
-fn loss(is_shared: bool) -> (Table, usize, usize) {
-    let mut world = Table::set();
+fn loss(is_shared: bool) -> (TestNetwork, usize, usize) {
+    let mut world = TestNetwork::new();
     let eu = world.hub("hub-eu", HUB_EU, 1);
     let us = world.hub("hub-us", HUB_US, 1);
     for round in ["a", "b", "c", "d"] {
@@ -24,14 +24,14 @@ fn loss(is_shared: bool) -> (Table, usize, usize) {
     if is_shared {
         world.connect(us, eu);
     }
-    world.lose_run(eu, HUB_EU, 1);
+    world.lose_segment(eu, HUB_EU, 1);
     let scope = "profiles/acme".parse().unwrap();
     assert!(world.nodes[eu].replica.scrub_scope(&scope).unwrap().unwrap().missing > 0);
     (world, eu, us)
 }
 
-fn is_hopeless(world: &Table, node: usize) -> bool {
-    world.nodes[node].engine.hopeless(&world.nodes[node].replica).is_some()
+fn is_hopeless(world: &TestNetwork, node: usize) -> bool {
+    world.nodes[node].engine.unrecoverable_scope(&world.nodes[node].replica).is_some()
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn a_node_does_not_wait_for_events_that_the_peer_has_dropped() {
     assert!(!is_hopeless(&world, eu), "the other hub says to hold it");
     let fleet = testing::fleet();
     let dropped = world.records(us, "profiles/acme").into_iter().map(|bytes| {
-        let Record::Group(group) = Record::decode(fleet, &bytes).unwrap() else { panic!("events") };
+        let LogRecord::Group(group) = LogRecord::decode(fleet, &bytes).unwrap() else { panic!("events") };
         group.retain(|_| false).encode()
     });
     let dropped: Vec<_> = dropped.collect();
@@ -69,22 +69,24 @@ fn a_node_does_not_wait_for_events_that_the_peer_has_dropped() {
 }
 
 /// Gives a hub only the last `groups` groups of an edge's chain, claiming that the earlier events are compacted.
-fn give_last(world: &mut Table, edge: usize, hub: usize, groups: usize) {
+fn give_last(world: &mut TestNetwork, edge: usize, hub: usize, groups: usize) {
     let scope = Scope::site("acme", "store-1");
     let records = world.records(edge, &scope.to_string());
     let last = &records[records.len() - groups..];
-    let Record::Group(group) = Record::decode(testing::fleet(), &last[0]).unwrap() else { panic!("events") };
-    let head = Head { seq: group.first_seq() - 1, id: group.previous().unwrap() };
+    let LogRecord::Group(group) = LogRecord::decode(testing::fleet(), &last[0]).unwrap() else {
+        panic!("events")
+    };
+    let head = ChainHead { seq: group.first_seq() - 1, id: group.previous().unwrap() };
     let gap = Gap { chain: group.chain(), scope, first_seq: 1, previous: None, last: head };
-    world.nodes[hub].replica.merge(&[&[Record::Gap(gap).encode().into()], last].concat()).unwrap();
+    world.nodes[hub].replica.merge(&[&[LogRecord::Gap(gap).encode().into()], last].concat()).unwrap();
     world.commit(hub);
 }
 
 /// The site claims that events are compacted although no checkpoint replaces them. Hubs accept the gap, because the
 /// omitted events may have had no effect, and store the events after it.
 #[test]
-fn a_site_that_leaves_out_its_past_makes_no_hub_start_again() {
-    let mut world = Table::set();
+fn unbacked_gap_from_a_site_does_not_make_hubs_resync() {
+    let mut world = TestNetwork::new();
     let eu = world.hub("hub-eu", HUB_EU, 1);
     let us = world.hub("hub-us", HUB_US, 1);
     let edge = world.edge("store-1", STORE_1, 1);
@@ -94,7 +96,7 @@ fn a_site_that_leaves_out_its_past_makes_no_hub_start_again() {
     let site = Scope::site("acme", "store-1");
     give_last(&mut world, edge, eu, 1);
     world.connect(us, eu);
-    world.pass(2_000);
+    world.advance_time(2_000);
     assert!([eu, us].into_iter().all(|hub| world.shows(hub, Kind::Machine, "store-1.m4", 4)));
     for _ in 0..20 {
         for hub in [eu, us] {
@@ -102,7 +104,7 @@ fn a_site_that_leaves_out_its_past_makes_no_hub_start_again() {
             world.ask_for_missing(hub);
         }
         world.run();
-        world.pass(10_000);
+        world.advance_time(10_000);
         assert!(!is_hopeless(&world, eu) && !is_hopeless(&world, us));
     }
     assert!(world.is_connected(us, eu));
@@ -111,8 +113,8 @@ fn a_site_that_leaves_out_its_past_makes_no_hub_start_again() {
 /// The fork cannot be proved, because the events at its sequence number are omitted. So each hub rejects the other's
 /// branch.
 #[test]
-fn hubs_that_refuse_what_the_other_holds_go_on() {
-    let mut world = Table::set();
+fn hubs_that_reject_each_others_branch_keep_syncing() {
+    let mut world = TestNetwork::new();
     let hubs = [world.hub("hub-eu", HUB_EU, 1), world.hub("hub-us", HUB_US, 1)];
     let copies = [0, 1].map(|_| world.edge("store-1", STORE_1, 1));
     for (copy, hub) in copies.into_iter().zip(hubs) {
@@ -124,11 +126,11 @@ fn hubs_that_refuse_what_the_other_holds_go_on() {
         give_last(&mut world, copy, hub, 2);
     }
     world.connect(hubs[0], hubs[1]);
-    world.pass(30_000);
+    world.advance_time(30_000);
     world.carried.clear();
     for value in 1..30 {
         world.write(hubs[0], Kind::Override, "store-1.ops", value);
-        world.pass(10_000);
+        world.advance_time(10_000);
         assert!(world.is_connected(hubs[0], hubs[1]), "{}", world.reason(hubs[0], hubs[1]));
         assert!(world.shows(hubs[1], Kind::Override, "store-1.ops", value));
     }

@@ -3,76 +3,82 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::Kind;
-use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite};
 use driftless_core::store::MemoryStore;
 use driftless_core::testing::{self, carry, enrolled};
 use serde_json::json;
 
 use super::corpus;
-use super::table::{Seat, is_events, kind_of};
+use super::table::{NetworkNode, is_events, kind_of};
 use crate::proto::engine::*;
-use crate::proto::{Interest, Limits, PeerKind, frame};
+use crate::proto::{EngineLimits, Interest, PeerKind, frame};
 
 const HUB_KEY: u16 = 1;
 /// Simulated duration of a commit, in microseconds.
 const COMMIT_US: u64 = 5_000;
 
 /// Index of a node; the hub is 0, edge `n` serves `store-<n>`.
-pub(super) type Node = usize;
-pub(super) const HUB: Node = 0;
+pub(super) type StarNodeIndex = usize;
+pub(super) const HUB: StarNodeIndex = 0;
 
 /// Record of a frame that a node passed to its transport.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Sent {
+pub(super) struct SentFrame {
     pub(super) at_ms: u64,
-    pub(super) from: Node,
-    pub(super) to: Node,
+    pub(super) from: StarNodeIndex,
+    pub(super) to: StarNodeIndex,
     pub(super) bytes: usize,
     pub(super) is_events: bool,
 }
 
-enum Happening {
+enum StarEvent {
     Arrive { session: SessionId, bytes: Vec<u8> },
     Commit,
     Tick,
 }
 
 /// One direction of a link.
-struct Line {
+struct LinkDirection {
     bytes_per_second: u64,
     latency_us: u64,
     free_at_us: u64,
 }
 
 pub(super) struct Star {
-    pub(super) seats: Vec<Seat>,
-    pub(super) sent: Vec<Sent>,
+    pub(super) seats: Vec<NetworkNode>,
+    pub(super) sent: Vec<SentFrame>,
     /// The session ids of each edge's link: at the hub, and at the edge.
-    sessions: BTreeMap<Node, (SessionId, SessionId)>,
-    lines: BTreeMap<(Node, Node), Line>,
-    queue: BTreeMap<(u64, u64), (Node, Happening)>,
-    commits_due: BTreeMap<Node, u64>,
+    sessions: BTreeMap<StarNodeIndex, (SessionId, SessionId)>,
+    lines: BTreeMap<(StarNodeIndex, StarNodeIndex), LinkDirection>,
+    queue: BTreeMap<(u64, u64), (StarNodeIndex, StarEvent)>,
+    commits_due: BTreeMap<StarNodeIndex, u64>,
     count: u64,
     /// Number of documents written so far. Write timestamps derive from it, so that they do not depend on link timing.
     written: u64,
     now_us: u64,
     /// Nodes whose outgoing frames are dropped.
-    pub(super) muted: BTreeSet<Node>,
+    pub(super) muted: BTreeSet<StarNodeIndex>,
 }
 
 impl Star {
     /// Creates a hub with `edges` enrolled edges, whose replicas are empty.
-    pub(super) fn new(edges: usize, interest: impl Fn(&str) -> Interest, limits: Limits) -> Self {
+    pub(super) fn new(edges: usize, interest: impl Fn(&str) -> Interest, limits: EngineLimits) -> Self {
         let sites: Vec<String> = (1..=edges).map(|edge| format!("store-{edge}")).collect();
         let key = |edge: usize| 10 + edge as u16;
         let members: Vec<(&str, &str, u16)> =
             sites.iter().enumerate().map(|(place, site)| ("acme", site.as_str(), key(place + 1))).collect();
         let kind = PeerKind::Hub { name: "hub".into(), region: "eu".into() };
-        let mut hub = Seat::new(kind, HUB_KEY, 1, MemoryStore::new(), Interest::All);
+        let mut hub = NetworkNode::new(kind, HUB_KEY, 1, MemoryStore::new(), Interest::All);
         carry(&enrolled(&[("hub", HUB_KEY)], &members), &mut hub.replica);
         let mut seats = vec![hub];
         for (place, site) in sites.iter().enumerate() {
-            seats.push(Seat::new(kind_of(site), key(place + 1), 1, MemoryStore::new(), interest(site)));
+            seats.push(NetworkNode::new(
+                kind_of(site),
+                key(place + 1),
+                1,
+                MemoryStore::new(),
+                interest(site),
+            ));
         }
         for seat in &mut seats {
             seat.engine.node.config.limits = limits;
@@ -96,54 +102,55 @@ impl Star {
     }
 
     /// Connects an edge to the hub over a link with this bandwidth and latency.
-    pub(super) fn connect(&mut self, edge: Node, bytes_per_second: u64, latency_ms: u64) {
+    pub(super) fn connect(&mut self, edge: StarNodeIndex, bytes_per_second: u64, latency_ms: u64) {
         for ends in [(HUB, edge), (edge, HUB)] {
-            let line = Line { bytes_per_second, latency_us: latency_ms * 1_000, free_at_us: self.now_us };
+            let line =
+                LinkDirection { bytes_per_second, latency_us: latency_ms * 1_000, free_at_us: self.now_us };
             self.lines.insert(ends, line);
         }
         self.count += 2;
         let at_hub = SessionId(self.count);
         let at_edge = SessionId(self.count + 1);
         self.sessions.insert(edge, (at_hub, at_edge));
-        let info = |seat: &Seat, dialled| PeerInfo {
+        let info = |seat: &NetworkNode, dialled| PeerInfo {
             key: testing::author(seat.key),
             kind: seat.kind.clone(),
             dialled,
         };
         let hub = info(&self.seats[HUB], true);
         let own = info(&self.seats[edge], false);
-        self.feed(HUB, Input::Connected { session: at_hub, peer: own });
-        self.feed(edge, Input::Connected { session: at_edge, peer: hub });
+        self.feed(HUB, EngineInput::Connected { session: at_hub, peer: own });
+        self.feed(edge, EngineInput::Connected { session: at_edge, peer: hub });
     }
 
     /// Breaks an edge's link, dropping the frames in flight.
-    pub(super) fn disconnect(&mut self, edge: Node) {
+    pub(super) fn disconnect(&mut self, edge: StarNodeIndex) {
         let Some((at_hub, at_edge)) = self.sessions.remove(&edge) else { return };
-        self.feed(HUB, Input::Closed { session: at_hub, reason: "link lost".into(), silent_ms: 0 });
-        self.feed(edge, Input::Closed { session: at_edge, reason: "link lost".into(), silent_ms: 0 });
+        self.feed(HUB, EngineInput::Closed { session: at_hub, reason: "link lost".into(), silent_ms: 0 });
+        self.feed(edge, EngineInput::Closed { session: at_edge, reason: "link lost".into(), silent_ms: 0 });
     }
 
     /// Injects a forged frame into the hub's session with `edge`.
-    pub(super) fn forge(&mut self, edge: Node, frame: &Frame) {
+    pub(super) fn forge(&mut self, edge: StarNodeIndex, frame: &Frame) {
         let Some((at_hub, _)) = self.sessions.get(&edge).copied() else { return };
         let Some(session) = self.seats[HUB].engine.sessions.get(&at_hub) else { return };
         let bytes = frame::encode(session.next_received, frame);
-        self.feed(HUB, Input::Frame { session: at_hub, bytes });
+        self.feed(HUB, EngineInput::Frame { session: at_hub, bytes });
     }
 
     /// Returns the hub's session with `edge`.
-    pub(super) fn session(&self, edge: Node) -> Option<&Session> {
+    pub(super) fn session(&self, edge: StarNodeIndex) -> Option<&PeerSession> {
         self.seats[HUB].engine.sessions.get(&self.sessions.get(&edge)?.0)
     }
 
     /// Writes documents at a node, `group` of them per commit.
-    pub(super) fn write(&mut self, node: Node, documents: &[corpus::Written], group: usize) {
+    pub(super) fn write(&mut self, node: StarNodeIndex, documents: &[corpus::CorpusDocument], group: usize) {
         for part in documents.chunks(group) {
             for written in part {
                 let change = ChangeRequest::Put(written.resource.clone());
                 self.written += 1;
                 let time_ms = 1_700_000_000_000 + 1_237 * self.written;
-                let write = Write::new(written.document(), change, "ann@acme.example", time_ms);
+                let write = DocumentWrite::new(written.document(), change, "ann@acme.example", time_ms);
                 self.seats[node].replica.write(write).unwrap();
             }
             self.commit(node);
@@ -158,13 +165,13 @@ impl Star {
         self.commit(HUB);
     }
 
-    pub(super) fn holds_profile(&self, node: Node, name: &str) -> bool {
+    pub(super) fn holds_profile(&self, node: StarNodeIndex, name: &str) -> bool {
         let document = driftless_core::name::Document::new(Kind::Profile, "acme", name).unwrap();
         self.seats[node].replica.get(&document).unwrap().is_some()
     }
 
     /// Returns whether `edge` is in sync with the hub in those scopes of its interest that `which` selects.
-    pub(super) fn is_complete(&self, edge: Node, which: impl Fn(&Scope) -> bool) -> bool {
+    pub(super) fn is_complete(&self, edge: StarNodeIndex, which: impl Fn(&Scope) -> bool) -> bool {
         let interest = self.seats[edge].engine.node.config.interest.clone();
         let mut scopes = interest.listed().filter(|scope| which(scope));
         scopes.all(|scope| self.seats[edge].replica.digest(scope) == self.seats[HUB].replica.digest(scope))
@@ -173,18 +180,20 @@ impl Star {
     /// Runs until `done` returns true, and returns the virtual time of that moment. Returns `None` after `within_ms`.
     pub(super) fn run_until(&mut self, within_ms: u64, done: impl Fn(&Self) -> bool) -> Option<u64> {
         let end_us = self.now_us + within_ms * 1_000;
-        let mut looked_us = self.now_us;
+        let mut checked_us = self.now_us;
         while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= end_us) {
             let ((at_us, _), (node, happening)) = entry.remove_entry();
             self.now_us = self.now_us.max(at_us);
             match happening {
-                Happening::Arrive { session, bytes } => self.feed(node, Input::Frame { session, bytes }),
-                Happening::Commit => self.commit(node),
-                Happening::Tick => self.feed(node, Input::Tick),
+                StarEvent::Arrive { session, bytes } => {
+                    self.feed(node, EngineInput::Frame { session, bytes })
+                }
+                StarEvent::Commit => self.commit(node),
+                StarEvent::Tick => self.feed(node, EngineInput::Tick),
             }
             // Evaluating `done` costs more than simulating, so check only every 100 ms.
-            if self.now_us >= looked_us + 100_000 {
-                looked_us = self.now_us;
+            if self.now_us >= checked_us + 100_000 {
+                checked_us = self.now_us;
                 if done(self) {
                     return Some(self.now_ms());
                 }
@@ -199,17 +208,17 @@ impl Star {
     }
 
     /// Returns the total size of all frames between the hub and `edge`, in both directions.
-    pub(super) fn bytes(&self, edge: Node) -> usize {
+    pub(super) fn bytes(&self, edge: StarNodeIndex) -> usize {
         self.sent.iter().filter(|sent| sent.from == edge || sent.to == edge).map(|sent| sent.bytes).sum()
     }
 
-    fn commit(&mut self, node: Node) {
+    fn commit(&mut self, node: StarNodeIndex) {
         self.commits_due.remove(&node);
         let changed = self.seats[node].replica.commit().unwrap().scopes.into_iter().collect();
-        self.feed(node, Input::Committed { changed });
+        self.feed(node, EngineInput::Committed { changed });
     }
 
-    fn feed(&mut self, node: Node, input: Input) {
+    fn feed(&mut self, node: StarNodeIndex, input: EngineInput) {
         let mut outputs = vec![];
         let now_ms = self.now_ms();
         let seat = &mut self.seats[node];
@@ -229,18 +238,18 @@ impl Star {
         let seat = &self.seats[node];
         if seat.engine.wants_commit() && seat.commits && !self.commits_due.contains_key(&node) {
             self.commits_due.insert(node, self.now_us);
-            self.schedule(self.now_us + COMMIT_US, node, Happening::Commit);
+            self.schedule(self.now_us + COMMIT_US, node, StarEvent::Commit);
         }
         if let Some(at_ms) = self.seats[node].engine.next_timeout() {
             let next = (at_ms * 1_000).max(self.now_us + 1_000);
             let planned = self.queue.iter().take_while(|((at, _), _)| *at <= next);
-            if !planned.into_iter().any(|(_, (n, what))| *n == node && matches!(what, Happening::Tick)) {
-                self.schedule(next, node, Happening::Tick);
+            if !planned.into_iter().any(|(_, (n, what))| *n == node && matches!(what, StarEvent::Tick)) {
+                self.schedule(next, node, StarEvent::Tick);
             }
         }
     }
 
-    fn transmit(&mut self, from: Node, session: SessionId, bytes: Vec<u8>) {
+    fn transmit(&mut self, from: StarNodeIndex, session: SessionId, bytes: Vec<u8>) {
         let link = self.sessions.iter().find(|(_, ends)| ends.0 == session || ends.1 == session);
         let Some((edge, (at_hub, at_edge))) = link.map(|(edge, ends)| (*edge, *ends)) else { return };
         let (to, session) = if from == HUB { (edge, at_edge) } else { (HUB, at_hub) };
@@ -248,15 +257,15 @@ impl Star {
             return;
         }
         let is_events = is_events(&bytes);
-        self.sent.push(Sent { at_ms: self.now_ms(), from, to, bytes: bytes.len(), is_events });
+        self.sent.push(SentFrame { at_ms: self.now_ms(), from, to, bytes: bytes.len(), is_events });
         let Some(line) = self.lines.get_mut(&(from, to)) else { return };
         let takes_us = bytes.len() as u64 * 1_000_000 / line.bytes_per_second;
         line.free_at_us = line.free_at_us.max(self.now_us) + takes_us;
         let at_us = line.free_at_us + line.latency_us;
-        self.schedule(at_us, to, Happening::Arrive { session, bytes });
+        self.schedule(at_us, to, StarEvent::Arrive { session, bytes });
     }
 
-    fn schedule(&mut self, at_us: u64, node: Node, happening: Happening) {
+    fn schedule(&mut self, at_us: u64, node: StarNodeIndex, happening: StarEvent) {
         self.count += 1;
         self.queue.insert((at_us, self.count), (node, happening));
     }

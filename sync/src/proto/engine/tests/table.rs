@@ -7,44 +7,50 @@ use std::sync::Arc;
 use driftless_core::event::ChainId;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{LabelSelector, Replica};
-use driftless_core::store::{Batch, MemoryStore, Order, Store as _};
+use driftless_core::store::{MemoryStore, ScanOrder, Store as _, WriteBatch};
 use driftless_core::testing::{self, carry, enrolled, put};
 use serde_json::json;
 
 use crate::proto::engine::*;
-use crate::proto::{Answer, Delivery, EventPlace, Interest, PeerKind, frame};
+use crate::proto::{Delivery, EventLocator, Interest, PeerKind, PropagationResponse, frame};
 
 pub(super) const HUB_EU: u16 = 1;
 pub(super) const HUB_US: u16 = 2;
 pub(super) const STORE_1: u16 = 11;
 pub(super) const STORE_2: u16 = 12;
 
-pub(super) struct Seat {
+pub(super) struct NetworkNode {
     pub(super) kind: PeerKind,
     pub(super) key: u16,
     pub(super) replica: Replica<MemoryStore>,
-    pub(super) engine: Engine,
+    pub(super) engine: SyncEngine,
     /// Whether the node commits received events immediately.
     pub(super) commits: bool,
 }
 
-pub(super) struct Table {
-    pub(super) nodes: Vec<Seat>,
+pub(super) struct TestNetwork {
+    pub(super) nodes: Vec<NetworkNode>,
     pub(super) now: u64,
     pub(super) links: BTreeMap<(usize, SessionId), (usize, SessionId)>,
-    pub(super) waiting: VecDeque<(usize, Input)>,
+    pub(super) waiting: VecDeque<(usize, EngineInput)>,
     pub(super) sessions: u64,
     pub(super) carried: Vec<((usize, usize), Vec<u8>)>,
     pub(super) burst_max: usize,
     /// Query responses received so far, each with the index of the receiving node.
-    pub(super) answers: Vec<(usize, Answer)>,
+    pub(super) answers: Vec<(usize, PropagationResponse)>,
 }
 
-impl Seat {
+impl NetworkNode {
     pub(super) fn new(kind: PeerKind, key: u16, boot: u64, store: MemoryStore, interest: Interest) -> Self {
         let replica = testing::open(store, key, boot);
         let local = PeerInfo { key: testing::author(key), kind: kind.clone(), dialled: false };
-        Self { kind, key, replica, engine: Engine::new(EngineConfig::new(local, interest)), commits: true }
+        Self {
+            kind,
+            key,
+            replica,
+            engine: SyncEngine::new(EngineConfig::new(local, interest)),
+            commits: true,
+        }
     }
 }
 
@@ -65,8 +71,8 @@ pub(super) fn is_events(frame: &[u8]) -> bool {
     matches!(decoded, Ok((_, Frame::Events { .. })))
 }
 
-impl Table {
-    pub(super) fn set() -> Self {
+impl TestNetwork {
+    pub(super) fn new() -> Self {
         Self {
             nodes: vec![],
             now: 50_000,
@@ -82,7 +88,7 @@ impl Table {
     /// Adds a hub whose replica has the test fleet's enrolments, and returns its index.
     pub(super) fn hub(&mut self, name: &str, key: u16, boot: u64) -> usize {
         let kind = PeerKind::Hub { name: name.into(), region: "eu".into() };
-        let mut seat = Seat::new(kind, key, boot, MemoryStore::new(), Interest::All);
+        let mut seat = NetworkNode::new(kind, key, boot, MemoryStore::new(), Interest::All);
         let hubs = [("hub-eu", HUB_EU), ("hub-us", HUB_US), ("hub-ap", 3)];
         let sites = [("acme", "store-1", STORE_1), ("acme", "store-2", STORE_2)];
         carry(&enrolled(&hubs, &sites), &mut seat.replica);
@@ -92,7 +98,7 @@ impl Table {
     }
 
     pub(super) fn edge(&mut self, site: &str, key: u16, boot: u64) -> usize {
-        self.nodes.push(Seat::new(kind_of(site), key, boot, MemoryStore::new(), edge_interest(site)));
+        self.nodes.push(NetworkNode::new(kind_of(site), key, boot, MemoryStore::new(), edge_interest(site)));
         self.nodes.len() - 1
     }
 
@@ -108,15 +114,15 @@ impl Table {
         let theirs = SessionId(self.sessions + 1);
         self.links.insert((dialler, ours), (acceptor, theirs));
         self.links.insert((acceptor, theirs), (dialler, ours));
-        let info = |seat: &Seat, dialled| PeerInfo {
+        let info = |seat: &NetworkNode, dialled| PeerInfo {
             key: testing::author(seat.key),
             kind: seat.kind.clone(),
             dialled,
         };
         let peer = info(&self.nodes[dialler], false);
-        self.input(acceptor, Input::Connected { session: theirs, peer });
+        self.input(acceptor, EngineInput::Connected { session: theirs, peer });
         let peer = info(&self.nodes[acceptor], true);
-        self.input(dialler, Input::Connected { session: ours, peer });
+        self.input(dialler, EngineInput::Connected { session: ours, peer });
     }
 
     pub(super) fn disconnect(&mut self, a: usize, b: usize, reason: &str) {
@@ -125,21 +131,21 @@ impl Table {
         self.links.remove(&(a, ours));
         self.links.remove(&(b, theirs));
         for (node, session) in [(a, ours), (b, theirs)] {
-            self.input(node, Input::Closed { session, reason: reason.into(), silent_ms: 0 });
+            self.input(node, EngineInput::Closed { session, reason: reason.into(), silent_ms: 0 });
         }
     }
 
-    pub(super) fn input(&mut self, node: usize, input: Input) {
+    pub(super) fn input(&mut self, node: usize, input: EngineInput) {
         let mut outputs = vec![];
         let seat = &mut self.nodes[node];
         seat.engine.handle(self.now, input, &mut seat.replica, &mut outputs).unwrap();
-        self.carry(node, outputs);
+        self.route_outputs(node, outputs);
         if self.nodes[node].commits && self.nodes[node].engine.wants_commit() {
             self.commit(node);
         }
     }
 
-    pub(super) fn carry(&mut self, node: usize, outputs: Vec<Output>) {
+    pub(super) fn route_outputs(&mut self, node: usize, outputs: Vec<Output>) {
         let mut bursts: BTreeMap<SessionId, usize> = BTreeMap::new();
         for output in outputs {
             match output {
@@ -147,13 +153,13 @@ impl Table {
                     *bursts.entry(session).or_default() += 1;
                     if let Some((peer, theirs)) = self.links.get(&(node, session)).copied() {
                         self.carried.push(((node, peer), bytes.clone()));
-                        self.waiting.push_back((peer, Input::Frame { session: theirs, bytes }));
+                        self.waiting.push_back((peer, EngineInput::Frame { session: theirs, bytes }));
                     }
                 }
                 Output::Close { session, reason, .. } => {
                     if let Some((peer, session)) = self.links.remove(&(node, session)) {
                         self.links.remove(&(peer, session));
-                        self.waiting.push_back((peer, Input::Closed { session, reason, silent_ms: 0 }));
+                        self.waiting.push_back((peer, EngineInput::Closed { session, reason, silent_ms: 0 }));
                     }
                 }
                 Output::Condition(_) => {}
@@ -177,7 +183,7 @@ impl Table {
         };
         for node in 0..self.nodes.len() {
             if self.waiting.is_empty() && more(node, self) {
-                self.input(node, Input::Tick);
+                self.input(node, EngineInput::Tick);
             }
         }
         true
@@ -189,16 +195,16 @@ impl Table {
         for frame in frames {
             let Some(state) = self.nodes[node].engine.sessions.get(&session) else { break };
             let bytes = frame::encode(state.next_received, &frame);
-            self.input(node, Input::Frame { session, bytes });
+            self.input(node, EngineInput::Frame { session, bytes });
         }
         self.reason(node, peer)
     }
 
-    pub(super) fn pass(&mut self, ms: u64) {
+    pub(super) fn advance_time(&mut self, ms: u64) {
         for _ in 0..4 {
             self.now += ms / 4;
             for node in 0..self.nodes.len() {
-                self.input(node, Input::Tick);
+                self.input(node, EngineInput::Tick);
             }
             self.run();
         }
@@ -207,7 +213,7 @@ impl Table {
     pub(super) fn commit(&mut self, node: usize) {
         let seat = &mut self.nodes[node];
         let changed = seat.replica.commit().unwrap().scopes.into_iter().collect();
-        self.input(node, Input::Committed { changed });
+        self.input(node, EngineInput::Committed { changed });
     }
 
     pub(super) fn write(&mut self, node: usize, kind: Kind, name: &str, value: u64) {
@@ -225,7 +231,7 @@ impl Table {
     }
 
     /// Performs generated writes, each given as (node index, choice of document, value).
-    pub(super) fn act(&mut self, writes: &[(usize, u8, u64)]) {
+    pub(super) fn apply_writes(&mut self, writes: &[(usize, u8, u64)]) {
         for (node, what, value) in writes {
             match (*node, *what) {
                 (2, _) if self.nodes[2].replica.scopes().count() < 2 => {}
@@ -241,17 +247,17 @@ impl Table {
         let mut outputs = vec![];
         let seat = &mut self.nodes[node];
         seat.engine.set_interest(self.now, interest, &mut seat.replica, &mut outputs).unwrap();
-        self.carry(node, outputs);
+        self.route_outputs(node, outputs);
     }
 
     /// Restarts a node from a disk that lost one segment of the profiles' log.
-    pub(super) fn lose_run(&mut self, node: usize, key: u16, run: usize) {
-        self.lose_run_of(node, "profiles/acme", (key, 77), run);
+    pub(super) fn lose_segment(&mut self, node: usize, key: u16, run: usize) {
+        self.lose_segment_of(node, "profiles/acme", (key, 77), run);
     }
 
     /// Restarts a node, with this key and writer epoch, from a disk that lost one segment of the log of `scope`.
-    pub(super) fn lose_run_of(&mut self, node: usize, scope: &str, (key, boot): (u16, u64), run: usize) {
-        self.nodes[node].replica.settle().unwrap();
+    pub(super) fn lose_segment_of(&mut self, node: usize, scope: &str, (key, boot): (u16, u64), run: usize) {
+        self.nodes[node].replica.flush_to_segments().unwrap();
         self.nodes[node].replica.flush_store().unwrap();
         let mut disk = self.nodes[node].replica.store().fork();
         let mut keys = vec![];
@@ -261,8 +267,8 @@ impl Table {
         };
         let start = format!("r{scope}\0");
         let end = format!("r{scope}\u{1}");
-        disk.scan(start.as_bytes(), end.as_bytes(), Order::Ascending, &mut note).unwrap();
-        let mut batch = Batch::default();
+        disk.scan(start.as_bytes(), end.as_bytes(), ScanOrder::Ascending, &mut note).unwrap();
+        let mut batch = WriteBatch::default();
         batch.delete(keys[run].clone());
         disk.apply(batch).unwrap();
         disk.flush().unwrap();
@@ -270,14 +276,14 @@ impl Table {
         peers.into_iter().for_each(|peer| self.disconnect(node, peer, "power lost"));
         let kind = self.nodes[node].kind.clone();
         let interest = self.nodes[node].engine.node.config.interest.clone();
-        self.nodes[node] = Seat::new(kind, key, boot, disk, interest);
+        self.nodes[node] = NetworkNode::new(kind, key, boot, disk, interest);
     }
 
     pub(super) fn ask_for_missing(&mut self, node: usize) -> usize {
         let mut outputs = vec![];
         let seat = &mut self.nodes[node];
         let asked = seat.engine.ask_for_missing(self.now, &seat.replica, &mut outputs);
-        self.carry(node, outputs);
+        self.route_outputs(node, outputs);
         self.run();
         asked
     }
@@ -335,7 +341,7 @@ impl Table {
     ) -> Delivery {
         let seat = &self.nodes[node];
         let key = testing::author(self.nodes[peer].key);
-        let place = EventPlace { scope: scope.clone(), chain, seq };
+        let place = EventLocator { scope: scope.clone(), chain, seq };
         let all = seat.engine.deliveries(&place, |_| true, true, &seat.replica).unwrap();
         all.into_iter().find(|peer| peer.key == key).unwrap().delivery
     }

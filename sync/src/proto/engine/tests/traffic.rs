@@ -5,12 +5,12 @@ mod pushing;
 
 use serde_json::json;
 
-use super::table::{HUB_EU, HUB_US, STORE_1, Seat, Table};
+use super::table::{HUB_EU, HUB_US, NetworkNode, STORE_1, TestNetwork};
 use super::*;
 
 #[test]
-fn a_slow_peer_is_a_cursor_and_not_a_queue() {
-    let mut world = Table::set();
+fn slow_peer_is_served_from_a_log_cursor_without_queueing() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.connect(edge, hub);
@@ -31,8 +31,8 @@ fn a_slow_peer_is_a_cursor_and_not_a_queue() {
 }
 
 #[test]
-fn after_a_restart_only_news_are_read_from_the_log() {
-    let mut world = Table::set();
+fn only_new_events_are_read_from_the_log_after_a_restart() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     for value in 0..50 {
@@ -41,7 +41,7 @@ fn after_a_restart_only_news_are_read_from_the_log() {
     world.connect(edge, hub);
     world.disconnect(edge, hub, "restart");
     let disk = world.nodes[hub].replica.store().fork();
-    world.nodes[hub] = Seat::new(world.nodes[hub].kind.clone(), HUB_EU, 2, disk, Interest::All);
+    world.nodes[hub] = NetworkNode::new(world.nodes[hub].kind.clone(), HUB_EU, 2, disk, Interest::All);
     world.connect(edge, hub);
     world.write(hub, Kind::Profile, "base", 50);
     world.run();
@@ -52,7 +52,7 @@ fn after_a_restart_only_news_are_read_from_the_log() {
 
 #[test]
 fn a_burst_costs_tens_of_bytes_per_event() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     world.write(hub, Kind::Profile, "base", 0);
@@ -73,7 +73,7 @@ fn a_burst_costs_tens_of_bytes_per_event() {
 #[test]
 fn hundreds_of_differing_scopes_do_not_flood_a_peer() {
     let sites: Vec<String> = (0..600).map(|site| format!("site-{site}")).collect();
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let eu = world.hub("hub-eu", HUB_EU, 1);
     let us = world.hub("hub-us", HUB_US, 1);
     world.connect(us, eu);
@@ -87,7 +87,7 @@ fn hundreds_of_differing_scopes_do_not_flood_a_peer() {
     world.connect(us, eu);
     assert_eq!(world.nodes[us].replica.scopes().count(), world.nodes[eu].replica.scopes().count());
     assert!(world.burst_max <= 256, "{} frames at once", world.burst_max);
-    world.pass(1_000);
+    world.advance_time(1_000);
     assert_eq!(world.peer(eu, us).lag_events, 0);
     assert_eq!(world.peer(us, eu).lag_events, 0);
 }

@@ -12,12 +12,12 @@ use driftless_core::event::watermark::Watermark;
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 
-use super::transfer::{Pending, Step, Transfer};
-use crate::proto::engine::exchange::holdings::OwnHoldings;
-use crate::proto::frame::Ask;
-use crate::proto::frame::codec::Backlog;
+use super::transfer::{PendingWatermark, Transfer, WatermarkStage};
+use crate::proto::engine::exchange::holdings::LocalVectors;
+use crate::proto::frame::VectorRequest;
+use crate::proto::frame::codec::SenderBacklog;
 use crate::proto::output::Output;
-use crate::proto::session::Session;
+use crate::proto::session::PeerSession;
 use crate::proto::session::barrier::Barrier;
 use crate::proto::this_node::ThisNode;
 
@@ -30,21 +30,21 @@ const QUIET_WITH_BACKLOG_MS: u64 = 10_000;
 /// Handles a merged frame of events.
 pub(super) fn events(
     transfer: &mut Transfer,
-    session: &mut Session,
-    backlog: Backlog,
+    session: &mut PeerSession,
+    backlog: SenderBacklog,
     node: &ThisNode,
     replica: &Replica,
 ) {
-    if matches!(transfer.step, Step::Probing) {
-        transfer.step = Step::Idle;
+    if matches!(transfer.step, WatermarkStage::Probing) {
+        transfer.step = WatermarkStage::Idle;
     }
-    if backlog == Backlog::More {
+    if backlog == SenderBacklog::More {
         transfer.due_ms = Some(node.now_ms + QUIET_WITH_BACKLOG_MS);
     } else if !has_passed_barrier(session) {
         transfer.due_ms = Some(node.now_ms);
     } else {
         transfer.due_ms = Some(node.now_ms + QUIET_MS);
-        if matches!(transfer.step, Step::Idle) {
+        if matches!(transfer.step, WatermarkStage::Idle) {
             await_known_state(transfer, session, node, replica);
         }
     }
@@ -58,8 +58,8 @@ pub(super) fn probe_later(transfer: &mut Transfer, node: &ThisNode) {
 /// Sends a probe, or postpones it if the response to an earlier request could be mistaken for its response.
 pub(super) fn probe(
     transfer: &mut Transfer,
-    session: &mut Session,
-    holdings: &mut OwnHoldings,
+    session: &mut PeerSession,
+    holdings: &mut LocalVectors,
     node: &ThisNode,
     replica: &Replica,
     out: &mut Vec<Output>,
@@ -72,8 +72,8 @@ pub(super) fn probe(
     if session.is_comparing() || session.scopes.awaits_answer(&fleet) {
         transfer.due_ms = Some(node.now_ms + QUIET_MS);
     } else {
-        holdings.tell(session, &fleet, Ask::Reply, replica, out);
-        transfer.step = Step::Probing;
+        holdings.send_vector(session, &fleet, VectorRequest::Reply, replica, out);
+        transfer.step = WatermarkStage::Probing;
         if session.barrier == Barrier::Needed {
             session.barrier = Barrier::Sent;
         }
@@ -81,9 +81,14 @@ pub(super) fn probe(
 }
 
 /// Concludes a probe that was answered without events in between.
-pub(super) fn take_probe(transfer: &mut Transfer, session: &mut Session, node: &ThisNode, replica: &Replica) {
-    if matches!(transfer.step, Step::Probing) && !session.scopes.awaits_answer(&Scope::fleet()) {
-        transfer.step = Step::Idle;
+pub(super) fn take_probe(
+    transfer: &mut Transfer,
+    session: &mut PeerSession,
+    node: &ThisNode,
+    replica: &Replica,
+) {
+    if matches!(transfer.step, WatermarkStage::Probing) && !session.scopes.awaits_answer(&Scope::fleet()) {
+        transfer.step = WatermarkStage::Idle;
         // A scope that was added since the probe may have events behind the answer.
         if transfer.due_ms.is_none() {
             transfer.due_ms = Some(node.now_ms + QUIET_MS);
@@ -94,7 +99,7 @@ pub(super) fn take_probe(transfer: &mut Transfer, session: &mut Session, node: &
     }
 }
 
-fn has_passed_barrier(session: &mut Session) -> bool {
+fn has_passed_barrier(session: &mut PeerSession) -> bool {
     if session.barrier == Barrier::Sent && !session.scopes.awaits_answer(&Scope::fleet()) {
         session.barrier = Barrier::Passed;
     }
@@ -103,16 +108,19 @@ fn has_passed_barrier(session: &mut Session) -> bool {
 
 /// Uses all events that the source is known to store as the watermark to await, unless the two nodes are still
 /// comparing scopes.
-fn await_known_state(transfer: &mut Transfer, session: &Session, node: &ThisNode, replica: &Replica) {
-    if session.is_comparing() || session.is_unknown(node.now_ms) || session.scopes.is_owed() {
+fn await_known_state(transfer: &mut Transfer, session: &PeerSession, node: &ThisNode, replica: &Replica) {
+    if session.is_comparing()
+        || session.has_unknown_differences(node.now_ms)
+        || session.scopes.awaits_response()
+    {
         return;
     }
     let mut watermark = transfer.received.clone();
     // A scope without per-session state was equal on both sides, and has not changed since.
     for scope in replica.provisional_boundary().scopes().filter(|scope| session.has_compared(scope, node)) {
         let own = replica.vector(scope);
-        let held = session.scopes.known_of(scope).map_or(&own, |known| &*known.acked);
-        held.iter().for_each(|(chain, head)| watermark.raise(scope, chain, head.last_place()));
+        let peer_vector = session.scopes.known_of(scope).map_or(&own, |known| &*known.acked);
+        peer_vector.iter().for_each(|(chain, head)| watermark.raise(scope, chain, head.last_place()));
     }
     // A hub only announces the events that it received from a third hub; it does not push them.
     for (scope, known) in session.scopes.all_known().filter(|(scope, _)| Watermark::tracks_scope(scope)) {
@@ -123,8 +131,8 @@ fn await_known_state(transfer: &mut Transfer, session: &Session, node: &ThisNode
     let watermark =
         watermark.iter().filter(|(_, chain, seq)| Watermark::tracks_chain(chain) && *seq > 0).collect();
     let is_covered = |scope: &Scope| session.has_compared(scope, node);
-    transfer.step = Step::Awaiting(Pending::new(watermark, session, node, is_covered));
+    transfer.step = WatermarkStage::Awaiting(PendingWatermark::new(watermark, session, node, is_covered));
     // Another probe is needed only if the watermark omits a shared scope.
-    let mut shared = node.config.interest.listed().filter(|scope| session.takes(scope));
+    let mut shared = node.config.interest.listed().filter(|scope| session.accepts(scope));
     transfer.due_ms.take_if(|_| shared.all(is_covered));
 }

@@ -9,19 +9,19 @@ use driftless_core::event::watermark::Watermark;
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 
-use crate::proto::engine::sessions::Sessions;
+use crate::proto::engine::sessions::SessionTable;
 use crate::proto::frame::Frame;
 use crate::proto::frame::watermark::{WatermarkFrame, WatermarkPage};
 use crate::proto::interest::{Class, Interest, SessionId};
 use crate::proto::output::Output;
-use crate::proto::session::Session;
+use crate::proto::session::PeerSession;
 use crate::proto::this_node::ThisNode;
 
 /// The sending side of watermarks.
 #[derive(Debug, Default)]
 pub(crate) struct Responder {
     /// Requests whose last page has not arrived. Only chains that this node holds are kept.
-    requests: BTreeMap<SessionId, Request>,
+    requests: BTreeMap<SessionId, PartialWatermarkRequest>,
     /// Peers whose last request this node could not confirm in full. They are notified of the next confirmation.
     watchers: BTreeSet<SessionId>,
     /// The replica's number of confirmations at the last commit.
@@ -29,7 +29,7 @@ pub(crate) struct Responder {
 }
 
 #[derive(Debug, Default)]
-struct Request {
+struct PartialWatermarkRequest {
     chains: Watermark,
     has_unknown: bool,
 }
@@ -38,7 +38,7 @@ impl Responder {
     /// Handles a page of a request, and responds after the last one.
     pub(crate) fn request(
         &mut self,
-        session: &mut Session,
+        session: &mut PeerSession,
         page: &WatermarkPage,
         node: &ThisNode,
         replica: &Replica,
@@ -57,7 +57,7 @@ impl Responder {
         }
         // A dialler that wants set reconciliation starts it before it sends any request.
         session.root_differs = false;
-        if session.finding.is_some() {
+        if session.reconciliation.is_some() {
             return session.send(&Frame::Watermark(WatermarkFrame::Unavailable), Class::Control, out);
         }
         let watermark = complete_state(&request.chains, session, node, replica);
@@ -73,7 +73,12 @@ impl Responder {
     }
 
     /// Notifies the watchers if the last commit confirmed events.
-    pub(crate) fn committed(&mut self, sessions: &mut Sessions, replica: &Replica, out: &mut Vec<Output>) {
+    pub(crate) fn committed(
+        &mut self,
+        sessions: &mut SessionTable,
+        replica: &Replica,
+        out: &mut Vec<Output>,
+    ) {
         if std::mem::replace(&mut self.confirmations, replica.confirmations()) == self.confirmations {
             return;
         }
@@ -91,7 +96,12 @@ impl Responder {
 }
 
 /// Lists the complete heads of the requested chains, and of all chains that the peer has not acknowledged.
-fn complete_state(requested: &Watermark, session: &Session, node: &ThisNode, replica: &Replica) -> Watermark {
+fn complete_state(
+    requested: &Watermark,
+    session: &PeerSession,
+    node: &ThisNode,
+    replica: &Replica,
+) -> Watermark {
     let scopes: BTreeSet<&Scope> = match (&node.config.interest, session.interest()) {
         (Interest::Scopes(listed), _) | (_, Some(Interest::Scopes(listed))) => listed.iter().collect(),
         // Between two hubs, scopes that are equal on both sides have no per-session state.

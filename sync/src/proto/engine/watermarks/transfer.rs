@@ -10,7 +10,7 @@ use driftless_core::replica::Replica;
 use crate::proto::frame::watermark::WatermarkPage;
 use crate::proto::interest::Interest;
 use crate::proto::reason::Violation;
-use crate::proto::session::Session;
+use crate::proto::session::PeerSession;
 use crate::proto::this_node::ThisNode;
 
 /// Maximum number of chains that a source may deliver or list before a confirmation: ten for each of 100,000 sites.
@@ -24,27 +24,27 @@ pub(super) struct Transfer {
     /// The heads of the hub chains that arrived in this session.
     pub(super) received: Watermark,
     received_chains: usize,
-    pub(super) step: Step,
+    pub(super) step: WatermarkStage,
     /// When to ask for the next watermark, once the step is idle.
     pub(super) due_ms: Option<u64>,
 }
 
 /// The stage of the exchange with a source. At most one request is outstanding.
 #[derive(Debug, Default)]
-pub(super) enum Step {
+pub(super) enum WatermarkStage {
     #[default]
     Idle,
     /// The request is sent, and the pages of the response are collected here.
-    Requested(Pending),
+    Requested(PendingWatermark),
     /// A probe was sent to a source of an older release, and its response is outstanding.
     Probing,
     /// The watermark is known, and some of its events have not arrived.
-    Awaiting(Pending),
+    Awaiting(PendingWatermark),
 }
 
 /// A watermark that is not confirmed yet.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingWatermark {
     pub(super) watermark: Watermark,
     /// The scopes for which the watermark is a complete state; `None` for all.
     pub(super) scopes: Option<BTreeSet<Scope>>,
@@ -53,16 +53,16 @@ pub(super) struct Pending {
     stalled_at_ms: u64,
 }
 
-impl Pending {
-    /// Creates a pending watermark that covers those shared scopes which `is_covered` accepts.
+impl PendingWatermark {
+    /// Creates a pending watermark that covers those shared scopes which `is_compacted` accepts.
     pub(super) fn new(
         watermark: Watermark,
-        session: &Session,
+        session: &PeerSession,
         node: &ThisNode,
         is_covered: impl Fn(&Scope) -> bool,
     ) -> Self {
         let interest = &node.config.interest;
-        let covered = interest.listed().filter(|scope| session.takes(scope) && is_covered(scope));
+        let covered = interest.listed().filter(|scope| session.accepts(scope) && is_covered(scope));
         Self {
             unreached: watermark.iter().map(|(scope, chain, seq)| (scope.clone(), chain, seq)).collect(),
             watermark,
@@ -71,7 +71,7 @@ impl Pending {
         }
     }
 
-    fn leave(&mut self, scope: &Scope) {
+    fn remove_scope(&mut self, scope: &Scope) {
         self.watermark.remove_scope(scope);
         self.unreached.retain(|(listed, ..)| listed != scope);
         self.scopes.iter_mut().for_each(|scopes| drop(scopes.take(scope)));
@@ -84,7 +84,7 @@ impl Transfer {
         let is_new = |(scope, chain, _): &(&Scope, ChainId, u64)| self.received.get(scope, chain).is_none();
         self.received_chains += heads.iter().filter(is_new).count();
         self.received.join(heads);
-        if let Step::Awaiting(pending) = &mut self.step {
+        if let WatermarkStage::Awaiting(pending) = &mut self.step {
             pending.stalled_at_ms = now_ms + STALLED_MS;
         }
         check_count(self.received_chains)
@@ -94,10 +94,10 @@ impl Transfer {
     pub(super) fn take_page(
         &mut self,
         page: &WatermarkPage,
-        session: &Session,
+        session: &PeerSession,
         node: &ThisNode,
     ) -> Result<(), Violation> {
-        let Step::Requested(mut pending) = std::mem::take(&mut self.step) else {
+        let WatermarkStage::Requested(mut pending) = std::mem::take(&mut self.step) else {
             return Err(Violation::Turn("watermark"));
         };
         let is_covered = |scope: &Scope| pending.scopes.as_ref().is_none_or(|scopes| scopes.contains(scope));
@@ -106,14 +106,15 @@ impl Transfer {
             pending.unreached.push((scope.clone(), chain, seq));
         }
         check_count(pending.unreached.len())?;
-        pending.scopes.iter_mut().for_each(|scopes| scopes.retain(|scope| session.takes(scope)));
+        pending.scopes.iter_mut().for_each(|scopes| scopes.retain(|scope| session.accepts(scope)));
         pending.stalled_at_ms = node.now_ms + STALLED_MS;
-        self.step = if page.is_last { Step::Awaiting(pending) } else { Step::Requested(pending) };
+        self.step =
+            if page.is_last { WatermarkStage::Awaiting(pending) } else { WatermarkStage::Requested(pending) };
         Ok(())
     }
 
     /// Schedules the next request for `at_ms` at the latest.
-    pub(super) fn ask_by(&mut self, at_ms: u64) {
+    pub(super) fn schedule_request_by(&mut self, at_ms: u64) {
         self.due_ms = Some(self.due_ms.map_or(at_ms, |due_ms| due_ms.min(at_ms)));
     }
 
@@ -121,17 +122,17 @@ impl Transfer {
     pub(super) fn finish(&mut self) {
         let step = std::mem::take(&mut self.step);
         *self = Self::default();
-        if matches!(step, Step::Requested(_)) {
+        if matches!(step, WatermarkStage::Requested(_)) {
             self.step = step;
         }
     }
 
     /// Drops scopes that this node has evicted.
-    pub(super) fn leave(&mut self, scopes: &[Scope]) {
+    pub(super) fn remove_scopes(&mut self, scopes: &[Scope]) {
         for scope in scopes {
             self.received.remove_scope(scope);
-            if let Step::Requested(pending) | Step::Awaiting(pending) = &mut self.step {
-                pending.leave(scope);
+            if let WatermarkStage::Requested(pending) | WatermarkStage::Awaiting(pending) = &mut self.step {
+                pending.remove_scope(scope);
             }
         }
     }
@@ -139,11 +140,11 @@ impl Transfer {
     /// Returns the awaited watermark if the replica has reached it.
     pub(super) fn take_reached(
         &mut self,
-        session: &Session,
+        session: &PeerSession,
         node: &ThisNode,
         replica: &Replica,
-    ) -> Option<Pending> {
-        let Step::Awaiting(pending) = &mut self.step else { return None };
+    ) -> Option<PendingWatermark> {
+        let WatermarkStage::Awaiting(pending) = &mut self.step else { return None };
         while pending
             .unreached
             .pop_if(|(scope, chain, seq)| is_reached((scope, *chain, *seq), session, replica))
@@ -152,15 +153,15 @@ impl Transfer {
         if !pending.unreached.is_empty() && node.now_ms < pending.stalled_at_ms {
             return None;
         }
-        let Step::Awaiting(pending) = std::mem::take(&mut self.step) else { return None };
+        let WatermarkStage::Awaiting(pending) = std::mem::take(&mut self.step) else { return None };
         if !pending.unreached.is_empty() {
-            self.ask_by(node.now_ms);
+            self.schedule_request_by(node.now_ms);
         }
         Some(pending).filter(|pending| pending.unreached.is_empty())
     }
 
     /// Returns whether every event of this session was merged, and no provisional event came from elsewhere.
-    pub(super) fn explains_all(&self, session: &Session, node: &ThisNode, replica: &Replica) -> bool {
+    pub(super) fn explains_all(&self, session: &PeerSession, node: &ThisNode, replica: &Replica) -> bool {
         let mut provisional = replica.provisional_heads().filter(|(scope, ..)| session.shares(scope, node));
         provisional.all(|(scope, chain, seq)| {
             self.received.get(scope, &chain).is_some_and(|received| received >= seq)
@@ -168,29 +169,29 @@ impl Transfer {
     }
 
     /// Returns whether the replica holds every event that arrived in this session.
-    pub(super) fn has_merged_all(&self, session: &Session, replica: &Replica) -> bool {
+    pub(super) fn has_merged_all(&self, session: &PeerSession, replica: &Replica) -> bool {
         self.received.iter().all(|head| is_reached(head, session, replica))
     }
 
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
-        matches!(self.step, Step::Idle) && self.due_ms.is_some_and(|due_ms| due_ms <= now_ms)
+        matches!(self.step, WatermarkStage::Idle) && self.due_ms.is_some_and(|due_ms| due_ms <= now_ms)
     }
 
     pub(super) fn is_open(&self) -> bool {
-        !matches!(self.step, Step::Idle) || self.due_ms.is_some()
+        !matches!(self.step, WatermarkStage::Idle) || self.due_ms.is_some()
     }
 
     pub(super) fn timeout_ms(&self) -> Option<u64> {
         match &self.step {
-            Step::Idle => self.due_ms,
-            Step::Awaiting(pending) => Some(pending.stalled_at_ms),
-            Step::Requested(_) | Step::Probing => None,
+            WatermarkStage::Idle => self.due_ms,
+            WatermarkStage::Awaiting(pending) => Some(pending.stalled_at_ms),
+            WatermarkStage::Requested(_) | WatermarkStage::Probing => None,
         }
     }
 }
 
 /// Returns whether the replica holds a head, or has refused its chain and will never hold it.
-fn is_reached((scope, chain, seq): (&Scope, ChainId, u64), session: &Session, replica: &Replica) -> bool {
+fn is_reached((scope, chain, seq): (&Scope, ChainId, u64), session: &PeerSession, replica: &Replica) -> bool {
     replica.has_reached(scope, &chain, seq) || session.scopes.is_refused(scope, chain)
 }
 

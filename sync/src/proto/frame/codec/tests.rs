@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
-use driftless_core::log::Entry;
+use driftless_core::log::LogEntry;
 use driftless_core::name::{Kind, Scope};
 use driftless_core::store::MemoryStore;
 use driftless_core::testing;
@@ -10,7 +10,7 @@ use serde_json::json;
 use super::*;
 
 /// Returns the log entries of `count` profiles written at a hub, one group each.
-fn entries(count: usize) -> Vec<(Scope, Entry)> {
+fn entries(count: usize) -> Vec<(Scope, LogEntry)> {
     let mut hub = testing::open(MemoryStore::new(), 1, 1);
     testing::carry(&testing::enrolled(&[("hub-eu", 1)], &[]), &mut hub);
     for number in 0..count {
@@ -24,19 +24,20 @@ fn entries(count: usize) -> Vec<(Scope, Entry)> {
     read.entries.into_iter().map(|entry| (scope.clone(), entry)).collect()
 }
 
-fn pack(entries: &[(Scope, Entry)]) -> Pack {
+fn pack(entries: &[(Scope, LogEntry)]) -> Pack {
     Pack::of(entries.iter().map(|(scope, entry)| (scope, entry)))
 }
 
 /// Returns the body as it is sent in a frame.
 fn on_the_wire(body: &EventsBody, keep: bool) -> Vec<u8> {
-    [&[body.flags(if keep { Backlog::More } else { Backlog::Drained })], &body.bytes[1..]].concat()
+    [&[body.flags(if keep { SenderBacklog::More } else { SenderBacklog::Drained })], &body.bytes[1..]]
+        .concat()
 }
 
 #[test]
-fn frames_build_on_each_other_while_the_sender_says_so() {
+fn compression_prefix_is_kept_while_the_sender_flags_it() {
     let entries = entries(40);
-    let mut codec = Codec::default();
+    let mut codec = EventsEncoder::default();
     let mut sent = Prefix::default();
     let mut received = Prefix::default();
     let mut sizes = vec![];
@@ -57,7 +58,7 @@ fn frames_build_on_each_other_while_the_sender_says_so() {
 #[test]
 fn a_frame_with_another_prefix_is_refused() {
     let entries = entries(20);
-    let mut codec = Codec::default();
+    let mut codec = EventsEncoder::default();
     let first = codec.encode(&pack(&entries[..10]), &Prefix::default());
     let second = codec.encode(&pack(&entries[10..]), &first.next);
     let bytes = on_the_wire(&second, true);
@@ -68,15 +69,15 @@ fn a_frame_with_another_prefix_is_refused() {
 #[test]
 fn the_kept_prefix_is_bounded() {
     let long = vec![7; PREFIX_BYTES_MAX + 10];
-    assert_eq!(end_of(&[1; 100], &long).len(), PREFIX_BYTES_MAX);
-    let both = end_of(&long, &[9; 100]);
+    assert_eq!(next_prefix(&[1; 100], &long).len(), PREFIX_BYTES_MAX);
+    let both = next_prefix(&long, &[9; 100]);
     assert_eq!((both.len(), both[both.len() - 101], both[both.len() - 100]), (PREFIX_BYTES_MAX, 7, 9));
-    assert_eq!(&*end_of(&[1], &[2, 3]), [1, 2, 3]);
+    assert_eq!(&*next_prefix(&[1], &[2, 3]), [1, 2, 3]);
 }
 
 #[test]
-fn small_packs_and_noise_are_stored() {
-    let mut codec = Codec::default();
+fn small_and_incompressible_packs_are_not_compressed() {
+    let mut codec = EventsEncoder::default();
     for plain in [vec![7; 100], blake3_noise(4_000)] {
         let body = codec.encode(&Pack { plain: plain.clone(), noise: vec![] }, &Prefix::default());
         assert_eq!(body.bytes.len(), plain.len() + 2);
@@ -86,10 +87,10 @@ fn small_packs_and_noise_are_stored() {
 }
 
 #[test]
-fn a_bomb_is_refused_by_its_length() {
+fn decompression_bomb_is_rejected_by_its_length() {
     let bomb = zstd::bulk::compress(&vec![0; 64 << 20], 19).unwrap();
     for claimed in [64 << 20, EVENTS_BYTES_MAX as u64, 10] {
-        let mut writer = Writer { bytes: vec![COMPRESSED, 0] };
+        let mut writer = BinaryWriter { bytes: vec![COMPRESSED, 0] };
         writer.varint(claimed);
         writer.fixed(&bomb);
         assert!(decode(testing::fleet(), &writer.bytes, &mut Prefix::default()).is_err());
@@ -99,7 +100,7 @@ fn a_bomb_is_refused_by_its_length() {
 proptest! {
     /// Decoding any bytes returns records or an error, without panicking.
     #[test]
-    fn arbitrary_bodies_do_no_harm(flags in 0u8..9, body in proptest::collection::vec(any::<u8>(), 0..400)) {
+    fn arbitrary_bodies_do_not_panic(flags in 0u8..9, body in proptest::collection::vec(any::<u8>(), 0..400)) {
         let bytes = [&[flags], body.as_slice()].concat();
         let mut prefix = Prefix { bytes: vec![3; 50].into(), serial: 0 };
         let _ = decode(testing::fleet(), &bytes, &mut prefix);

@@ -6,7 +6,7 @@ use driftless_core::testing::{EncodingTable, EncodingUse::Sent};
 
 use super::*;
 use crate::proto::engine::{PROTOCOL_VERSIONS, SCHEMA_VERSIONS};
-use crate::proto::frame::inquiry::tests::{answers, questions};
+use crate::proto::frame::query::tests::{answers, questions};
 
 const TABLE: EncodingTable =
     EncodingTable { path: "sync/src/encodings.txt", text: include_str!("../../../encodings.txt") };
@@ -37,7 +37,8 @@ fn frames_keep_their_encodings() {
 /// Returns event frames that are too small to be compressed, because compressed bytes may differ between versions of
 /// zstd.
 fn events() -> [(&'static str, Vec<u8>); 4] {
-    let body = Codec::default().encode(&Pack { plain: vec![1; 30], noise: vec![2; 3] }, &Prefix::default());
+    let body =
+        EventsEncoder::default().encode(&Pack { plain: vec![1; 30], noise: vec![2; 3] }, &Prefix::default());
     BACKLOGS.map(|backlog| ("events", encode_events(300, &body, backlog)))
 }
 

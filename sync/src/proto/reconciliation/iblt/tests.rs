@@ -7,15 +7,15 @@ use proptest::prelude::*;
 use super::*;
 
 /// The nth item of a seed's sequence.
-fn item(seed: u64, n: u64) -> Item {
+fn item(seed: u64, n: u64) -> IbltItem {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&mix(mix(seed).wrapping_add(n)).to_be_bytes());
     bytes[8..].copy_from_slice(&mix(mix(seed ^ 0xa5a5).wrapping_add(n)).to_be_bytes());
     bytes
 }
 
-fn sketch(cells: usize, items: impl IntoIterator<Item = Item>) -> Sketch {
-    let mut sketch = Sketch::new(cells);
+fn sketch(cells: usize, items: impl IntoIterator<Item = IbltItem>) -> Iblt {
+    let mut sketch = Iblt::new(cells);
     items.into_iter().for_each(|item| sketch.insert(&item));
     sketch
 }
@@ -48,11 +48,11 @@ fn a_difference_costs_about_one_and_a_half_cells() {
 }
 
 #[test]
-fn an_item_falls_into_cells_with_the_density_that_is_promised() {
+fn items_map_to_cells_with_the_specified_density() {
     let mut hits = [0u32; 4_096];
     for n in 0..20_000 {
         let hashed = Hashed::of(u128::from_be_bytes(item(1, n)));
-        for place in Places::of(&hashed).take_while(|place| *place < 4_096) {
+        for place in CellIndices::of(&hashed).take_while(|place| *place < 4_096) {
             hits[place] += 1;
         }
     }
@@ -69,7 +69,7 @@ fn an_item_falls_into_cells_with_the_density_that_is_promised() {
 }
 
 #[test]
-fn taking_out_undoes_putting_in() {
+fn remove_undoes_insert() {
     let mut changed = sketch(256, (0..100).map(|n| item(7, n)));
     for n in 40..100 {
         changed.remove(&item(7, n));
@@ -96,12 +96,12 @@ fn an_estimate_is_near_and_seldom_too_high() {
 }
 
 #[test]
-fn fewer_of_ours_than_of_theirs_tell_nothing() {
+fn decoding_fails_with_fewer_local_than_remote_cells() {
     let short = sketch(4, [item(1, 1)]);
     let long = sketch(8, [item(1, 2)]);
     assert_eq!(difference(short.cells(), long.cells()), None);
     assert_eq!(estimate(short.cells(), long.cells()), 0);
-    assert_eq!(difference(&[], &[]), Some(Difference::default()));
+    assert_eq!(difference(&[], &[]), Some(SetDifference::default()));
 }
 
 proptest! {
@@ -116,7 +116,7 @@ proptest! {
     ) {
         let of = |set: &BTreeSet<u64>| sketch(2_048, set.iter().map(|n| item(seed, *n)));
         let found = difference(of(&ours).cells(), of(&theirs).cells()).unwrap();
-        let only = |a: &BTreeSet<u64>, b: &BTreeSet<u64>| -> BTreeSet<Item> {
+        let only = |a: &BTreeSet<u64>, b: &BTreeSet<u64>| -> BTreeSet<IbltItem> {
             a.difference(b).map(|n| item(seed, *n)).collect()
         };
         prop_assert_eq!(found.ours.len() + found.theirs.len(), ours.symmetric_difference(&theirs).count());
@@ -127,7 +127,7 @@ proptest! {
     /// Decoding terminates on any fabricated cells, with no more items than cells. Some cells are crafted to look pure
     /// one after another.
     #[test]
-    fn cells_that_were_made_up_do_no_harm(
+    fn decoding_of_fabricated_cells_terminates(
         cells in proptest::collection::vec((any::<u128>(), any::<u32>(), -3i64..4, any::<bool>()), 0..300),
         extreme in any::<bool>(),
     ) {
@@ -147,24 +147,28 @@ proptest! {
 }
 
 #[test]
-fn any_cells_show_one_replaced_item() {
+fn pair_decoding_finds_a_replaced_item_from_one_cell() {
     for seed in 0..400 {
         let before = item(seed, 3);
         let mut now = item(seed, 1_000);
         now[..4].copy_from_slice(&before[..4]);
         let theirs = sketch(8, (0..500).map(|n| item(seed, n)));
-        let held: Vec<Item> = (0..500).filter(|n| *n != 3).map(|n| item(seed, n)).chain([now]).collect();
+        let held: Vec<IbltItem> = (0..500).filter(|n| *n != 3).map(|n| item(seed, n)).chain([now]).collect();
         let ours = sketch(8, held.iter().copied());
         let mut asked = 0;
-        let mut know = |pairs: &[Pair]| {
+        let mut know = |pairs: &[ItemPair]| {
             asked += 1;
             held.iter().filter(|item| pairs.iter().any(|pair| pair.has(item))).copied().collect()
         };
         let found = difference_knowing(ours.cells(), &theirs.cells()[..1], &mut know);
-        assert_eq!(found, Some(Difference { ours: vec![now], theirs: vec![before] }), "seed {seed}");
+        assert_eq!(found, Some(SetDifference { ours: vec![now], theirs: vec![before] }), "seed {seed}");
         assert_eq!(asked, 1, "one cell gives no item away");
-        let mut misled = |_: &[Pair]| vec![now, before, item(seed, 4), now];
+        let mut misled = |_: &[ItemPair]| vec![now, before, item(seed, 4), now];
         let found = difference_knowing(ours.cells(), &theirs.cells()[..1], &mut misled);
-        assert_eq!(found, Some(Difference { ours: vec![now], theirs: vec![before] }), "others are not taken");
+        assert_eq!(
+            found,
+            Some(SetDifference { ours: vec![now], theirs: vec![before] }),
+            "others are not taken"
+        );
     }
 }

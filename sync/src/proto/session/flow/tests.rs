@@ -1,8 +1,8 @@
 use super::*;
 
 /// Simulates `rounds` acknowledged full windows on a link with this rate and latency, and returns the final window.
-fn settle(rate: usize, latency_ms: u64, rounds: usize) -> usize {
-    let limits = Limits::default();
+fn window_after(rate: usize, latency_ms: u64, rounds: usize) -> usize {
+    let limits = EngineLimits::default();
     let mut flow = Flow::new(&limits, 0);
     for round in 0..rounds as u64 {
         let window = flow.window_bytes(&limits);
@@ -15,22 +15,22 @@ fn settle(rate: usize, latency_ms: u64, rounds: usize) -> usize {
 #[test]
 fn a_window_is_what_the_link_carries_in_about_a_second() {
     for rate in [6_250, 20_000, 100_000] {
-        let window = settle(rate, 80, 50);
+        let window = window_after(rate, 80, 50);
         assert!((rate / 4..=rate * 3 / 2).contains(&window), "{window} bytes at {rate} bytes a second");
     }
-    assert_eq!(settle(100_000_000, 20, 50), Limits::default().window_bytes);
-    assert!(settle(1_000_000, 700, 50) > 128 << 10, "a long way is no queue");
-    assert_eq!(settle(100, 20, 50), Limits::default().window_bytes_min);
+    assert_eq!(window_after(100_000_000, 20, 50), EngineLimits::default().window_bytes);
+    assert!(window_after(1_000_000, 700, 50) > 128 << 10, "a long way is no queue");
+    assert_eq!(window_after(100, 20, 50), EngineLimits::default().window_bytes_min);
 }
 
 #[test]
 fn a_window_grows_in_a_few_round_trips() {
-    assert_eq!(settle(100_000_000, 20, 5), Limits::default().window_bytes);
+    assert_eq!(window_after(100_000_000, 20, 5), EngineLimits::default().window_bytes);
 }
 
 #[test]
-fn bytes_from_before_a_window_shrank_shrink_it_once() {
-    let limits = Limits::default();
+fn frames_sent_before_a_shrink_do_not_shrink_the_window_again() {
+    let limits = EngineLimits::default();
     let mut flow = Flow::new(&limits, 0);
     flow.window_bytes = limits.window_bytes;
     for number in 0..10 {
@@ -42,16 +42,16 @@ fn bytes_from_before_a_window_shrank_shrink_it_once() {
 }
 
 #[test]
-fn an_idle_link_proves_nothing() {
-    let limits = Limits::default();
+fn window_does_not_grow_on_an_idle_link() {
+    let limits = EngineLimits::default();
     let mut flow = Flow::new(&limits, 0);
     flow.acknowledged((0, 1), 5, 300, false, &limits);
     assert_eq!(flow.window_bytes(&limits), limits.window_bytes_first);
 }
 
 #[test]
-fn frames_are_as_large_as_half_a_window_makes_them() {
-    let limits = Limits::default();
+fn frame_size_is_half_a_window() {
+    let limits = EngineLimits::default();
     let mut flow = Flow::new(&limits, 0);
     assert_eq!(flow.chunk_bytes(&limits), 16 << 10);
     flow.compressed(16 << 10, 16 << 10);
@@ -61,8 +61,8 @@ fn frames_are_as_large_as_half_a_window_makes_them() {
 }
 
 #[test]
-fn a_capped_rate_is_kept_to_the_byte() {
-    let limits = Limits { rate_bytes_per_second: Some(1_000), ..Limits::default() };
+fn rate_limit_is_exact() {
+    let limits = EngineLimits { rate_bytes_per_second: Some(1_000), ..EngineLimits::default() };
     let mut flow = Flow::new(&limits, 0);
     let mut now_ms = 0;
     let mut sent = 0;
@@ -83,12 +83,12 @@ fn a_capped_rate_is_kept_to_the_byte() {
     assert!((59_000..=61_100).contains(&sent), "{sent} bytes in a minute");
     let rested = Flow::new(&limits, 0).wait_until_ms(&limits, 10_000_000);
     assert_eq!(rested, None);
-    assert_eq!(Flow::new(&Limits::default(), 0).wait_until_ms(&Limits::default(), 0), None);
+    assert_eq!(Flow::new(&EngineLimits::default(), 0).wait_until_ms(&EngineLimits::default(), 0), None);
 }
 
 #[test]
 fn a_frame_that_queued_for_just_the_allowed_time_does_not_delay_the_next_shrinking() {
-    let limits = Limits::default();
+    let limits = EngineLimits::default();
     let mut flow = Flow::new(&limits, 0);
     flow.window_bytes = limits.window_bytes;
     for (number, queued_ms) in [(0, 0), (1, FLIGHT_MS_MAX), (2, 2 * FLIGHT_MS_MAX)] {

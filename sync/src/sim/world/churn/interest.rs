@@ -6,21 +6,21 @@
 use std::collections::BTreeSet;
 
 use driftless_core::name::{Kind, Scope};
-use driftless_core::replica::Write;
+use driftless_core::replica::DocumentWrite;
 use serde_json::json;
 
-use super::{Step, later};
+use super::{ChurnStep, later};
 use crate::proto::{Interest, PeerKind};
 use crate::sim::node::NodeId;
-use crate::sim::report::Broken;
-use crate::sim::work::{NAMESPACE, Release};
-use crate::sim::world::{World, disks, faults, workload};
+use crate::sim::report::PropertyViolation;
+use crate::sim::work::{NAMESPACE, SimRelease};
+use crate::sim::world::{SimWorld, disks, faults, workload};
 
 /// Applications that sites add and remove.
 const APPS: [&str; 2] = ["crm", "kiosk"];
 
 /// Adds a random application to a site's interest, or removes it if present.
-pub(super) fn change(world: &mut World) {
+pub(super) fn change(world: &mut SimWorld) {
     let Some(node) = world.any_running(|node| !node.kind.is_hub()) else { return };
     let Some(site) = world.nodes[node].kind.own_scope() else { return };
     let app = Scope::catalog(NAMESPACE, any_app(world));
@@ -37,20 +37,20 @@ pub(super) fn change(world: &mut World) {
 }
 
 /// Schedules a node to adopt its site's interest, either within a round trip or seconds later.
-pub(crate) fn follow_later(world: &mut World, node: NodeId) {
+pub(crate) fn follow_later(world: &mut SimWorld, node: NodeId) {
     if world.churn.changes_interest() && !world.nodes[node].kind.is_hub() {
         let ms = if world.random.chance(700) { 100 } else { 2_000 };
-        later(world, 0..ms, Step::Follow { node, run: world.nodes[node].run });
+        later(world, 0..ms, ChurnStep::Follow { node, run: world.nodes[node].run });
     }
 }
 
 /// Gives a node the interest of its site.
-pub(super) fn follow(world: &mut World, node: NodeId, run: u64) -> Result<(), Broken> {
+pub(super) fn follow(world: &mut SimWorld, node: NodeId, run: u64) -> Result<(), PropertyViolation> {
     let (now, interest) = (world.now, wanted(world, node));
     let is_same_run = world.nodes[node].run == run;
     let Some(running) = world.nodes[node].running.as_ref().filter(|_| is_same_run) else { return Ok(()) };
     // A restored hub may have lost events that only this node still stores.
-    let mut kept = running.held();
+    let mut kept = running.durable_vectors();
     kept.retain(|scope, _| interest.contains(scope));
     faults::exempt_lost(world, node, &kept);
     let Some(running) = &mut world.nodes[node].running else { return Ok(()) };
@@ -64,7 +64,7 @@ pub(super) fn follow(world: &mut World, node: NodeId, run: u64) -> Result<(), Br
 }
 
 /// Returns the interest that a node should have now.
-pub(crate) fn wanted(world: &World, node: NodeId) -> Interest {
+pub(crate) fn wanted(world: &SimWorld, node: NodeId) -> Interest {
     let first = &world.nodes[node].first_interest;
     let Some(site) = world.nodes[node].kind.own_scope() else { return first.clone() };
     let apps = world.churn.wanted.get(&site).into_iter().flatten();
@@ -75,23 +75,23 @@ pub(crate) fn wanted(world: &World, node: NodeId) -> Interest {
 
 /// Returns the scope of a site's entries if this node wants it, which it does once all hubs and all nodes of its site
 /// support entries.
-fn entries_of(world: &World, node: NodeId) -> Option<Scope> {
+fn entries_of(world: &SimWorld, node: NodeId) -> Option<Scope> {
     let PeerKind::Site { site, .. } = &world.nodes[node].kind else { return None };
-    let mut old = world.nodes.iter().filter(|other| other.release == Release::First);
+    let mut old = world.nodes.iter().filter(|other| other.release == SimRelease::First);
     let is_held_back = old.any(|other| other.kind.is_hub() || other.kind.is_of_site(&world.nodes[node].kind));
     (world.churn.plan.upgrade_every_ms > 0 && !is_held_back).then(|| Scope::entries(NAMESPACE, site))
 }
 
 /// Lets an operator add a release to an application that only some sites want.
-pub(super) fn write(world: &mut World) -> Result<(), Broken> {
+pub(super) fn write(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     let Some(hub) = world.any_running(|node| node.kind.is_hub()) else { return Ok(()) };
     let (app, number) = (any_app(world), world.totals.writes);
     let spec =
         json!({"app": app, "version": format!("1.0.{number}"), "digest": format!("sha256:{number:064x}")});
     let (document, change) = workload::put(Kind::Release, &format!("{app}.r{number}"), json!({"spec": spec}));
-    world.write(hub, Write::new(document, change, "ann", world.clock(hub))).map(|_| ())
+    world.write(hub, DocumentWrite::new(document, change, "ann", world.clock(hub))).map(|_| ())
 }
 
-fn any_app(world: &mut World) -> &'static str {
+fn any_app(world: &mut SimWorld) -> &'static str {
     APPS[world.random.below(APPS.len() as u64) as usize]
 }

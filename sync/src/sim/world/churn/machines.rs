@@ -1,28 +1,28 @@
 //! Churn of machines: they are restored, cloned, or switched off permanently.
 
-use driftless_core::event::version_vector::Vector;
-use driftless_core::ids::Boot;
-use driftless_core::replica::{Config, Replica};
+use driftless_core::event::version_vector::VersionVector;
+use driftless_core::ids::WriterEpoch;
+use driftless_core::replica::{Replica, ReplicaConfig};
 use driftless_core::store::{FaultyStore, MemoryStore};
 
-use super::{Step, later};
-use crate::bundle::{Exporter, Head, Importer, Outline, Parts, Purpose};
+use super::{ChurnStep, later};
+use crate::bundle::{BundleHeader, BundleReader, Exporter, Importer, Purpose, ScopeOutline};
 use crate::proto::Interest;
-use crate::sim::node::{Held, Node, NodeId};
-use crate::sim::report::Broken;
-use crate::sim::world::{DOWN_MS, Happening, World, faults};
+use crate::sim::node::{DiskVectors, NodeId, SimNode};
+use crate::sim::report::PropertyViolation;
+use crate::sim::world::{DOWN_MS, SimStep, SimWorld, faults};
 
 /// Time for which a surplus machine still runs.
 const LEAVING_MS: std::ops::Range<u64> = 500..12_000;
 
 /// Gives a node a new disk: one from a snapshot of an older state, or else an empty one.
-pub(super) fn restore(world: &mut World) -> Result<(), Broken> {
+pub(super) fn restore(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     let Some(node) = world.any_running(|_| true) else { return Ok(()) };
     let (held, disk) = match world.nodes[node].image.take() {
         Some((_, image)) => {
             let restored = through_snapshot(&world.nodes[node], image);
             restored.map_err(|error| {
-                Broken::new(world.elapsed_ms(), "snapshot", format!("node {node}: {error}"))
+                PropertyViolation::new(world.elapsed_ms(), "snapshot", format!("node {node}: {error}"))
             })?
         }
         None if world.random.chance(300) && has_another_hub(world, node) => Default::default(),
@@ -38,7 +38,7 @@ pub(super) fn restore(world: &mut World) -> Result<(), Broken> {
 
 /// Returns whether a hub other than `node` has the first hub's enrolment. Otherwise emptying the disk would destroy the
 /// fleet.
-fn has_another_hub(world: &World, node: NodeId) -> bool {
+fn has_another_hub(world: &SimWorld, node: NodeId) -> bool {
     let knows = |hub: NodeId| {
         world.replica(hub).is_some_and(|replica| replica.authority().is_enrolled(&world.nodes[0].author()))
     };
@@ -47,13 +47,13 @@ fn has_another_hub(world: &World, node: NodeId) -> bool {
 
 /// Exports a snapshot of a disk and imports it into an empty one, checking that both then store the same events.
 fn through_snapshot(
-    node: &Node,
+    node: &SimNode,
     disk: FaultyStore,
-) -> Result<(Held, MemoryStore), Box<dyn std::error::Error>> {
-    let config = Config { boot: Boot::default(), ..node.identity.clone() };
+) -> Result<(DiskVectors, MemoryStore), Box<dyn std::error::Error>> {
+    let config = ReplicaConfig { boot: WriterEpoch::default(), ..node.identity.clone() };
     let old = Replica::open(disk, config.clone())?;
     let mut new = Replica::open(MemoryStore::new(), config)?;
-    let head = Head {
+    let head = BundleHeader {
         fleet: old.fleet(),
         purpose: Purpose::Snapshot,
         key: old.author(),
@@ -63,9 +63,10 @@ fn through_snapshot(
         position: old.position(),
         certificates: vec![],
     };
-    let outlines = old.scopes().map(|scope| Outline::of(&old, scope, &Vector::default())).collect();
+    let outlines =
+        old.scopes().map(|scope| ScopeOutline::of(&old, scope, &VersionVector::default())).collect();
     let mut exporter = Exporter::new(head, outlines, vec![]).noting_provisional(&old);
-    let (mut parts, mut importer) = (Parts::default(), Importer::new(Interest::All));
+    let (mut parts, mut importer) = (BundleReader::default(), Importer::new(Interest::All));
     while let Some(bytes) = exporter.step(&old)? {
         parts.push(&bytes);
         while let Some(part) = parts.take()? {
@@ -84,35 +85,35 @@ fn through_snapshot(
 }
 
 /// Starts a second machine from the disk of a hub or an edge.
-pub(super) fn clone(world: &mut World) {
+pub(super) fn clone(world: &mut SimWorld) {
     let Some(original) = world.any_running(|_| true) else { return };
     let node = faults::add_copy(world, original);
-    world.schedule(world.now, Happening::Start { node });
-    retire_later(world, node);
+    world.schedule(world.now, SimStep::Start { node });
+    switch_off_later(world, node);
 }
 
 /// Starts a second machine from the memory of an edge, so that it continues the original's writer epoch.
-pub(super) fn fork(world: &mut World) -> Result<(), Broken> {
+pub(super) fn fork(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     let Some(original) = world.any_running(|node| !node.kind.is_hub()) else { return Ok(()) };
     let Some(boot) = world.replica(original).map(|replica| replica.boot()) else { return Ok(()) };
     let node = faults::add_copy(world, original);
     [original, node].into_iter().for_each(|node| world.nodes[node].is_forked = true);
     world.churn.voided.extend(world.nodes[node].kind.own_scope());
     world.totals.note_fault("forked nodes");
-    retire_later(world, node);
+    switch_off_later(world, node);
     world.start_as(node, boot)
 }
 
 /// Schedules a machine to be switched off permanently.
-pub(super) fn retire_later(world: &mut World, node: NodeId) {
+pub(super) fn switch_off_later(world: &mut SimWorld, node: NodeId) {
     world.churn.leaving.insert(node);
-    later(world, LEAVING_MS, Step::Retire { node });
+    later(world, LEAVING_MS, ChurnStep::SwitchOff { node });
 }
 
 /// Switches a machine off permanently. Events stored only on its disk are lost.
-pub(super) fn retire(world: &mut World, node: NodeId) {
+pub(super) fn switch_off(world: &mut SimWorld, node: NodeId) {
     if world.churn.leaving.remove(&node) {
-        faults::exempt_lost(world, node, &Held::new());
+        faults::exempt_lost(world, node, &DiskVectors::new());
         world.crash(node, DOWN_MS);
         world.nodes[node].at_rest.clear();
         world.nodes[node].is_off = true;

@@ -4,26 +4,26 @@
 //! received a decision, it writes the decision again, as an operator would. New machines start at once and old ones
 //! keep running for a while, so both meet hubs that have not received the change yet.
 
-use driftless_core::ids::{Author, Boot};
+use driftless_core::ids::{Author, WriterEpoch};
 use driftless_core::name::{Document, Kind, Scope};
-use driftless_core::replica::{ChangeRequest, Replica, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, Replica, WriteError};
 use driftless_core::store::{FaultyStore, MemoryStore};
 use driftless_core::testing;
 use serde_json::json;
 
-use super::{Step, later, machines};
+use super::{ChurnStep, later, machines};
 use crate::proto::PeerKind;
-use crate::sim::node::{Node, NodeId};
-use crate::sim::report::Broken;
+use crate::sim::node::{NodeId, SimNode};
+use crate::sim::report::PropertyViolation;
 use crate::sim::work::{NAMESPACE, site_name};
-use crate::sim::world::{Happening, World, disks, workload};
+use crate::sim::world::{SimStep, SimWorld, disks, workload};
 
 /// Interval at which the authority checks for lost membership decisions.
-const INSIST_MS: std::ops::Range<u64> = 400..600;
+const RETRY_MS: std::ops::Range<u64> = 400..600;
 
 /// A membership change made by the fleet's authority.
 #[derive(Debug, Clone)]
-pub(super) enum Decision {
+pub(super) enum MembershipDecision {
     Enrol(NodeId),
     Revoke(Author),
     /// Decommissions the site, which ends its first era.
@@ -31,7 +31,7 @@ pub(super) enum Decision {
 }
 
 /// Adds a node to a random site, replaces one of its nodes, or decommissions the site and recreates it with a new node.
-pub(super) fn change(world: &mut World) -> Result<(), Broken> {
+pub(super) fn change(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     let number = world.random.below(world.scenario.sites as u64) as usize;
     let scope = Scope::site(NAMESPACE, &site_name(number));
     let is_member = |node: &NodeId| {
@@ -44,16 +44,16 @@ pub(super) fn change(world: &mut World) -> Result<(), Broken> {
     match world.random.below(3) {
         0 if world.churn.closed.insert(scope.clone()) => {
             let nodes = &world.nodes;
-            let is_void = |decision: &Decision| matches!(decision, Decision::Enrol(node) if nodes[*node].kind.own_scope().as_ref() == Some(&scope));
+            let is_void = |decision: &MembershipDecision| matches!(decision, MembershipDecision::Enrol(node) if nodes[*node].kind.own_scope().as_ref() == Some(&scope));
             world.churn.decisions.retain(|decision| !is_void(decision));
-            decide(world, Decision::Close(site_name(number)), "closed sites");
-            members.drain(..).for_each(|node| machines::retire_later(world, node));
+            decide(world, MembershipDecision::Close(site_name(number)), "closed sites");
+            members.drain(..).for_each(|node| machines::switch_off_later(world, node));
             world.churn.voided.insert(scope);
         }
         1 => {
             let node = members.swap_remove(world.random.below(members.len() as u64) as usize);
-            decide(world, Decision::Revoke(world.nodes[node].author()), "revoked nodes");
-            machines::retire_later(world, node);
+            decide(world, MembershipDecision::Revoke(world.nodes[node].author()), "revoked nodes");
+            machines::switch_off_later(world, node);
             world.churn.voided.insert(scope);
         }
         _ => {}
@@ -63,69 +63,73 @@ pub(super) fn change(world: &mut World) -> Result<(), Broken> {
 }
 
 /// Adds a machine to a site. It dials the site's hubs, and its other members.
-fn add_node(world: &mut World, site: usize, members: &[NodeId]) {
+fn add_node(world: &mut SimWorld, site: usize, members: &[NodeId]) {
     let node = world.nodes.len();
     let kind =
         PeerKind::Site { namespace: NAMESPACE.into(), site: site_name(site), node: format!("new{node}") };
-    let mut machine = Node::new(kind, workload::identity(1 + node), 0);
+    let mut machine = SimNode::new(kind, workload::identity(1 + node), 0);
     machine.disk = FaultyStore::new(MemoryStore::new(), 0, world.disk_faults.clone());
     machine.uplinks.push(workload::uplink(workload::hubs_for(&world.scenario, site)));
     machine.uplinks.extend(members.iter().map(|member| workload::uplink(vec![*member])));
     world.nodes.push(machine);
-    world.schedule(world.now, Happening::Start { node });
-    decide(world, Decision::Enrol(node), "new nodes");
+    world.schedule(world.now, SimStep::Start { node });
+    decide(world, MembershipDecision::Enrol(node), "new nodes");
 }
 
 /// Lets the last hub join.
-pub(super) fn add_hub(world: &mut World) {
+pub(super) fn add_hub(world: &mut SimWorld) {
     let node = world.scenario.hubs - 1;
     world.nodes[node].is_off = false;
-    world.schedule(world.now, Happening::Start { node });
-    decide(world, Decision::Enrol(node), "new hubs");
+    world.schedule(world.now, SimStep::Start { node });
+    decide(world, MembershipDecision::Enrol(node), "new hubs");
 }
 
-fn decide(world: &mut World, decision: Decision, name: &'static str) {
-    if !std::mem::replace(&mut world.churn.insists, true) {
-        later(world, INSIST_MS, Step::Insist);
+fn decide(world: &mut SimWorld, decision: MembershipDecision, name: &'static str) {
+    if !std::mem::replace(&mut world.churn.retries_decisions, true) {
+        later(world, RETRY_MS, ChurnStep::RetryDecisions);
     }
     world.churn.decisions.push(decision);
     world.totals.note_fault(name);
 }
 
 /// Rewrites the membership decisions that the first hub lacks, and schedules the next check.
-pub(super) fn insist(world: &mut World) -> Result<(), Broken> {
-    later(world, INSIST_MS, Step::Insist);
+pub(super) fn retry_decisions(world: &mut SimWorld) -> Result<(), PropertyViolation> {
+    later(world, RETRY_MS, ChurnStep::RetryDecisions);
     write_lost(world)
 }
 
 /// Checks that the first hub stores all membership decisions.
-pub(crate) fn are_known(world: &World) -> Result<(), Broken> {
+pub(crate) fn are_known(world: &SimWorld) -> Result<(), PropertyViolation> {
     match world.churn.decisions.iter().find(|decision| !is_known(world, decision)) {
         None => Ok(()),
-        Some(decision) => {
-            Err(Broken::new(world.elapsed_ms(), "members", format!("the first hub lacks {decision:?}")))
-        }
+        Some(decision) => Err(PropertyViolation::new(
+            world.elapsed_ms(),
+            "members",
+            format!("the first hub lacks {decision:?}"),
+        )),
     }
 }
 
-fn is_known(world: &World, decision: &Decision) -> bool {
+fn is_known(world: &SimWorld, decision: &MembershipDecision) -> bool {
     world.replica(0).is_some_and(|hub| match decision {
-        Decision::Enrol(node) => hub.authority().is_enrolled(&world.nodes[*node].author()),
-        Decision::Revoke(key) => hub.authority().is_revoked(key),
-        Decision::Close(site) => hub.era(&Scope::site(NAMESPACE, site)) > 0,
+        MembershipDecision::Enrol(node) => hub.authority().is_enrolled(&world.nodes[*node].author()),
+        MembershipDecision::Revoke(key) => hub.authority().is_revoked(key),
+        MembershipDecision::Close(site) => hub.era(&Scope::site(NAMESPACE, site)) > 0,
     })
 }
 
 /// Writes the decisions that the first hub lacks, in order. A decision that cannot be written yet blocks the rest.
-fn write_lost(world: &mut World) -> Result<(), Broken> {
+fn write_lost(world: &mut SimWorld) -> Result<(), PropertyViolation> {
     for decision in world.churn.decisions.clone() {
         if is_known(world, &decision) {
             continue;
         }
-        let (boot, time_ms) = (Boot::of_hub(world.random.bytes16()), world.clock(0));
+        let (boot, time_ms) = (WriterEpoch::of_hub(world.random.bytes16()), world.clock(0));
         let member = match decision {
-            Decision::Enrol(node) => Some((world.nodes[node].kind.clone(), world.nodes[node].author())),
-            Decision::Revoke(_) | Decision::Close(_) => None,
+            MembershipDecision::Enrol(node) => {
+                Some((world.nodes[node].kind.clone(), world.nodes[node].author()))
+            }
+            MembershipDecision::Revoke(_) | MembershipDecision::Close(_) => None,
         };
         let Some(running) = &mut world.nodes[0].running else { return Ok(()) };
         let hub = &mut running.replica;
@@ -134,12 +138,12 @@ fn write_lost(world: &mut World) -> Result<(), Broken> {
         }
         let written = match (&decision, member) {
             (_, Some((kind, key))) => enrol(hub, &kind, key, time_ms),
-            (Decision::Revoke(key), _) => revoke(hub, key, time_ms),
-            (Decision::Close(site), _) => {
-                let site = World::document(Kind::Site, site);
-                hub.decommission(&Write::new(site, ChangeRequest::Delete, "ann", time_ms)).map(|_| ())
+            (MembershipDecision::Revoke(key), _) => revoke(hub, key, time_ms),
+            (MembershipDecision::Close(site), _) => {
+                let site = SimWorld::document(Kind::Site, site);
+                hub.decommission(&DocumentWrite::new(site, ChangeRequest::Delete, "ann", time_ms)).map(|_| ())
             }
-            (Decision::Enrol(_), None) => Ok(()),
+            (MembershipDecision::Enrol(_), None) => Ok(()),
         };
         world.commit_soon(0, world.nodes[0].run);
         match written {
@@ -148,7 +152,11 @@ fn write_lost(world: &mut World) -> Result<(), Broken> {
             Err(WriteError::NotFound(_)) => return Ok(()),
             Err(WriteError::Store(error)) => return disks::fail(world, 0, &error),
             Err(error) => {
-                return Err(Broken::new(world.elapsed_ms(), "members", format!("{decision:?}: {error}")));
+                return Err(PropertyViolation::new(
+                    world.elapsed_ms(),
+                    "members",
+                    format!("{decision:?}: {error}"),
+                ));
             }
         }
     }
@@ -192,8 +200,8 @@ fn put(
         Document::new(kind, "", name).expect("the workload names documents well")
     } else {
         resource["metadata"]["namespace"] = json!(NAMESPACE);
-        World::document(kind, name)
+        SimWorld::document(kind, name)
     };
-    let write = Write::new(document, ChangeRequest::Put(resource), "ann", time_ms);
-    hub.write(Write { author: Some(testing::author(testing::AUTHORITY)), ..write }).map(|_| ())
+    let write = DocumentWrite::new(document, ChangeRequest::Put(resource), "ann", time_ms);
+    hub.write(DocumentWrite { author: Some(testing::author(testing::AUTHORITY)), ..write }).map(|_| ())
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use crate::sim::network::Partition;
 use crate::sim::node::NodeId;
-use crate::sim::world::{World, faults};
+use crate::sim::world::{SimWorld, faults};
 
 /// Id of the partition that is not healed with the other faults.
 pub(crate) const LASTING: u64 = 0;
 
 /// Blocks some paths for a while, in one direction or in both.
-pub(super) fn fail(world: &mut World, is_one_way: bool) {
+pub(super) fn fail(world: &mut SimWorld, is_one_way: bool) {
     let share = world.random.within(100..500);
     let mut paths = BTreeSet::new();
     for (a, b) in pairs(world.nodes.len()) {
@@ -21,17 +21,17 @@ pub(super) fn fail(world: &mut World, is_one_way: bool) {
         }
     }
     world.totals.note_fault(if is_one_way { "one-way paths" } else { "failed paths" });
-    faults::part(world, Partition::Paths(paths));
+    faults::begin_partition(world, Partition::Paths(paths));
 }
 
 /// Partitions the network so that each hub reaches only its neighbours in a line, and each edge only one hub.
-pub(super) fn lay_line(world: &mut World) {
+pub(super) fn lay_line(world: &mut SimWorld) {
     let hubs = world.scenario.hubs;
     let first = world.random.below(hubs as u64) as usize;
-    let place = |hub: NodeId| (hub + first) % hubs;
+    let position = |hub: NodeId| (hub + first) % hubs;
     let homes: Vec<NodeId> = world.nodes.iter().map(|_| world.random.below(hubs as u64) as usize).collect();
     let is_blocked = |(a, b): &(NodeId, NodeId)| match (*a < hubs, *b < hubs) {
-        (true, true) => place(*a).abs_diff(place(*b)) > 1,
+        (true, true) => position(*a).abs_diff(position(*b)) > 1,
         (true, false) => homes[*b] != *a,
         (false, _) => false,
     };

@@ -28,7 +28,7 @@ pub(in super::super) struct Channel {
 }
 
 /// The stream of response messages of one gRPC call.
-pub(super) struct Answers {
+pub(super) struct GrpcResponses {
     body: RecvStream,
     buffer: Vec<u8>,
     /// Keeps the request stream open, because closing it would end a watch.
@@ -48,34 +48,43 @@ impl Channel {
     }
 
     /// Makes a unary call and returns its response message.
-    pub(super) async fn call(&self, method: &str, message: Message) -> anyhow::Result<Vec<u8>> {
-        let mut answers = self.send(method, message, true).await?;
-        let answer = answers.next().await?;
-        while answers.body.data().await.transpose()?.is_some() {}
-        let trailers = answers.body.trailers().await?.context("a status")?;
+    pub(super) async fn call(&self, method: &str, message: ProtobufMessage) -> anyhow::Result<Vec<u8>> {
+        let mut responses = self.send(method, message, true).await?;
+        let response = responses.next().await?;
+        while responses.body.data().await.transpose()?.is_some() {}
+        let trailers = responses.body.trailers().await?.context("a status")?;
         ensure!(
             trailers.get("grpc-status").is_some_and(|status| status == "0"),
             "{method} failed: {trailers:?}"
         );
-        Ok(answer)
+        Ok(response)
     }
 
     /// Makes a streaming call and returns its unbounded stream of responses.
-    pub(super) async fn stream(&self, method: &str, message: Message) -> anyhow::Result<Answers> {
+    pub(super) async fn stream(
+        &self,
+        method: &str,
+        message: ProtobufMessage,
+    ) -> anyhow::Result<GrpcResponses> {
         self.send(method, message, false).await
     }
 
-    async fn send(&self, method: &str, Message(message): Message, is_last: bool) -> anyhow::Result<Answers> {
+    async fn send(
+        &self,
+        method: &str,
+        ProtobufMessage(message): ProtobufMessage,
+        is_last: bool,
+    ) -> anyhow::Result<GrpcResponses> {
         let head = Request::post(format!("http://{}/etcdserverpb.{method}", self.address));
         let head = head.header("content-type", "application/grpc").header("te", "trailers").body(())?;
-        let (answer, mut request) = self.requests.clone().ready().await?.send_request(head, false)?;
+        let (response, mut request) = self.requests.clone().ready().await?.send_request(head, false)?;
         let framed = [&[0][..], &u32::try_from(message.len())?.to_be_bytes(), &message].concat();
         request.send_data(framed.into(), is_last)?;
-        Ok(Answers { body: answer.await?.into_body(), buffer: vec![], _request: request })
+        Ok(GrpcResponses { body: response.await?.into_body(), buffer: vec![], _request: request })
     }
 }
 
-impl Answers {
+impl GrpcResponses {
     pub(super) async fn next(&mut self) -> anyhow::Result<Vec<u8>> {
         loop {
             if let Some([_, length @ ..]) = self.buffer.first_chunk::<HEAD_BYTES>() {
@@ -94,9 +103,9 @@ impl Answers {
 
 /// An encoded Protocol Buffers message, built field by field.
 #[derive(Default)]
-pub(super) struct Message(pub(super) Vec<u8>);
+pub(super) struct ProtobufMessage(pub(super) Vec<u8>);
 
-impl Message {
+impl ProtobufMessage {
     pub(super) fn number(self, field: u64, value: u64) -> Self {
         self.varint(field << 3 | VARINT).varint(value)
     }
@@ -151,8 +160,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_those_of_the_encoding_guide() {
-        let message = Message::default().number(1, 150).bytes(2, b"testing").0;
+    fn encoding_matches_protobuf_guide() {
+        let message = ProtobufMessage::default().number(1, 150).bytes(2, b"testing").0;
         assert_eq!(message, b"\x08\x96\x01\x12\x07testing");
         assert_eq!((number(&message, 1), field(&message, 2)), (Some(150), Some(&b"testing"[..])));
         assert_eq!((number(&message, 2), field(&message[..6], 2)), (None, None));

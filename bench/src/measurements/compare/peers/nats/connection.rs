@@ -16,12 +16,12 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// Timeout for the reply to a request.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Capacity of the send queue and of a subscription's inbox, in messages.
 const MESSAGES_MAX: usize = 1_024;
 
 /// A client connection to a NATS server, closed on drop.
-pub(in super::super) struct Connection {
+pub(in super::super) struct NatsConnection {
     /// Prefix of this connection's inbox subjects. It must be unique, because leaf nodes forward subjects.
     prefix: String,
     outgoing: mpsc::Sender<Vec<u8>>,
@@ -30,18 +30,18 @@ pub(in super::super) struct Connection {
 }
 
 #[derive(Default)]
-struct Inboxes(Mutex<Open>);
+struct Inboxes(Mutex<InboxTable>);
 
 /// The number of inboxes created so far, and the open inboxes by subscription id or reply subject.
-type Open = (u64, BTreeMap<String, mpsc::Sender<Vec<u8>>>);
+type InboxTable = (u64, BTreeMap<String, mpsc::Sender<Vec<u8>>>);
 
-impl Connection {
+impl NatsConnection {
     pub(super) async fn open(address: SocketAddr) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let prefix = format!("_INBOX.{}", stream.local_addr()?.port());
         let (from, mut to) = stream.into_split();
-        let greeting = format!("CONNECT {{\"verbose\":false}}\r\nSUB {prefix}.* {ANSWERS}\r\n");
+        let greeting = format!("CONNECT {{\"verbose\":false}}\r\nSUB {prefix}.* {REPLIES_SID}\r\n");
         to.write_all(greeting.as_bytes()).await?;
         let (outgoing, queued) = mpsc::channel(MESSAGES_MAX);
         let inboxes = Arc::<Inboxes>::default();
@@ -72,7 +72,7 @@ impl Connection {
         let (reply, mut answers) = self.inbox(1);
         let head = format!("PUB {subject} {reply} {}\r\n", payload.len());
         self.outgoing.send([head.as_bytes(), payload, b"\r\n"].concat()).await?;
-        let answer = timeout(PATIENCE, answers.recv()).await;
+        let answer = timeout(REPLY_TIMEOUT, answers.recv()).await;
         self.inboxes.lock().1.remove(&reply);
         answer.with_context(|| format!("no answer to {subject}"))?.context("the connection ended")
     }
@@ -88,10 +88,10 @@ impl Connection {
 }
 
 /// Subscription id of the wildcard subscription for all replies.
-const ANSWERS: &str = "0";
+const REPLIES_SID: &str = "0";
 
 impl Inboxes {
-    fn lock(&self) -> MutexGuard<'_, Open> {
+    fn lock(&self) -> MutexGuard<'_, InboxTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -114,7 +114,7 @@ async fn receive(from: OwnedReadHalf, inboxes: &Inboxes, pongs: mpsc::Sender<Vec
                 let mut payload = vec![0; bytes.parse::<usize>()? + 2];
                 from.read_exact(&mut payload).await?;
                 payload.truncate(payload.len() - 2);
-                if let Some(inbox) = inboxes.lock().1.get(if id == ANSWERS { subject } else { id }) {
+                if let Some(inbox) = inboxes.lock().1.get(if id == REPLIES_SID { subject } else { id }) {
                     // The receiver may have been dropped.
                     let _ = inbox.try_send(payload);
                 }

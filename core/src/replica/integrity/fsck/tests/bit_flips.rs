@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::config;
-use crate::event::version_vector::Vector;
+use crate::event::version_vector::VersionVector;
 use crate::name::Kind;
 use crate::replica::integrity::fsck::*;
 use crate::replica::tests::fleet;
-use crate::replica::{LabelSelector, Scrubbed};
+use crate::replica::{LabelSelector, ScopeScrubReport};
 use crate::store::{DiskOptions, DiskStore, MemoryStore, StoreEngine};
 use crate::testing::{carry, open, put};
 
@@ -26,12 +26,12 @@ const PAGES_PER_FLIP: usize = 16;
 
 /// The visible content of a replica, for comparison before and after damage.
 #[derive(PartialEq)]
-struct Shown {
+struct VisibleContent {
     views: BTreeMap<Document, Option<Value>>,
-    vectors: BTreeMap<Scope, Vector>,
+    vectors: BTreeMap<Scope, VersionVector>,
 }
 
-fn shown(node: &Replica) -> Shown {
+fn shown(node: &Replica) -> VisibleContent {
     let names = Kind::ALL.into_iter().flat_map(|kind| node.names(kind, None, &LabelSelector::new()));
     let view = |document: &Document| {
         let view = node.get(document).ok().flatten()?;
@@ -41,19 +41,22 @@ fn shown(node: &Replica) -> Shown {
         Some(resource)
     };
     let views = names.map(|document| (document.clone(), view(&document))).collect();
-    Shown { views, vectors: node.scopes().map(|scope| (scope.clone(), node.vector(scope))).collect() }
+    VisibleContent {
+        views,
+        vectors: node.scopes().map(|scope| (scope.clone(), node.vector(scope))).collect(),
+    }
 }
 
 /// How the node stopped before its store was damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Left {
+enum ShutdownMode {
     AfterOneRun,
     Stopped,
     Killed,
 }
 
 /// Writes two hubs' history. Leaves one hub's store in `dir`, and returns its content and the other hub.
-fn made(dir: &Path, engine: StoreEngine, left: Left) -> (Shown, Replica<MemoryStore>) {
+fn made(dir: &Path, engine: StoreEngine, left: ShutdownMode) -> (VisibleContent, Replica<MemoryStore>) {
     let open_dir = dir.with_extension("open");
     let (first, mut b, _) = fleet();
     let mut a = open(DiskStore::open(&open_dir, with(engine)).unwrap(), HUB_A, 5);
@@ -73,8 +76,8 @@ fn made(dir: &Path, engine: StoreEngine, left: Left) -> (Shown, Replica<MemorySt
         }
         if number == DOCUMENTS / 2 {
             a.commit().unwrap();
-            a.settle().unwrap();
-            if left != Left::AfterOneRun {
+            a.flush_to_segments().unwrap();
+            if left != ShutdownMode::AfterOneRun {
                 // Sled keeps a snapshot of its own when it is opened again.
                 drop(a);
                 a = open(DiskStore::open(&open_dir, DiskOptions::default()).unwrap(), HUB_A, 6);
@@ -82,16 +85,16 @@ fn made(dir: &Path, engine: StoreEngine, left: Left) -> (Shown, Replica<MemorySt
         }
     }
     a.commit().unwrap();
-    if left != Left::Killed {
-        a.settle().unwrap();
+    if left != ShutdownMode::Killed {
+        a.flush_to_segments().unwrap();
         a.flush_store().unwrap();
     }
     carry(&a, &mut b);
     let shown = shown(&a);
     match left {
         // Copy the files while the store is still open.
-        Left::Killed => copy(&open_dir, dir),
-        Left::Stopped | Left::AfterOneRun => {
+        ShutdownMode::Killed => copy(&open_dir, dir),
+        ShutdownMode::Stopped | ShutdownMode::AfterOneRun => {
             drop(a);
             copy(&open_dir, dir);
         }
@@ -113,7 +116,7 @@ pub(in crate::replica::integrity::fsck) fn file_of(engine: StoreEngine) -> &'sta
 }
 
 /// Returns the directory of the store's current generation, according to its format record.
-pub(in crate::replica::integrity::fsck) fn held(store: &Path) -> PathBuf {
+pub(in crate::replica::integrity::fsck) fn generation_dir(store: &Path) -> PathBuf {
     let format = std::fs::read_to_string(store.join("format")).unwrap();
     store.join(format.lines().nth(1).unwrap().replace(' ', "."))
 }
@@ -137,26 +140,26 @@ pub(in crate::replica::integrity::fsck) fn copy(from: &Path, to: &Path) {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Outcome {
+enum BitFlipOutcome {
     Refused,
     Harmless,
     Told,
     Silent,
 }
 
-fn found_wrong(found: &Scrubbed) -> usize {
+fn found_wrong(found: &ScopeScrubReport) -> usize {
     (found.missing + found.runs_dropped + found.documents_mended + found.unlisted) as usize
 }
 
 /// Opens a damaged store, checks its content, and repairs it from a peer.
-fn outcome(dir: &Path, before: &Shown, peer: &Replica<MemoryStore>) -> (Outcome, String) {
+fn outcome(dir: &Path, before: &VisibleContent, peer: &Replica<MemoryStore>) -> (BitFlipOutcome, String) {
     let store = match DiskStore::open(dir, DiskOptions::default()) {
         Ok(store) => store,
-        Err(error) => return (Outcome::Refused, error.to_string()),
+        Err(error) => return (BitFlipOutcome::Refused, error.to_string()),
     };
     let mut node = match Replica::open(store, config()) {
         Ok(node) => node,
-        Err(error) => return (Outcome::Refused, error.to_string()),
+        Err(error) => return (BitFlipOutcome::Refused, error.to_string()),
     };
     let found = shown(&node);
     let mut told = node.damaged_records().len() + node.lost().len() + node.set_aside().len();
@@ -164,7 +167,7 @@ fn outcome(dir: &Path, before: &Shown, peer: &Replica<MemoryStore>) -> (Outcome,
     for _ in 0..listed + 8 {
         match node.scrub(usize::MAX) {
             Ok(found) => told += found.map_or(0, |found| found_wrong(&found)),
-            Err(error) => return (Outcome::Refused, error.to_string()),
+            Err(error) => return (BitFlipOutcome::Refused, error.to_string()),
         }
     }
     node.commit().unwrap();
@@ -172,11 +175,11 @@ fn outcome(dir: &Path, before: &Shown, peer: &Replica<MemoryStore>) -> (Outcome,
     for scope in node.scopes().cloned().collect::<Vec<_>>() {
         match node.scrub_scope(&scope) {
             Ok(found) => told += found.map_or(0, |found| found_wrong(&found)),
-            Err(error) => return (Outcome::Refused, error.to_string()),
+            Err(error) => return (BitFlipOutcome::Refused, error.to_string()),
         }
     }
     if let Err(error) = node.commit() {
-        return (Outcome::Refused, error.to_string());
+        return (BitFlipOutcome::Refused, error.to_string());
     }
     if told == 0 && found != *before && shown(&node) != *before {
         let less = before
@@ -185,7 +188,7 @@ fn outcome(dir: &Path, before: &Shown, peer: &Replica<MemoryStore>) -> (Outcome,
             .map(|(scope, vector)| (scope.to_string(), vector.missing_in(&node.vector(scope))));
         let wrong = before.views.iter().filter(|(document, view)| found.views.get(*document) != Some(view));
         let text = format!("{:?}, {} views differ", less.collect::<Vec<_>>(), wrong.count());
-        return (Outcome::Silent, text);
+        return (BitFlipOutcome::Silent, text);
     }
     for _ in 0..3 {
         carry(peer, &mut node);
@@ -199,27 +202,27 @@ fn outcome(dir: &Path, before: &Shown, peer: &Replica<MemoryStore>) -> (Outcome,
         }
     }
     assert!(shown(&node) == *before, "a peer that has everything heals it");
-    (if told == 0 { Outcome::Harmless } else { Outcome::Told }, String::new())
+    (if told == 0 { BitFlipOutcome::Harmless } else { BitFlipOutcome::Told }, String::new())
 }
 
 #[test]
-fn no_bit_that_flips_is_silent() {
+fn no_bit_flip_goes_undetected() {
     StoreEngine::ALL.into_iter().for_each(flip_bits);
 }
 
 fn flip_bits(engine: StoreEngine) {
     let all = std::env::var("DRIFTLESS_FLIPS").is_ok_and(|flips| flips == "all");
-    let mut counts: BTreeMap<Outcome, u64> = BTreeMap::new();
+    let mut counts: BTreeMap<BitFlipOutcome, u64> = BTreeMap::new();
     let mut silent = vec![];
-    for left in [Left::AfterOneRun, Left::Stopped, Left::Killed] {
+    for left in [ShutdownMode::AfterOneRun, ShutdownMode::Stopped, ShutdownMode::Killed] {
         let root = tempfile::tempdir().unwrap();
         let sound = root.path().join("sound");
         let (before, peer) = made(&sound, engine, left);
-        let file = std::fs::read(held(&sound).join(file_of(engine))).unwrap();
+        let file = std::fs::read(generation_dir(&sound).join(file_of(engine))).unwrap();
         copy(&sound, &root.path().join("as-it-is"));
         assert_eq!(
             outcome(&root.path().join("as-it-is"), &before, &peer),
-            (Outcome::Harmless, String::new())
+            (BitFlipOutcome::Harmless, String::new())
         );
         let used = file.iter().rposition(|byte| *byte != 0).unwrap_or(0);
         let every = if all { 1 } else { PAGES_PER_FLIP };
@@ -230,11 +233,14 @@ fn flip_bits(engine: StoreEngine) {
             let at = (page * PAGE_BYTES + page.wrapping_mul(2_654_435_761) % PAGE_BYTES).min(used);
             let mut flipped = file.clone();
             flipped[at] ^= 1 << (page % 8);
-            std::fs::write(held(&dir).join(file_of(engine)), flipped).unwrap();
+            std::fs::write(generation_dir(&dir).join(file_of(engine)), flipped).unwrap();
             let (outcome, what) = outcome(&dir, &before, &peer);
             *counts.entry(outcome).or_default() += 1;
-            assert!(outcome != Outcome::Refused || what.len() > 20, "an error says what is wrong: {what}");
-            if outcome == Outcome::Silent {
+            assert!(
+                outcome != BitFlipOutcome::Refused || what.len() > 20,
+                "an error says what is wrong: {what}"
+            );
+            if outcome == BitFlipOutcome::Silent {
                 silent.push(format!("{left:?}, byte {at}: {what}"));
             }
             std::fs::remove_dir_all(&dir).unwrap();

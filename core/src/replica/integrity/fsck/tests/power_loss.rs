@@ -20,12 +20,12 @@ use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use serde_json::json;
 
-use super::bit_flips::{copy, file_of, held, with};
+use super::bit_flips::{copy, file_of, generation_dir, with};
 use super::config;
 use crate::name::Kind;
 use crate::replica::integrity::fsck::*;
 use crate::replica::tests::{document, fleet};
-use crate::store::{Batch, DiskOptions, DiskStore, Rewriting, Space, StoreEngine, Visit};
+use crate::store::{CompactionStatus, DiskOptions, DiskStore, StoreEngine, StoreUsage, Visit, WriteBatch};
 use crate::testing::{self, carry, put};
 
 const LOSSES: u64 = 25;
@@ -36,16 +36,16 @@ const PROFILES: u64 = 12;
 const MARK: &str = "acknowledged";
 const JOURNAL: &str = "journal";
 
-type Files = BTreeMap<&'static str, Vec<u8>>;
+type StoreFileImages = BTreeMap<&'static str, Vec<u8>>;
 
 /// A store wrapper that snapshots its files at the last two fsyncs, oldest first.
-struct Synced {
+struct FsyncRecordingStore {
     inner: DiskStore,
-    files: Arc<Mutex<[Files; 2]>>,
+    files: Arc<Mutex<[StoreFileImages; 2]>>,
 }
 
-impl Synced {
-    fn open(dir: &Path, engine: StoreEngine) -> (Self, Arc<Mutex<[Files; 2]>>) {
+impl FsyncRecordingStore {
+    fn open(dir: &Path, engine: StoreEngine) -> (Self, Arc<Mutex<[StoreFileImages; 2]>>) {
         let inner = DiskStore::open(dir, with(engine)).unwrap();
         let files = Arc::new(Mutex::new([files(&inner), files(&inner)]));
         (Self { inner, files: Arc::clone(&files) }, files)
@@ -63,8 +63,8 @@ impl Synced {
 }
 
 /// The files that are written while a store is open.
-fn files(store: &DiskStore) -> Files {
-    let read = |name| match std::fs::read(held(store.dir()).join(name)) {
+fn files(store: &DiskStore) -> StoreFileImages {
+    let read = |name| match std::fs::read(generation_dir(store.dir()).join(name)) {
         // The first flush makes the journal.
         Err(error) if name == JOURNAL && error.kind() == std::io::ErrorKind::NotFound => vec![],
         read => read.unwrap(),
@@ -72,16 +72,22 @@ fn files(store: &DiskStore) -> Files {
     [file_of(store.engine()), MARK, JOURNAL].into_iter().map(|name| (name, read(name))).collect()
 }
 
-impl Store for Synced {
+impl Store for FsyncRecordingStore {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.inner.get(key)
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
         self.inner.scan(start, end, order, visit)
     }
 
-    fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
         self.inner.apply(batch)?;
         if self.inner.engine() == StoreEngine::Redb {
             // Redb fsyncs whatever it writes, so a large batch is durable without a flush.
@@ -99,13 +105,13 @@ impl Store for Synced {
         Ok(())
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> StoreUsage {
         self.inner.space()
     }
 
-    fn rewrite(&mut self, is_wanted: bool) -> Result<Rewriting, StoreError> {
+    fn rewrite(&mut self, is_wanted: bool) -> Result<CompactionStatus, StoreError> {
         let rewriting = self.inner.rewrite(is_wanted)?;
-        if rewriting == Rewriting::Done {
+        if rewriting == CompactionStatus::Done {
             *self.files.lock().unwrap() = [files(&self.inner), files(&self.inner)];
         }
         Ok(rewriting)
@@ -113,15 +119,15 @@ impl Store for Synced {
 }
 
 /// For each profile, the last acknowledged counter value and the last attempted one.
-type Written = BTreeMap<String, (u64, u64)>;
+type AcknowledgedWrites = BTreeMap<String, (u64, u64)>;
 
 /// Randomly writes, commits, flushes and compacts, then stops at a random point. Returns whether that is within a
 /// flush.
-fn work(node: &mut Replica, written: &mut Written, random: &mut TestRng) -> bool {
+fn work(node: &mut Replica, written: &mut AcknowledgedWrites, random: &mut TestRng) -> bool {
     for _ in 0..random.next_u64() % OPERATIONS_MAX {
         match random.next_u64() % 8 {
-            0 => node.settle().unwrap(),
-            1 | 2 => drop(node.settle_some().unwrap()),
+            0 => node.flush_to_segments().unwrap(),
+            1 | 2 => drop(node.flush_oldest().unwrap()),
             3 => drop(node.rewrite_store(true).unwrap()),
             _ => {
                 let mut names = vec!["pair-a".to_owned(), "pair-b".to_owned()];
@@ -172,7 +178,7 @@ fn counter(node: &Replica, name: &str) -> u64 {
 }
 
 #[test]
-fn a_loss_of_power_takes_nothing_that_was_acknowledged() {
+fn power_loss_keeps_all_acknowledged_writes() {
     StoreEngine::ALL.into_iter().for_each(lose_power);
 }
 
@@ -181,14 +187,15 @@ fn lose_power(engine: StoreEngine) {
     let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &[6; 32]);
     let root = tempfile::tempdir().unwrap();
     let (first, _, _) = fleet();
-    let mut written = Written::new();
+    let mut written = AcknowledgedWrites::new();
     let mut pages_lost = 0;
     std::fs::create_dir(root.path().join("0")).unwrap();
     for loss in 0..losses {
         let dir = root.path().join(loss.to_string());
         let next = root.path().join((loss + 1).to_string());
-        let (store, synced) = Synced::open(&dir, engine);
-        let mut node = Replica::open(store, Config { boot: testing::boot(100 + loss), ..config() }).unwrap();
+        let (store, synced) = FsyncRecordingStore::open(&dir, engine);
+        let mut node =
+            Replica::open(store, ReplicaConfig { boot: testing::boot(100 + loss), ..config() }).unwrap();
         if loss == 0 {
             carry(&first, &mut node);
         }
@@ -209,7 +216,7 @@ fn lose_power(engine: StoreEngine) {
             let found = lose(engine, &synced[name], &latest, &mut random);
             pages_lost +=
                 found.chunks(PAGE_BYTES).zip(latest.chunks(PAGE_BYTES)).filter(|(a, b)| a != b).count();
-            std::fs::write(held(&next).join(name), found).unwrap();
+            std::fs::write(generation_dir(&next).join(name), found).unwrap();
         }
         std::fs::remove_dir_all(&dir).unwrap();
 

@@ -23,7 +23,7 @@ const HUB_A: u16 = 1;
 const UNPACKED_BYTES_MAX: usize = 16 << 20;
 
 #[test]
-fn a_golden_store_holds_what_it_held() {
+fn golden_stores_keep_their_content() {
     for packed in GOLDEN {
         let dir = tempfile::tempdir().unwrap();
         unpack(packed, dir.path());
@@ -33,7 +33,7 @@ fn a_golden_store_holds_what_it_held() {
 
 /// Migration keeps a copy of the format 1 store, which is still valid and can be migrated again.
 #[test]
-fn a_store_is_kept_as_it_was_before_it_is_migrated() {
+fn migration_keeps_a_copy_of_the_original_store() {
     let dir = tempfile::tempdir().unwrap();
     unpack(FORMAT_1, dir.path());
     let before = files(dir.path());
@@ -53,7 +53,7 @@ fn a_store_is_kept_as_it_was_before_it_is_migrated() {
 
 /// Covers the directory state at every stage at which a migration can be interrupted.
 #[test]
-fn an_interrupted_migration_begins_again_or_is_finished() {
+fn interrupted_migration_restarts_or_completes() {
     let migrated = tempfile::tempdir().unwrap();
     unpack(FORMAT_1, migrated.path());
     drop(DiskStore::open(migrated.path(), DiskOptions::default()).unwrap());

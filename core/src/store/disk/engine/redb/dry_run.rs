@@ -11,11 +11,11 @@ use redb::{BackendError, StorageBackend};
 #[derive(Debug)]
 pub(super) struct DryRun {
     file: File,
-    changes: Mutex<Changes>,
+    changes: Mutex<BufferedWrites>,
 }
 
 #[derive(Debug)]
-struct Changes {
+struct BufferedWrites {
     /// The length that redb sees.
     bytes: u64,
     /// Bytes of the file that no truncation has hidden.
@@ -28,10 +28,10 @@ impl DryRun {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self { file, changes: Mutex::new(Changes { bytes, file_bytes: bytes, writes: vec![] }) })
+        Ok(Self { file, changes: Mutex::new(BufferedWrites { bytes, file_bytes: bytes, writes: vec![] }) })
     }
 
-    fn changes(&self) -> MutexGuard<'_, Changes> {
+    fn changes(&self) -> MutexGuard<'_, BufferedWrites> {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

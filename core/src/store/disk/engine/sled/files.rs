@@ -15,14 +15,14 @@ const UNFINISHED: &str = "generating";
 
 /// A snapshot of sled's page table.
 #[derive(Debug, Default)]
-pub(super) struct Snapshot {
+pub(super) struct PageTableSnapshot {
     /// The LSN from which sled replays its log.
     pub(super) lsn: u64,
     /// For each page, the greatest offset in the log at which one of its fragments begins.
     pub(super) offsets: Vec<u64>,
 }
 
-impl Snapshot {
+impl PageTableSnapshot {
     /// Returns the newest valid snapshot in a directory, or an empty one.
     pub(super) fn newest(dir: &Path) -> io::Result<Self> {
         let all = snapshots(dir)?.iter().map(|path| Self::read(path)).collect::<io::Result<Vec<_>>>()?;
@@ -64,9 +64,9 @@ impl Snapshot {
 pub(super) fn repair_interrupted_start(dir: &Path) -> io::Result<()> {
     for path in snapshots(dir)? {
         if path.extension().is_some_and(|extension| extension == UNFINISHED) {
-            match Snapshot::read(&path)? {
+            match PageTableSnapshot::read(&path)? {
                 // Only the rename was lost. Sled may already have zeroed segments that the older snapshot needs.
-                Some(Snapshot { lsn, .. }) => {
+                Some(PageTableSnapshot { lsn, .. }) => {
                     fs::rename(&path, dir.join(format!("{SNAPSHOT_PREFIX}{lsn:016X}")))?
                 }
                 None => fs::remove_file(&path)?,

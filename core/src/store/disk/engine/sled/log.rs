@@ -19,7 +19,7 @@ use std::path::Path;
 
 use sled::{MAX_MSG_HEADER_LEN, SEG_HEADER_LEN, Serialize as _};
 
-use super::files::{BLOBS_DIR, Snapshot};
+use super::files::{BLOBS_DIR, PageTableSnapshot};
 use super::{LOG_FILE, SEGMENT_BYTES};
 use crate::store::disk::engine::{Inspection, VisitRecoverable};
 
@@ -35,14 +35,14 @@ const KINDS_WHOLE_PAGE: RangeInclusive<u8> = 4..=9;
 /// The cost is one more read of what sled itself reads or zeroes at a start. Older segments are read only while the
 /// visitor continues.
 pub(in super::super) fn inspect(dir: &Path, visit: &mut VisitRecoverable<'_>) -> io::Result<Inspection> {
-    let log = Log::open(dir)?;
-    let Snapshot { lsn: snapshot, offsets } = Snapshot::newest(dir)?;
+    let log = SledLog::open(dir)?;
+    let PageTableSnapshot { lsn: snapshot, offsets } = PageTableSnapshot::newest(dir)?;
     let replay_start = snapshot / SEGMENT * SEGMENT;
     let tail_start = replay_start.max(log.durable_lsn / SEGMENT * SEGMENT);
 
     let in_file = (0..).zip(&offsets).filter(|(_, offset)| **offset < log.file_bytes);
     let mut pages: BTreeSet<u64> = in_file.map(|(page, _)| page).collect();
-    let mut note_page = |message: &Message<'_>| {
+    let mut note_page = |message: &SledMessage<'_>| {
         pages.extend(KINDS_WHOLE_PAGE.contains(&message.kind).then_some(message.page));
     };
 
@@ -88,7 +88,7 @@ pub(in super::super) fn inspect(dir: &Path, visit: &mut VisitRecoverable<'_>) ->
 }
 
 /// The log file and its segment headers.
-struct Log<'a> {
+struct SledLog<'a> {
     dir: &'a Path,
     file: File,
     file_bytes: u64,
@@ -100,12 +100,12 @@ struct Log<'a> {
     durable_lsn: u64,
 }
 
-impl<'a> Log<'a> {
+impl<'a> SledLog<'a> {
     fn open(dir: &'a Path) -> io::Result<Self> {
         let file = File::open(dir.join(LOG_FILE))?;
         let file_bytes = file.metadata()?.len();
         let mut log =
-            Log { dir, file, file_bytes, segments: BTreeMap::new(), headerless: vec![], durable_lsn: 0 };
+            SledLog { dir, file, file_bytes, segments: BTreeMap::new(), headerless: vec![], durable_lsn: 0 };
         for offset in (0..file_bytes).step_by(SEGMENT_BYTES) {
             match segment_header(&log.read(offset, SEG_HEADER_LEN as u64)?) {
                 Some((lsn, durable_lsn)) => {
@@ -119,7 +119,7 @@ impl<'a> Log<'a> {
     }
 
     /// Visits the messages from the segment at LSN `start` up to the first gap, and returns the gap's LSN.
-    fn contiguous_end(&self, start: u64, visit: &mut dyn FnMut(&Message<'_>)) -> io::Result<u64> {
+    fn contiguous_end(&self, start: u64, visit: &mut dyn FnMut(&SledMessage<'_>)) -> io::Result<u64> {
         let mut end = start;
         // No segment begins at the end of an incomplete one.
         while let Some(&offset) = self.segments.get(&end) {
@@ -129,13 +129,18 @@ impl<'a> Log<'a> {
     }
 
     /// Visits a segment's messages up to the first invalid one, and returns the number of valid bytes.
-    fn read_segment(&self, lsn: u64, offset: u64, visit: &mut dyn FnMut(&Message<'_>)) -> io::Result<u64> {
+    fn read_segment(
+        &self,
+        lsn: u64,
+        offset: u64,
+        visit: &mut dyn FnMut(&SledMessage<'_>),
+    ) -> io::Result<u64> {
         let mut bytes = self.read(offset, SEGMENT)?;
         let file_end = bytes.len();
         bytes.resize(SEGMENT_BYTES, 0);
         let mut at = SEG_HEADER_LEN;
         while at + MAX_MSG_HEADER_LEN <= SEGMENT_BYTES {
-            match Message::parse(&bytes[at..], lsn / SEGMENT) {
+            match SledMessage::parse(&bytes[at..], lsn / SEGMENT) {
                 Some(message) if at + message.bytes <= file_end && self.has_blob_intact(&message) => {
                     if message.kind == KIND_PADDING {
                         break;
@@ -150,7 +155,7 @@ impl<'a> Log<'a> {
     }
 
     /// Returns false if a message points to a damaged blob, at which sled stops. It skips removed blobs.
-    fn has_blob_intact(&self, message: &Message<'_>) -> bool {
+    fn has_blob_intact(&self, message: &SledMessage<'_>) -> bool {
         let Some(id) = message.body.first_chunk().filter(|_| KINDS_BLOB.contains(&message.kind)) else {
             return true;
         };
@@ -180,7 +185,7 @@ fn segment_header(bytes: &[u8]) -> Option<(u64, u64)> {
     (!u32::from_le_bytes(*crc) == crc32fast::hash(numbers) && header.0 % SEGMENT == 0).then_some(header)
 }
 
-struct Message<'a> {
+struct SledMessage<'a> {
     kind: u8,
     page: u64,
     body: &'a [u8],
@@ -188,7 +193,7 @@ struct Message<'a> {
     bytes: usize,
 }
 
-impl<'a> Message<'a> {
+impl<'a> SledMessage<'a> {
     /// Parses the message at the start of `bytes`, which must hold at least [`MAX_MSG_HEADER_LEN`] bytes.
     fn parse(bytes: &'a [u8], segment_number: u64) -> Option<Self> {
         let (crc, checked) = bytes.split_first_chunk()?;

@@ -6,7 +6,7 @@ use driftless_core::replica::Replica;
 use driftless_fleet::site_reports::CATCHING_UP;
 use tokio::time::Instant;
 
-use crate::edge::status::Condition;
+use crate::edge::status::EdgeCondition;
 
 /// Duration of a catch-up before the site reports it. Every report is an event, and most catch-ups take a round trip.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
@@ -32,8 +32,8 @@ impl CatchUp {
         self.since.filter(|_| !self.is_reported).map(|since| REPORT_AFTER.saturating_sub(since.elapsed()))
     }
 
-    pub(in crate::edge::apply) fn condition(&self) -> Option<Condition> {
+    pub(in crate::edge::apply) fn condition(&self) -> Option<EdgeCondition> {
         let message = "the node has received part of a backlog, and runs the last complete state until the rest arrives";
-        self.is_reported.then(|| Condition::new(CATCHING_UP, "True", "PartialBacklog", message))
+        self.is_reported.then(|| EdgeCondition::new(CATCHING_UP, "True", "PartialBacklog", message))
     }
 }

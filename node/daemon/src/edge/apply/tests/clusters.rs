@@ -1,13 +1,13 @@
 //! Tests of the edge together with the process that manages the cluster, which the test simulates.
 
-use driftless_fleet::site_reports::cluster::Report as Told;
+use driftless_fleet::site_reports::cluster::ClusterReport as Told;
 use serde::Deserialize as _;
 
 use super::*;
 
 /// Delivers a cluster report to the edge as its API would, and runs a round. `apps` refers to the current desired
 /// cluster state.
-async fn tell(edge: &mut Run, state: &str, apps: Value) {
+async fn send_report(edge: &mut ApplierLoop, state: &str, apps: Value) {
     let report = json!({"status": {"goal": goal(edge)["configHash"].as_str().unwrap_or_default(), "state": state, "apps": apps}});
     edge.applier.line.heard.send_modify(|heard| {
         (heard.is_used, heard.at) = (true, Some(Instant::now()));
@@ -16,11 +16,11 @@ async fn tell(edge: &mut Run, state: &str, apps: Value) {
     edge.round().await.unwrap();
 }
 
-fn goal(edge: &Run) -> Value {
+fn goal(edge: &ApplierLoop) -> Value {
     edge.applier.line.goal.borrow().as_deref().cloned().unwrap_or_default()
 }
 
-fn replicas(edge: &Run) -> Value {
+fn replicas(edge: &ApplierLoop) -> Value {
     goal(edge)["objects"]["apps/Deployment/pos/till"]["replicas"].clone()
 }
 
@@ -28,7 +28,7 @@ fn till(state: &str, is_applied: bool) -> Value {
     json!({"till": {"state": state, "isApplied": is_applied, "reason": "Why", "message": "because"}})
 }
 
-impl Store {
+impl SiteFixture {
     async fn objects(&self, replicas: u32, more: Value) {
         let mut spec = json!({"priority": 100, "selector": {"matchAll": true}, "values": {"pos": {"replicas": replicas}},
             "objects": {"apps/Deployment/pos/till": {"replicas": replicas}}});
@@ -44,13 +44,13 @@ impl Store {
 }
 
 #[tokio::test]
-async fn the_goal_waits_for_holds_and_windows_and_outlasts_each_resolution_that_gives_none() {
-    let store = Store::open().await;
+async fn cluster_state_honours_holds_and_windows_and_survives_failed_resolution() {
+    let store = SiteFixture::open().await;
     store.objects(1, json!({})).await;
-    let mut edge = store.by_hand(None).await;
+    let mut edge = store.start_manual(None).await;
     edge.round().await.unwrap();
     assert_eq!((goal(&edge), &store.status().await["cluster"]), (Value::Null, &Value::Null));
-    tell(&mut edge, "Starting", json!({})).await;
+    send_report(&mut edge, "Starting", json!({})).await;
     assert_eq!(replicas(&edge), 1);
     let closed =
         json!({"labels": {"driftless.dev/window": "mon.0100-0200", "driftless.dev/timezone": "UTC"}});
@@ -64,7 +64,7 @@ async fn the_goal_waits_for_holds_and_windows_and_outlasts_each_resolution_that_
         store.put(Kind::Site, "store-17", site.clone()).await;
         store.objects(2, more.clone()).await;
         edge.round().await.unwrap();
-        edge = store.by_hand(None).await;
+        edge = store.start_manual(None).await;
         edge.round().await.unwrap();
         assert_eq!(replicas(&edge), 1, "{site} {more}");
     }
@@ -74,18 +74,18 @@ async fn the_goal_waits_for_holds_and_windows_and_outlasts_each_resolution_that_
     edge.applier.line.heard.send_replace(Default::default());
     edge.round().await.unwrap();
     assert_eq!(
-        (goal(&store.by_hand(None).await), &store.status().await["cluster"]),
+        (goal(&store.start_manual(None).await), &store.status().await["cluster"]),
         (Value::Null, &Value::Null)
     );
 }
 
 #[tokio::test]
-async fn a_failing_cluster_holds_back_no_file_and_a_failing_hook_no_goal() {
-    let mut store = Store::open().await;
+async fn cluster_and_hook_failures_do_not_block_each_other() {
+    let mut store = SiteFixture::open().await;
     store.hook = Some("! grep -q 'replicas: 3' $DRIFTLESS_CONFIG_DIR/config.yaml".into());
     store.objects(1, json!({})).await;
-    let mut edge = store.by_hand(Some(store.files())).await;
-    tell(&mut edge, "Unreachable", json!({})).await;
+    let mut edge = store.start_manual(Some(store.files())).await;
+    send_report(&mut edge, "Unreachable", json!({})).await;
     store.objects(2, json!({})).await;
     edge.round().await.unwrap();
     assert_eq!(rendered(&store.files()), 2);
@@ -97,7 +97,7 @@ async fn a_failing_cluster_holds_back_no_file_and_a_failing_hook_no_goal() {
         ("Behind", json!({}), ["ClusterFailed", "NoCheck"]),
         ("Standby", json!({}), ["Applied", "NoCheck"]),
     ] {
-        tell(&mut edge, state, apps).await;
+        send_report(&mut edge, state, apps).await;
         assert_eq!(store.reasons().await, reasons, "{state}");
     }
     store.objects(3, json!({})).await;
@@ -106,14 +106,14 @@ async fn a_failing_cluster_holds_back_no_file_and_a_failing_hook_no_goal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_keeps_changing_stays_within_its_budget_and_a_silent_one_is_named() {
-    let store = Store::open().await;
+async fn cluster_reports_are_rate_limited_and_silence_is_reported() {
+    let store = SiteFixture::open().await;
     store.objects(1, json!({})).await;
-    let mut edge = store.by_hand(None).await;
-    tell(&mut edge, "Starting", json!({})).await;
+    let mut edge = store.start_manual(None).await;
+    send_report(&mut edge, "Starting", json!({})).await;
     let before = *store.bench.positions().borrow();
     for second in 0..3_600 {
-        tell(&mut edge, "Active", till(["Ready", "Failed"][second % 2], true)).await;
+        send_report(&mut edge, "Active", till(["Ready", "Failed"][second % 2], true)).await;
         tokio::time::advance(Duration::from_secs(1)).await;
     }
     let events = *store.bench.positions().borrow() - before;
@@ -124,7 +124,7 @@ async fn a_cluster_that_keeps_changing_stays_within_its_budget_and_a_silent_one_
     assert_eq!(store.reasons().await, ["Pending", "Starting"]);
     let many = (0..1_000)
         .map(|number| (format!("app-{number}"), json!({"isApplied": true, "message": "語".repeat(2_000)})));
-    tell(&mut edge, "Active", many.collect()).await;
+    send_report(&mut edge, "Active", many.collect()).await;
     assert_eq!(store.reasons().await, ["Applied", "AppsReady"]);
     while store.status().await["cluster"]["state"] != "NotRunning" {
         edge.wait().await.unwrap();
@@ -134,12 +134,12 @@ async fn a_cluster_that_keeps_changing_stays_within_its_budget_and_a_silent_one_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_process_has_ended_gives_way_to_the_next_holder() {
-    let store = Store::open().await;
+async fn node_with_exited_cluster_process_yields_to_the_next_lease_holder() {
+    let store = SiteFixture::open().await;
     store.objects(1, json!({})).await;
-    let mut edge = store.by_hand(None).await;
-    tell(&mut edge, "Starting", json!({})).await;
-    tell(&mut edge, "Active", till("Failed", false)).await;
+    let mut edge = store.start_manual(None).await;
+    send_report(&mut edge, "Starting", json!({})).await;
+    send_report(&mut edge, "Active", till("Failed", false)).await;
     tokio::time::advance(Duration::from_secs(100)).await;
     let mut status = store.status().await;
     assert_eq!(status["cluster"]["term"], 1);

@@ -21,14 +21,14 @@ async fn each_path_has_its_mode_in_each_file() {
         assert_eq!(told(&found["past"][0]), json!(["policy", "deny", "allow", "Restored"]));
 
         store.bench.pass(3_600_000);
-        store.by_hand(Some(store.files())).await.round().await.unwrap();
+        store.start_manual(Some(store.files())).await.round().await.unwrap();
         let item = &report(&store).await["items"][0];
         assert_eq!([&item["firstSeen"], &item["lastSeen"]], ["2026-11-22T14:00:00Z", "2026-11-22T15:00:00Z"]);
     }
 }
 
 #[tokio::test]
-async fn an_edge_stops_fighting_until_its_configuration_changes() {
+async fn edge_stops_restoring_until_its_configuration_changes() {
     let (store, mut edge) = drifting("", None).await;
     for _ in 0..8 {
         edit(&store, "config.json", &[("deny", "allow")]);
@@ -64,13 +64,13 @@ async fn secrets_that_the_command_adds_stay_at_the_site() {
     let (store, mut edge) = drifting("", Some(hook)).await;
     edit(&store, "config.json", &[("deny", "allow")]);
     edge.round().await.unwrap();
-    store.by_hand(Some(store.files())).await.round().await.unwrap();
+    store.start_manual(Some(store.files())).await.round().await.unwrap();
     let found = report(&store).await;
     assert!(found["restored"] == 2 && !found.to_string().contains("s3cret"), "{found}");
 }
 
 #[tokio::test]
-async fn a_check_tells_health_and_drift_and_unknown_is_not_compliant() {
+async fn check_reports_health_and_drift_and_unknown_is_not_compliant() {
     for (command, grace, healthy, compliant) in [
         ("true", 0, "CheckPassed", "True"),
         ("echo 'values: {greeting: hello, uptime: 7}'", 0, "CheckPassed", "True"),
@@ -81,16 +81,16 @@ async fn a_check_tells_health_and_drift_and_unknown_is_not_compliant() {
         ("exit 3", 600, "Starting", "Unknown"),
     ] {
         let (mut store, _) = drifting("Inform", None).await;
-        store.check = Some(Check { grace: Duration::from_secs(grace), ..Check::new(command) });
-        store.by_hand(Some(store.files())).await.round().await.unwrap();
+        store.check = Some(HealthCheck { grace: Duration::from_secs(grace), ..HealthCheck::new(command) });
+        store.start_manual(Some(store.files())).await.round().await.unwrap();
         let status = store.status().await;
         let said = [&condition(&status, "Healthy")["reason"], &condition(&status, "Compliant")["status"]];
         assert_eq!(said, [healthy, compliant], "{command}");
     }
 }
 
-async fn drifting(modes: &str, hook: Option<&str>) -> (Store, Run) {
-    let mut store = Store::open().await;
+async fn drifting(modes: &str, hook: Option<&str>) -> (SiteFixture, ApplierLoop) {
+    let mut store = SiteFixture::open().await;
     store.hook = hook.map(str::to_owned);
     let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"policy": "deny", "log": "quiet", "greeting": "hello"}});
     store
@@ -100,20 +100,20 @@ async fn drifting(modes: &str, hook: Option<&str>) -> (Store, Run) {
             json!({"metadata": {"annotations": {"driftless.dev/drift": modes}}, "spec": spec}),
         )
         .await;
-    let mut edge = store.by_hand(Some(store.files())).await;
+    let mut edge = store.start_manual(Some(store.files())).await;
     edge.round().await.unwrap();
     assert_eq!(report(&store).await, Value::Null, "a site without drift has no report");
     (store, edge)
 }
 
-fn edit(store: &Store, file: &str, words: &[(&str, &str)]) {
+fn edit(store: &SiteFixture, file: &str, words: &[(&str, &str)]) {
     let path = store.files().join(file);
     let text =
         words.iter().fold(fs::read_to_string(&path).unwrap(), |text, (from, to)| text.replace(from, to));
     fs::write(path, text).unwrap();
 }
 
-async fn report(store: &Store) -> Value {
+async fn report(store: &SiteFixture) -> Value {
     let document = Document::new(Kind::DriftReport, "acme", "store-17.n1").unwrap();
     let view = read(&*store.bench, move |held| held.get(&document)).await.unwrap().unwrap();
     view.map_or(Value::Null, |view| view.resource["spec"].clone())

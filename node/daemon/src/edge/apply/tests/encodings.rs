@@ -4,13 +4,13 @@ use driftless_core::resolve::{MatchedProfile, Resolution};
 use driftless_core::store::{MemoryStore, Store};
 use driftless_core::testing::EncodingUse::Stored;
 
-use super::super::active::{self, Config};
+use super::super::active::{self, SiteConfig};
 use super::*;
 use crate::tests::encodings::TABLE;
 
 #[test]
 fn the_active_configuration_keeps_its_encoding() {
-    let mut held: Held = rig::open(Box::new(MemoryStore::new()) as Box<dyn Store>, 1, 5);
+    let mut held: NodeReplica = rig::open(Box::new(MemoryStore::new()) as Box<dyn Store>, 1, 5);
     let namespace = "acme".to_owned();
     let site = "store-17".to_owned();
     let node = "n1".to_owned();
@@ -28,9 +28,9 @@ fn the_active_configuration_keeps_its_encoding() {
         denied: vec![],
         failed: None,
     };
-    let config = Config::new(&Place { namespace, site, node }, &resolution).applied_at(NOON_MS);
+    let config = SiteConfig::new(&SiteIdentity { namespace, site, node }, &resolution).applied_at(NOON_MS);
     active::store(&mut held, &config).unwrap();
-    active::take_up(&mut held, &config).unwrap();
+    active::mark_activating(&mut held, &config).unwrap();
     let names = held.local_names("").unwrap().into_iter();
     TABLE.check(names.map(|name| (format!("edge/{name}"), Stored, held.local(&name).unwrap().unwrap())));
 }

@@ -7,10 +7,10 @@ use super::*;
 const MINUTE_MS: u64 = 60_000;
 
 /// A daylight saving transition: its instant, and the UTC offsets in minutes before and after it.
-type Change = (&'static str, i64, i64);
+type DstTransition = (&'static str, i64, i64);
 
 /// The daylight saving transitions of 2027 per time zone, as `zdump -v` prints them.
-const CHANGES: [(&str, [Change; 2]); 4] = [
+const CHANGES: [(&str, [DstTransition; 2]); 4] = [
     ("Europe.Berlin", [("2027-03-28T01:00:00Z", 60, 120), ("2027-10-31T01:00:00Z", 120, 60)]),
     ("America.New_York", [("2027-03-14T07:00:00Z", -300, -240), ("2027-11-07T06:00:00Z", -240, -300)]),
     ("Australia.Lord_Howe", [("2027-04-03T15:00:00Z", 660, 630), ("2027-10-02T15:30:00Z", 630, 660)]),
@@ -20,11 +20,11 @@ const CHANGES: [(&str, [Change; 2]); 4] = [
 #[tokio::test]
 async fn changes_arrive_by_the_wall_clock_across_both_changes_of_daylight_saving() {
     for (zone, changes) in CHANGES {
-        let store = Store::open().await;
+        let store = SiteFixture::open().await;
         let labels =
             json!({"driftless.dev/timezone": zone, "driftless.dev/window": "sat.2330-0030_sun.0130-0230"});
         store.put(Kind::Site, "store-17", json!({"metadata": {"labels": labels}})).await;
-        let mut edge = store.by_hand(None).await;
+        let mut edge = store.start_manual(None).await;
         let mut replicas = 1;
         store.profile(replicas).await;
         edge.round().await.unwrap();
@@ -35,8 +35,9 @@ async fn changes_arrive_by_the_wall_clock_across_both_changes_of_daylight_saving
             for quarter in 0..40 {
                 let now_ms = instant_ms - 300 * MINUTE_MS + quarter * 15 * MINUTE_MS;
                 store.bench.pass(now_ms - store.bench.now_ms());
-                let runs =
-                    |edge: &Run| edge.active.as_ref().unwrap().value()["values"]["pos"]["replicas"].clone();
+                let runs = |edge: &ApplierLoop| {
+                    edge.active.as_ref().unwrap().value()["values"]["pos"]["replicas"].clone()
+                };
                 // A pending change is applied as soon as the clock enters the window.
                 if runs(&edge) == replicas {
                     replicas += 1;
@@ -57,7 +58,7 @@ async fn changes_arrive_by_the_wall_clock_across_both_changes_of_daylight_saving
 
 #[tokio::test]
 async fn an_edge_wakes_when_its_window_opens() {
-    let store = Store::open().await;
+    let store = SiteFixture::open().await;
     let labels = json!({"driftless.dev/timezone": "UTC", "driftless.dev/window": "1401-1402"});
     store.put(Kind::Site, "store-17", json!({"metadata": {"labels": labels}})).await;
     store.bench.pass(MINUTE_MS - 200);
@@ -65,7 +66,7 @@ async fn an_edge_wakes_when_its_window_opens() {
     store.profile(2).await;
     edge.runs(2).await;
     store.profile(3).await;
-    store.says(applied("OutsideWindow")).await;
+    store.wait_for_status(applied("OutsideWindow")).await;
     store.bench.pass(200);
     edge.runs(3).await;
 }

@@ -6,24 +6,24 @@ use serde_json::{Value, json};
 
 /// Sets the field at `path` below `target`, creating maps and list elements as needed. `above` is the path from the
 /// root to `target`.
-pub(super) fn set(place: &mut Value, above: &[String], path: &[String], value: Value) -> Result<(), String> {
+pub(super) fn set(target: &mut Value, above: &[String], path: &[String], value: Value) -> Result<(), String> {
     let Some((key, rest)) = path.split_first() else {
-        match (place, value) {
+        match (target, value) {
             // A list element keeps its merge key fields.
             (Value::Object(element), Value::Object(fields)) if is_element(above) => element.extend(fields),
             (_, value) if is_element(above) => {
                 return Err(format!("{value} is no map, as an element has to be"));
             }
-            (place, value) => *place = value,
+            (target, value) => *target = value,
         }
         return Ok(());
     };
     let list = above.last().map_or("", String::as_str);
     let is_list = !is_element(above) && is_keyed(list, &[]);
-    if place.is_null() {
-        *place = if is_list { json!([]) } else { json!({}) };
+    if target.is_null() {
+        *target = if is_list { json!([]) } else { json!({}) };
     }
-    let below = match place {
+    let below = match target {
         Value::Object(map) => map.entry(key).or_insert(Value::Null),
         Value::Array(elements) if is_list => {
             let named = named(above, key)?;
@@ -41,10 +41,10 @@ pub(super) fn set(place: &mut Value, above: &[String], path: &[String], value: V
 }
 
 /// Removes the field at `path`, and any parents that become empty.
-pub(super) fn remove(place: &mut Value, list: &str, path: &[String]) {
+pub(super) fn remove(target: &mut Value, list: &str, path: &[String]) {
     let Some((key, rest)) = path.split_first() else { return };
     let is_empty = |value: &Value| *value == json!({}) || *value == json!([]);
-    match place {
+    match target {
         Value::Object(map) => map.retain(|name, below| {
             name != key || {
                 remove(below, key, rest);
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_through_lists_makes_their_elements_and_takes_them_back() {
+    fn list_elements_are_created_and_removed_along_a_path() {
         let path = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let changes = [
             ("containers till image", json!("till:2")),

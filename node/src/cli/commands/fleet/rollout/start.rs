@@ -2,16 +2,16 @@
 
 use clap::{Args, ValueEnum};
 use driftless_core::name::Kind;
-use driftless_core::resolve::moves::{Moves, REVISION_SLOT};
+use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoves};
 use driftless_core::resolve::{revision, short};
 use driftless_format::time::{exact_duration, parse_duration};
 use serde_json::{Map, Value, json};
 
 use super::{own_hub, subject, text, title};
 use crate::cli::arguments::Intent;
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// Annotation with the reason for a rollout, under the name that Kubernetes uses.
@@ -86,11 +86,11 @@ enum OnFailure {
 }
 
 impl Start {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(super) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let mut subject = subject(&self.subject)?;
         match (subject["kind"] == "App", self.to) {
             (true, None) => {
-                return Err(Failure::Usage("name the version of the app: --to VERSION".to_owned()));
+                return Err(CliError::Usage("name the version of the app: --to VERSION".to_owned()));
             }
             (true, Some(to)) => {
                 subject["channel"] = json!(self.channel);
@@ -99,8 +99,8 @@ impl Start {
             (false, Some(to)) => subject["toRevision"] = json!(to),
             (false, None) => {}
         }
-        let said = self.pace.start(session, &session.namespace, subject, &self.intent).await?;
-        print::out(&format!("{said}\n"))
+        let message = self.pace.start(session, &session.namespace, subject, &self.intent).await?;
+        print::out(&format!("{message}\n"))
     }
 }
 
@@ -109,23 +109,23 @@ impl Pace {
     /// does not start later.
     pub(in crate::cli) async fn start(
         &self,
-        session: &Session,
+        session: &CliSession,
         namespace: &str,
         subject: Value,
         intent: &Intent,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, CliError> {
         let mut metadata = json!({"generateName": format!("{}-", text(&subject["name"]))});
         if let Some(reason) = &intent.reason {
             metadata["annotations"] = json!({CHANGE_CAUSE: reason});
         }
-        let rollouts = Resource::of_kind(Kind::Rollout);
+        let rollouts = CliResourceType::of_kind(Kind::Rollout);
         let wanted = json!({"metadata": metadata, "spec": self.spec(&subject, own_hub(session).await?)});
         let made = session.post(&intent.on(rollouts.path(Some(namespace), None)), &wanted).await?;
         let name = text(&made["metadata"]["name"]);
         if intent.dry_run().is_none() && made["status"]["id"].is_null() {
             // The reason was already printed as a warning from the hub's response.
             session.delete(&rollouts.path(Some(namespace), Some(name))).await?;
-            return Err(Failure::Refused(format!(
+            return Err(CliError::Refused(format!(
                 "no rollout of {} began; the sites keep what they run",
                 title(&subject)
             )));
@@ -144,17 +144,17 @@ impl Pace {
         }
         let span = |ms: Option<u64>| ms.map(exact_duration);
         let waves = (1..).zip(&waves).map(|(number, wave)| {
-            given(json!({
+            without_nulls(json!({
                 "name": format!("wave-{number}"), "upTo": wave["upTo"], "selector": wave["selector"],
                 "soak": span(self.soak), "maxConcurrent": self.max_concurrent,
                 "approval": (self.manual && number < waves.len()).then_some("Manual"),
             }))
         });
         let down = self.max_unavailable.clone().or(self.min_available.is_none().then(|| json!(1)));
-        let groups = given(
+        let groups = without_nulls(
             json!({"groupBy": self.group_by, "minAvailable": self.min_available, "maxUnavailable": down}),
         );
-        given(json!({
+        without_nulls(json!({
             "subject": subject,
             "coordinator": coordinator,
             "waves": waves.collect::<Vec<_>>(),
@@ -175,7 +175,7 @@ pub(in crate::cli) fn keep_base(live: &Value, patch: &mut Value) -> Vec<Value> {
     if patch.is_object() {
         driftless_core::replica::merge_patch(&mut after, patch);
     }
-    let moves = Moves::of(live);
+    let moves = RolloutMoves::of(live);
     let name = &live["metadata"]["name"];
     // Reapplying a manifest must not start a second rollout to the same target.
     let is_new = |slot: &str, to: &str| !moves.under_way(slot).any(|moved| moved.to == to);
@@ -206,7 +206,7 @@ pub(in crate::cli) fn keep_base(live: &Value, patch: &mut Value) -> Vec<Value> {
 }
 
 /// Drops the fields of a map that are null.
-fn given(map: Value) -> Value {
+fn without_nulls(map: Value) -> Value {
     let fields = map.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
     fields.map(|(key, value)| (key.clone(), value.clone())).collect::<Map<_, _>>().into()
 }

@@ -9,16 +9,16 @@ use tokio::time::{Instant, sleep};
 
 use super::start::duration_ms;
 use super::{find, progress, text, title};
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Interval between two progress requests.
-const EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `rollout status`.
 #[derive(Debug, Args)]
-pub struct Status {
+pub struct RolloutStatusArgs {
     /// The name of a rollout, or profile/NAME or app/NAME for its latest one
     pub rollout: String,
     /// With false, print the progress once and exit with 0
@@ -32,9 +32,9 @@ pub struct Status {
     pub output: Option<String>,
 }
 
-impl Status {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default())?;
+impl RolloutStatusArgs {
+    pub(super) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default())?;
         let name = find(session, &self.rollout).await?;
         let begun = Instant::now();
         let mut shown = vec![];
@@ -54,31 +54,31 @@ impl Status {
                 "Running" | "Pending"
                     if self.timeout.is_some_and(|ms| begun.elapsed().as_millis() >= ms.into()) =>
                 {
-                    return Err(Failure::TimedOut(format!("rollout {name} has not finished yet")));
+                    return Err(CliError::TimedOut(format!("rollout {name} has not finished yet")));
                 }
-                "Running" | "Pending" => sleep(EVERY).await,
-                _ => return Err(Failure::Told(1)),
+                "Running" | "Pending" => sleep(POLL_INTERVAL).await,
+                _ => return Err(CliError::AlreadyReported(1)),
             }
         }
     }
 }
 
 fn lines(progress: &Value) -> Vec<String> {
-    let said = |field: &str| text(&progress[field]);
+    let field_text = |field: &str| text(&progress[field]);
     let list = |field: &str| progress[field].as_array().map_or(&[][..], Vec::as_slice);
-    let ends = if said("to").is_empty() {
+    let ends = if field_text("to").is_empty() {
         String::new()
     } else {
-        format!(" from {} to {}", said("from"), said("to"))
+        format!(" from {} to {}", field_text("from"), field_text("to"))
     };
-    let mut line = said("phase").to_owned();
+    let mut line = field_text("phase").to_owned();
     if let Some(at) =
         list("waves").iter().position(|wave| *wave == progress["wave"]).filter(|_| line != "Finished")
     {
         line += &format!(" in wave {} of {}", at + 1, list("waves").len());
     }
     let sites = &progress["sites"];
-    let done = if said("phase") == "Undone" { "returned" } else { "updated" };
+    let done = if field_text("phase") == "Undone" { "returned" } else { "updated" };
     line += &format!(": {} of {} sites {done}", sites["updated"], sites["total"]);
     let others = [
         ("updating", "updating"),
@@ -103,7 +103,7 @@ fn lines(progress: &Value) -> Vec<String> {
         line += &format!("; {}", text(&waiting["message"]));
     }
     let mut lines =
-        vec![format!("rollout/{} moves {}{ends}", said("name"), title(&progress["subject"])), line];
+        vec![format!("rollout/{} moves {}{ends}", field_text("name"), title(&progress["subject"])), line];
     lines.extend(
         list("failures")
             .iter()

@@ -8,23 +8,23 @@ use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use crate::cli::arguments::Global;
-use crate::cli::client::context::Session;
+use crate::cli::client::context::CliSession;
 use crate::cli::client::kubeconfig;
 use crate::cli::data_dir::data_dir;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// The file in which a demo lists its nodes.
 const DEMO: &str = "demo.json";
 
 /// A node that `verify` compares, with the client for its API.
-pub(super) struct Node {
+pub(super) struct ComparedNode {
     pub(super) name: String,
-    session: Option<Session>,
+    session: Option<CliSession>,
 }
 
 /// The digests and store state that one node reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct NodeDigests {
     /// An edge's namespace and site; `None` for a hub.
     pub(super) site: Option<(String, String)>,
     /// Whether the node's release stores content quotas.
@@ -32,33 +32,33 @@ pub(super) struct Seen {
     /// Digests by scope.
     pub(super) scopes: BTreeMap<String, String>,
     /// Per scope, the digest at the time the store was read back, followed by a hash of what was read.
-    pub(super) held: BTreeMap<String, String>,
+    pub(super) stored: BTreeMap<String, String>,
     /// The number of accepted events that the store lacks, by scope.
     pub(super) missing: BTreeMap<String, u64>,
 }
 
 /// The depth of a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Look {
+pub(super) enum VerifyDepth {
     /// Digests of the events that the nodes accepted.
     Digests,
     /// Digests and store contents, reusing the node's cached hash for scopes that have not changed.
-    Held,
+    Cached,
     /// Digests and store contents, read back now.
     Read,
 }
 
-impl Look {
+impl VerifyDepth {
     fn query(self) -> RequestPath {
         match self {
             Self::Digests => RequestPath::new("/v1/digest"),
-            Self::Held => RequestPath::new("/v1/digest").with("held", "known"),
+            Self::Cached => RequestPath::new("/v1/digest").with("held", "known"),
             Self::Read => RequestPath::new("/v1/digest").with("held", "read"),
         }
     }
 }
 
-impl Seen {
+impl NodeDigests {
     /// Returns whether this node should hold the scope if any node does.
     pub(super) fn is_interested_in(&self, scope: &str) -> bool {
         let Some((namespace, site)) = &self.site else {
@@ -70,20 +70,21 @@ impl Seen {
     }
 }
 
-impl Node {
+impl ComparedNode {
     #[cfg(test)]
     pub(super) fn for_tests(name: &str) -> Self {
         Self { name: name.to_owned(), session: None }
     }
 
-    async fn look(&self, look: Look) -> Result<Seen, Failure> {
+    async fn fetch_digests(&self, depth: VerifyDepth) -> Result<NodeDigests, CliError> {
         let Some(session) = &self.session else {
-            return Err(Failure::Refused("no credentials".to_owned()));
+            return Err(CliError::Refused("no credentials".to_owned()));
         };
         let status = session.get(&RequestPath::new("/v1/status")).await?;
-        let digest = session.get(&look.query()).await?;
-        let scopes =
-            digest["scopes"].as_object().ok_or_else(|| Failure::answer("digest", "it has no scopes"))?;
+        let digest = session.get(&depth.query()).await?;
+        let scopes = digest["scopes"]
+            .as_object()
+            .ok_or_else(|| CliError::unexpected_response("digest", "it has no scopes"))?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let scopes: BTreeMap<String, String> =
             scopes.iter().map(|(scope, digest)| (scope.clone(), text(digest))).collect();
@@ -94,16 +95,21 @@ impl Node {
         let site = match status["role"].as_str() {
             Some("hub") => None,
             Some("edge") => Some(site_of(&status, &scopes)?),
-            _ => return Err(Failure::answer("status", "it does not say whether it is a hub or an edge")),
+            _ => {
+                return Err(CliError::unexpected_response(
+                    "status",
+                    "it does not say whether it is a hub or an edge",
+                ));
+            }
         };
         let mut capabilities = digest["capabilities"].as_array().into_iter().flatten();
         let knows_quotas = capabilities.any(|name| name == Capability::ContentQuotas.name());
-        Ok(Seen { site, knows_quotas, scopes, held, missing })
+        Ok(NodeDigests { site, knows_quotas, scopes, stored: held, missing })
     }
 }
 
 /// Returns an edge's namespace and site. An edge holds the scope of only its own site.
-fn site_of(status: &Value, scopes: &BTreeMap<String, String>) -> Result<(String, String), Failure> {
+fn site_of(status: &Value, scopes: &BTreeMap<String, String>) -> Result<(String, String), CliError> {
     let own = scopes.keys().find_map(|scope| scope.strip_prefix("sites/")?.split_once('/'));
     let (namespace, site) = match own {
         Some(own) => own,
@@ -113,7 +119,7 @@ fn site_of(status: &Value, scopes: &BTreeMap<String, String>) -> Result<(String,
         }
     };
     if site.is_empty() {
-        Err(Failure::answer("status", "it does not say which site's edge it is"))
+        Err(CliError::unexpected_response("status", "it does not say which site's edge it is"))
     } else {
         Ok((namespace.to_owned(), site.to_owned()))
     }
@@ -125,16 +131,16 @@ pub(super) fn find(
     peers: &[String],
     dir: Option<&Path>,
     all: bool,
-) -> Result<Vec<Node>, Failure> {
+) -> Result<Vec<ComparedNode>, CliError> {
     if let Some(dir) = dir {
         return of_demo(&dir.join(DEMO), None);
     }
-    let this = Session::open(global)?;
+    let this = CliSession::open(global)?;
     if !peers.is_empty() {
-        let mut nodes = vec![Node { name: this.client.server().to_owned(), session: Some(this) }];
+        let mut nodes = vec![ComparedNode { name: this.client.server().to_owned(), session: Some(this) }];
         for peer in peers {
-            let session = Session::open_at(global, peer)?;
-            nodes.push(Node { name: session.client.server().to_owned(), session: Some(session) });
+            let session = CliSession::open_at(global, peer)?;
+            nodes.push(ComparedNode { name: session.client.server().to_owned(), session: Some(session) });
         }
         return Ok(nodes);
     }
@@ -146,23 +152,24 @@ pub(super) fn find(
 }
 
 /// Returns the nodes of a demo, each with its own credentials. The node with the address `first` comes first.
-pub(super) fn of_demo(file: &Path, first: Option<String>) -> Result<Vec<Node>, Failure> {
+pub(super) fn of_demo(file: &Path, first: Option<String>) -> Result<Vec<ComparedNode>, CliError> {
     let shown = file.display().to_string();
     if !file.exists() {
-        return Err(Failure::Refused(format!(
+        return Err(CliError::Refused(format!(
             "{shown} does not exist, so this is no demo's directory; compare other nodes with --peers URL…"
         )));
     }
-    let text = std::fs::read(file).map_err(|source| Failure::io("read", shown.clone(), source))?;
-    let listed: Vec<Value> = serde_json::from_slice(&text)
-        .map_err(|error| Failure::Refused(format!("{shown} is not what `driftless demo` writes: {error}")))?;
+    let text = std::fs::read(file).map_err(|source| CliError::io("read", shown.clone(), source))?;
+    let listed: Vec<Value> = serde_json::from_slice(&text).map_err(|error| {
+        CliError::Refused(format!("{shown} is not what `driftless demo` writes: {error}"))
+    })?;
     let mut nodes = Vec::new();
     for entry in listed {
         let (Some(name), Some(kubeconfig)) = (entry["name"].as_str(), entry["kubeconfig"].as_str()) else {
-            return Err(Failure::Refused(format!("{shown}: a node without name or kubeconfig")));
+            return Err(CliError::Refused(format!("{shown}: a node without name or kubeconfig")));
         };
         let global = Global { kubeconfig: Some(PathBuf::from(kubeconfig)), ..Global::default() };
-        let node = Node { name: name.to_owned(), session: Some(Session::open(&global)?) };
+        let node = ComparedNode { name: name.to_owned(), session: Some(CliSession::open(&global)?) };
         let is_first =
             node.session.as_ref().is_some_and(|session| Some(session.client.server()) == first.as_deref());
         if is_first { nodes.insert(0, node) } else { nodes.push(node) }
@@ -171,7 +178,7 @@ pub(super) fn of_demo(file: &Path, first: Option<String>) -> Result<Vec<Node>, F
 }
 
 /// Returns a node for each context of a kubeconfig, the current one first.
-fn of_contexts(global: &Global) -> Result<Vec<Node>, Failure> {
+fn of_contexts(global: &Global) -> Result<Vec<ComparedNode>, CliError> {
     let config = kubeconfig::in_use(global)?;
     let current = global.context.as_deref().or(config["current-context"].as_str()).unwrap_or_default();
     let mut names: Vec<&str> = config["contexts"]
@@ -182,7 +189,7 @@ fn of_contexts(global: &Global) -> Result<Vec<Node>, Failure> {
         .collect();
     names.sort_by_key(|name| (*name != current, *name));
     if names.len() < 2 {
-        return Err(Failure::Usage(
+        return Err(CliError::Usage(
             "compare with which nodes? The kubeconfig has no other context; name them with --peers URL… or --dir DEMO"
                 .to_owned(),
         ));
@@ -190,15 +197,18 @@ fn of_contexts(global: &Global) -> Result<Vec<Node>, Failure> {
     let mut nodes = Vec::new();
     for name in names {
         let global = Global { context: Some(name.to_owned()), server: None, ..global.clone() };
-        nodes.push(Node { name: name.to_owned(), session: Some(Session::open(&global)?) });
+        nodes.push(ComparedNode { name: name.to_owned(), session: Some(CliSession::open(&global)?) });
     }
     Ok(nodes)
 }
 
 /// Fetches the digests of all nodes concurrently. An unreachable node yields its error message.
-pub(super) async fn look(nodes: &[Node], look: Look) -> Vec<Result<Seen, String>> {
+pub(super) async fn fetch_all_digests(
+    nodes: &[ComparedNode],
+    depth: VerifyDepth,
+) -> Vec<Result<NodeDigests, String>> {
     let looks = nodes.iter().map(|node| async move {
-        let seen = node.look(look).await;
+        let seen = node.fetch_digests(depth).await;
         seen.map_err(|failure| failure.report().unwrap_or_default().trim_start_matches("error: ").to_owned())
     });
     futures_util::future::join_all(looks).await

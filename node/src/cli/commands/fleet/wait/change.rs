@@ -6,18 +6,18 @@ use driftless_model::request::RequestPath;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 use crate::cli::output::short::short;
 
 /// The API path for the progress of changes.
 pub(super) const PATH: &str = "/v1/progress";
 /// Pause between two queries. Each query asks every hub.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The stage that a change must reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum PropagationStage {
     /// Sites have stored the change durably.
     Synced,
     /// Sites have stored the change and run their desired configuration.
@@ -25,8 +25,8 @@ pub(super) enum Stage {
 }
 
 /// The parameters for waiting on one change.
-pub(super) struct Wait<'a> {
-    pub(super) stage: Stage,
+pub(super) struct ChangeWait<'a> {
+    pub(super) stage: PropagationStage,
     /// The required percentage of sites, from 1 to 100.
     pub(super) percent: u8,
     /// The sites to wait for; all concerned sites unless given.
@@ -34,42 +34,42 @@ pub(super) struct Wait<'a> {
     pub(super) ends: Instant,
 }
 
-impl Wait<'_> {
+impl ChangeWait<'_> {
     /// Polls a change's progress. Returns `None` once enough sites have reached the stage, or a description of the
     /// progress on timeout.
     ///
     /// The first response pins the event, so later changes of the resource do not extend the wait.
-    pub(super) async fn until_there(
+    pub(super) async fn until_reached(
         &self,
-        session: &Session,
+        session: &CliSession,
         path: RequestPath,
         reported: &str,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Option<String>, CliError> {
         let mut path = path.with_some("labelSelector", self.selector);
-        let mut said = String::new();
+        let mut last_printed = String::new();
         loop {
             let progress = session.get(&path).await?;
             let event = progress["event"].as_str().unwrap_or_default();
             path = RequestPath::new(PATH).segment(event).with_some("labelSelector", self.selector);
-            let standing = standing(&progress, self.stage);
+            let summary = progress_summary(&progress, self.stage);
             let done = reached(&progress, self.stage);
             let concerned = count(&progress, "interested");
             if concerned == 0 && self.selector.is_some_and(|selector| !selector.is_empty()) {
-                return Err(Failure::Refused(
+                return Err(CliError::Refused(
                     "no matching resources found: no such site is concerned".to_owned(),
                 ));
             }
-            if said != standing {
-                crate::cli::output::note::note(&format!("{reported} {}: {standing}", short(event)));
-                said.clone_from(&standing);
+            if last_printed != summary {
+                crate::cli::output::note::note(&format!("{reported} {}: {summary}", short(event)));
+                last_printed.clone_from(&summary);
             }
             if is_enough(done, concerned, self.percent) {
                 return Ok(None);
             }
             if Instant::now() >= self.ends {
-                return Ok(Some(format!("{standing}; `driftless trace {}` shows why", short(event))));
+                return Ok(Some(format!("{summary}; `driftless trace {}` shows why", short(event))));
             }
-            tokio::time::sleep(LOOK_EVERY.min(self.ends - Instant::now())).await;
+            tokio::time::sleep(POLL_INTERVAL.min(self.ends - Instant::now())).await;
         }
     }
 }
@@ -84,17 +84,17 @@ fn count(progress: &Value, key: &str) -> u64 {
     progress[key].as_u64().unwrap_or_default()
 }
 
-fn reached(progress: &Value, stage: Stage) -> u64 {
+fn reached(progress: &Value, stage: PropagationStage) -> u64 {
     match stage {
-        Stage::Synced => count(progress, "durable"),
-        Stage::Applied => count(progress, "applied"),
+        PropagationStage::Synced => count(progress, "durable"),
+        PropagationStage::Applied => count(progress, "applied"),
     }
 }
 
-fn standing(progress: &Value, stage: Stage) -> String {
+fn progress_summary(progress: &Value, stage: PropagationStage) -> String {
     let word = match stage {
-        Stage::Synced => "synced",
-        Stage::Applied => "applied",
+        PropagationStage::Synced => "synced",
+        PropagationStage::Applied => "applied",
     };
     let mut text =
         format!("{word} at {} of {} sites", reached(progress, stage), count(progress, "interested"));
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percent_are_of_the_sites_concerned_and_unknown_is_not_done() {
+    fn percentage_counts_affected_sites_and_unknown_as_not_done() {
         for (done, concerned, percent, enough) in [
             (0, 0, 100, true),
             (99, 100, 99, true),
@@ -130,9 +130,9 @@ mod tests {
         }
         let progress = json!({"interested": 4, "durable": 3, "applied": 2, "unknown": 1, "silent": ["us-1"]});
         assert_eq!(
-            standing(&progress, Stage::Synced),
+            progress_summary(&progress, PropagationStage::Synced),
             "synced at 3 of 4 sites, 1 unknown, no answer from us-1"
         );
-        assert_eq!(reached(&progress, Stage::Applied), 2);
+        assert_eq!(reached(&progress, PropagationStage::Applied), 2);
     }
 }

@@ -89,7 +89,7 @@ fn contribution(found: &Value) -> String {
 
 /// Adds the author of a value, and the concurrent values that no operator has acknowledged.
 fn writer(out: &mut String, found: &Value) {
-    let said = |value: &Value| {
+    let attribution = |value: &Value| {
         let reason = match value["reason"].as_str() {
             None | Some("") => String::new(),
             Some(reason) => format!(": {reason}"),
@@ -102,7 +102,7 @@ fn writer(out: &mut String, found: &Value) {
         )
     };
     if found["writer"].is_object() {
-        out.push_str(&format!("           written by {}\n", said(&found["writer"])));
+        out.push_str(&format!("           written by {}\n", attribution(&found["writer"])));
     }
     for conflict in items(&found["conflicts"]) {
         for loser in items(&conflict["losers"]) {
@@ -110,7 +110,7 @@ fn writer(out: &mut String, found: &Value) {
             out.push_str(&format!(
                 "           concurrent, not acknowledged: {at} {} by {}\n",
                 lost(loser),
-                said(loser)
+                attribution(loser)
             ));
         }
     }
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_names_layer_writer_and_what_it_beat() {
+    fn explanation_names_layer_writer_and_shadowed_values() {
         let writer = |by: &str, value: i64| json!({"by": by, "time": "T", "event": "0123456789abcdef", "reason": "INC-42", "value": value});
         let answer = json!({
             "path": "pos.replicas", "site": "store-17", "value": 4, "isSet": true, "node": "hub-eu-1", "asOf": "T",

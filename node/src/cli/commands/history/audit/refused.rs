@@ -4,10 +4,10 @@ use clap::Args;
 use driftless_model::request::RequestPath;
 use serde_json::Value;
 
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Show the events and sessions that the node refused from its peers, and why; newest first
 ///
@@ -33,9 +33,9 @@ pub struct AuditRefused {
 }
 
 impl AuditRefused {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+    pub(super) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let answer = session.get(&RequestPath::new("/v1/audit/refused")).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?);

@@ -4,11 +4,11 @@ use clap::Args;
 use driftless_model::request::RequestPath;
 use serde_json::Value;
 
-use crate::cli::client::Ask;
-use crate::cli::client::context::Session;
-use crate::cli::failure::Failure;
+use crate::cli::client::ClientRequest;
+use crate::cli::client::context::CliSession;
+use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Verify every signature, chain and document that a node stores
 ///
@@ -40,16 +40,16 @@ pub struct AuditVerify {
 
 impl AuditVerify {
     /// Runs the check, and returns whether it has findings.
-    pub(super) async fn run(self, session: &Session) -> Result<bool, Failure> {
-        let output = Output::parse(self.output.as_deref().unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+    pub(super) async fn run(self, session: &CliSession) -> Result<bool, CliError> {
+        let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let query = RequestPath::new("/v1/audit/verify").with_some("prefix", self.prefix.as_deref());
-        let mut lines = session.client.lines(Ask::get(query.as_str())).await?;
+        let mut lines = session.client.lines(ClientRequest::get(query.as_str())).await?;
         let mut findings = vec![];
         let mut events = None;
         let mut done = loop {
             let Some(mut line) = lines.next().await? else {
-                return Err(Failure::Refused("the node stopped before it had read everything".to_owned()));
+                return Err(CliError::Refused("the node stopped before it had read everything".to_owned()));
             };
             let object = line["object"].take();
             match line["type"].as_str() {
@@ -64,7 +64,7 @@ impl AuditVerify {
                 }
                 _ => {
                     let message = object["message"].as_str().unwrap_or("no reason given");
-                    return Err(Failure::Refused(format!("the node could not go on: {message}")));
+                    return Err(CliError::Refused(format!("the node could not go on: {message}")));
                 }
             }
         };
@@ -78,7 +78,7 @@ impl AuditVerify {
         Ok(is_wrong)
     }
 
-    fn print(&self, findings: &[Value], done: &Value) -> Result<(), Failure> {
+    fn print(&self, findings: &[Value], done: &Value) -> Result<(), CliError> {
         if !findings.is_empty() {
             let header = ["FINDING", "SCOPE", "DOCUMENT", "AUTHOR", "PLACES", "POSITION", "MESSAGE"];
             let mut lines: Vec<Vec<String>> = findings.iter().map(line).collect();

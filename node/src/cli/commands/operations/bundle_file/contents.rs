@@ -1,26 +1,26 @@
 //! Inspection of a bundle file, with all checks that are possible offline.
 
 use driftless_api::check_maker;
-use driftless_core::event::record::Record as Group;
+use driftless_core::event::record::LogRecord as Group;
 use driftless_core::name::Scope;
 use driftless_format::time::rfc3339;
-use driftless_sync::bundle::{Head, Outline, Part, Purpose};
+use driftless_sync::bundle::{BundleHeader, BundlePart, Purpose, ScopeOutline};
 use serde_json::{Value, json};
 
 use super::read;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
-use crate::cli::output::{Output, print, render_objects};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Summary of a completely read bundle whose checksums and overall signature are valid.
 pub(in crate::cli) struct Contents {
-    pub(in crate::cli) head: Head,
+    pub(in crate::cli) head: BundleHeader,
     /// The scopes, each with the number of its events in the file.
-    scopes: Vec<(Outline, u64)>,
+    scopes: Vec<(ScopeOutline, u64)>,
     /// The names of a snapshot's records.
     records: Vec<String>,
     bytes: u64,
-    faults: Faults,
+    faults: BundleFaults,
 }
 
 /// Maximum number of faults whose messages are kept.
@@ -28,12 +28,12 @@ const FAULTS_MAX: usize = 64;
 
 /// Invalid content in an otherwise intact bundle: the first messages, and the total count.
 #[derive(Default)]
-struct Faults {
+struct BundleFaults {
     named: Vec<String>,
     total: u64,
 }
 
-impl Faults {
+impl BundleFaults {
     fn note(&mut self, fault: String) {
         self.total += 1;
         if self.named.len() < FAULTS_MAX && self.named.last() != Some(&fault) {
@@ -44,34 +44,34 @@ impl Faults {
 
 impl Contents {
     /// Reads a bundle, verifying its creator's certificates and the signature of each group of events.
-    pub(in crate::cli) fn of(path: &str) -> Result<Self, Failure> {
+    pub(in crate::cli) fn of(path: &str) -> Result<Self, CliError> {
         let mut head = None;
         let mut scopes = vec![];
         let mut records = vec![];
-        let mut faults = Faults::default();
+        let mut faults = BundleFaults::default();
         let bytes = read(path, &mut |part| {
             match part {
-                Part::Head(found) => {
+                BundlePart::Head(found) => {
                     check_maker(&found).err().into_iter().for_each(|fault| faults.note(fault));
                     head = Some(*found);
                 }
-                Part::Scope(outline) => scopes.push((outline, 0)),
-                Part::Record(record) => records.push(record.name),
-                Part::Events(found) => {
+                BundlePart::Scope(outline) => scopes.push((outline, 0)),
+                BundlePart::Record(record) => records.push(record.name),
+                BundlePart::Events(found) => {
                     found.iter().for_each(|found| count(&found.record, &mut scopes, &mut faults))
                 }
-                Part::End { .. } => {}
+                BundlePart::End { .. } => {}
             }
             Ok(())
         })?;
-        let head = head.ok_or_else(|| Failure::Refused(format!("{path}: it has no head")))?;
+        let head = head.ok_or_else(|| CliError::Refused(format!("{path}: it has no head")))?;
         Ok(Self { head, scopes, records, bytes, faults })
     }
 
     /// Prints the contents. It returns an error if the file has faults.
-    pub(in crate::cli) fn show(&self, output: Option<&str>) -> Result<(), Failure> {
-        let output = Output::parse(output.unwrap_or_default());
-        let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
+    pub(in crate::cli) fn show(&self, output: Option<&str>) -> Result<(), CliError> {
+        let output = OutputFormat::parse(output.unwrap_or_default());
+        let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         if output.wants_table() {
             print::out(&self.text())?
         } else {
@@ -79,7 +79,7 @@ impl Contents {
         }
         match self.faults.named.first() {
             None => Ok(()),
-            Some(fault) => Err(Failure::Refused(format!("{fault} ({} faults in all)", self.faults.total))),
+            Some(fault) => Err(CliError::Refused(format!("{fault} ({} faults in all)", self.faults.total))),
         }
     }
 
@@ -151,7 +151,7 @@ impl Contents {
     }
 }
 
-fn count(record: &Group, scopes: &mut [(Outline, u64)], faults: &mut Faults) {
+fn count(record: &Group, scopes: &mut [(ScopeOutline, u64)], faults: &mut BundleFaults) {
     let find = |scope: &Scope| scopes.binary_search_by(|(outline, _)| outline.scope.cmp(scope)).ok();
     let Some(at) = find(record.scope()) else {
         return faults

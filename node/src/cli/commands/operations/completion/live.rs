@@ -8,26 +8,28 @@ use clap::{Command, FromArgMatches as _};
 use driftless_api::SERVED;
 
 use crate::cli::arguments::Global;
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
 /// The hidden first argument that marks a completion request.
 pub(in crate::cli) const REQUEST: &str = "__complete";
 
 /// Prints the words that may replace the last of `words`, one on each line.
-pub(in crate::cli) async fn run(command: Command, mut words: Vec<String>) -> Result<(), Failure> {
+pub(in crate::cli) async fn run(command: Command, mut words: Vec<String>) -> Result<(), CliError> {
     let Some(current) = words.pop().filter(|word| !word.starts_with('-')) else { return Ok(()) };
-    let Some(place) = Place::after(command, words) else { return Ok(()) };
-    let Some(wanted) = place.wanted() else { return Ok(()) };
+    let Some(context) = CompletionContext::after(command, words) else { return Ok(()) };
+    let Some(wanted) = context.expected() else { return Ok(()) };
     let mut found = match (wanted, current.split_once('/')) {
-        (_, Some((kind, _))) => place.names(kind, &format!("{kind}/")).await?,
-        (Wanted::Name(kind), None) => place.names(kind, "").await?,
-        (Wanted::Kind, None) => SERVED.iter().map(|served| served.plural.to_owned()).collect(),
-        (Wanted::KindAndName, None) => SERVED.iter().map(|served| format!("{}/", served.singular)).collect(),
+        (_, Some((kind, _))) => context.names(kind, &format!("{kind}/")).await?,
+        (CompletionKind::Name(kind), None) => context.names(kind, "").await?,
+        (CompletionKind::Kind, None) => SERVED.iter().map(|served| served.plural.to_owned()).collect(),
+        (CompletionKind::KindAndName, None) => {
+            SERVED.iter().map(|served| format!("{}/", served.singular)).collect()
+        }
     };
-    found.extend(place.subcommands);
+    found.extend(context.subcommands);
     // The shell inserts these words unquoted, so drop any from the node that could contain shell syntax.
     let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "-._/".contains(c));
     found.retain(|word| word.starts_with(&current) && is_plain(word));
@@ -36,7 +38,7 @@ pub(in crate::cli) async fn run(command: Command, mut words: Vec<String>) -> Res
 }
 
 /// What the argument at the cursor expects.
-enum Wanted<'a> {
+enum CompletionKind<'a> {
     Kind,
     KindAndName,
     /// A name of this kind.
@@ -44,7 +46,7 @@ enum Wanted<'a> {
 }
 
 /// The parsed command line around the cursor.
-struct Place {
+struct CompletionContext {
     global: Global,
     /// The command's first word, such as `override`.
     verb: String,
@@ -56,7 +58,7 @@ struct Place {
     subcommands: Vec<String>,
 }
 
-impl Place {
+impl CompletionContext {
     /// Finds the argument that takes the word after `words`.
     fn after(command: Command, words: Vec<String>) -> Option<Self> {
         let line = ["driftless".to_owned()].into_iter().chain(words.into_iter().map(with_home));
@@ -79,30 +81,32 @@ impl Place {
         })
     }
 
-    fn wanted(&self) -> Option<Wanted<'_>> {
+    fn expected(&self) -> Option<CompletionKind<'_>> {
         Some(match (self.verb.as_str(), self.argument.as_str()) {
             (_, kind @ ("namespace" | "site" | "profile" | "rollout"))
             | (kind @ ("override" | "site"), "name" | "names")
-            | ("revoke", kind @ "hub") => Wanted::Name(kind),
-            ("explain", "path") => Wanted::Kind,
-            ("conflicts", "name") | ("rollout", "subject") | ("trace", "change") => Wanted::KindAndName,
+            | ("revoke", kind @ "hub") => CompletionKind::Name(kind),
+            ("explain", "path") => CompletionKind::Kind,
+            ("conflicts", "name") | ("rollout", "subject") | ("trace", "change") => {
+                CompletionKind::KindAndName
+            }
             (_, "names" | "words") => match &self.first {
-                None => Wanted::Kind,
-                Some(first) if first.contains('/') => Wanted::KindAndName,
-                Some(kind) => Wanted::Name(kind),
+                None => CompletionKind::Kind,
+                Some(first) if first.contains('/') => CompletionKind::KindAndName,
+                Some(kind) => CompletionKind::Name(kind),
             },
             _ => return None,
         })
     }
 
     /// Asks the node for the names of a kind, and puts `prefix` before each.
-    async fn names(&self, kind: &str, prefix: &str) -> Result<Vec<String>, Failure> {
-        let resource = Resource::parse(kind)?;
-        let session = Session::open(&self.global)?;
+    async fn names(&self, kind: &str, prefix: &str) -> Result<Vec<String>, CliError> {
+        let resource = CliResourceType::parse(kind)?;
+        let session = CliSession::open(&self.global)?;
         let path = resource.path(Some(&session.namespace), None);
         // The rows of a table carry only metadata, however large the resources are.
-        let table = tokio::time::timeout(ANSWER_TIMEOUT, session.list(&path, true)).await;
-        let table = table.map_err(|late| Failure::io("list", resource.plural, late.into()))??;
+        let table = tokio::time::timeout(LIST_TIMEOUT, session.list(&path, true)).await;
+        let table = table.map_err(|late| CliError::io("list", resource.plural, late.into()))??;
         let rows = table["rows"].as_array().into_iter().flatten();
         let names = rows.filter_map(|row| row["object"]["metadata"]["name"].as_str());
         Ok(names.map(|name| format!("{prefix}{name}")).collect())
@@ -120,4 +124,4 @@ fn with_home(word: String) -> String {
 /// Placeholder for the incomplete word while the line is parsed.
 const CURSOR: &str = "word-at-the-cursor";
 /// Timeout for listing names at the node, after which the shell gets no completions.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);

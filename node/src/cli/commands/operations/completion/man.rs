@@ -4,18 +4,18 @@ use std::path::Path;
 
 use clap::{Arg, Command};
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 
 /// Writes `driftless.1`, `driftless-get.1` and so on into a directory, which it creates.
-pub(super) fn write(mut command: Command, dir: &Path) -> Result<(), Failure> {
+pub(super) fn write(mut command: Command, dir: &Path) -> Result<(), CliError> {
     std::fs::create_dir_all(dir)
-        .map_err(|source| Failure::io("create", dir.display().to_string(), source))?;
+        .map_err(|source| CliError::io("create", dir.display().to_string(), source))?;
     command.build();
     let mut pending = vec![(command.get_name().to_owned(), &command)];
     while let Some((name, command)) = pending.pop() {
         let file = dir.join(format!("{name}.1"));
         std::fs::write(&file, page(&name, command))
-            .map_err(|source| Failure::io("write", file.display().to_string(), source))?;
+            .map_err(|source| CliError::io("write", file.display().to_string(), source))?;
         pending.extend(subcommands(command).map(|inner| (format!("{name}-{}", inner.get_name()), inner)));
     }
     Ok(())

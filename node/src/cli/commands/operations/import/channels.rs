@@ -7,25 +7,25 @@
 use std::collections::BTreeMap;
 
 use driftless_core::name::Kind;
-use driftless_core::schema::series::Series;
-use driftless_format::import::Version;
+use driftless_core::schema::series::VersionSeries;
+use driftless_format::import::SemanticVersion;
 use serde_json::{Value, json};
 
-use super::send::{Outcome, Sender, Sent, identity, plan_patch, refusal};
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
-use crate::cli::manifest::preview::Planned;
+use super::send::{ImportOutcome, ImportResult, ImportSender, identity, plan_patch, refusal};
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
+use crate::cli::manifest::preview::PlannedChanges;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
 
 /// Prefix of the annotation that records the newest version that a channel has reached.
 const REACHED: &str = "import.driftless.dev/reached.";
 /// Maximum number of channels listed in the note about newer versions.
-const TOLD_MAX: usize = 5;
+const LISTED_MAX: usize = 5;
 
 /// What an import does with one channel.
 #[derive(Debug, PartialEq, Eq)]
-enum Step<'v> {
+enum ChannelAction<'v> {
     /// The channel is already at or beyond this newest version.
     Reached(&'v str),
     Move(&'v str),
@@ -35,17 +35,17 @@ enum Step<'v> {
 
 /// Writes the apps of an index, and then advances their channels. `versions` lists the usable releases of each app.
 pub(super) async fn send(
-    sender: &Sender<'_>,
+    sender: &ImportSender<'_>,
     apps: Vec<Value>,
     versions: &BTreeMap<String, Vec<String>>,
-) -> Result<Vec<Sent>, Failure> {
-    let resource = Resource::of_kind(Kind::App);
-    let (mut sent, mut moves, mut staying, mut planned) = (vec![], vec![], vec![], Planned::default());
+) -> Result<Vec<ImportResult>, CliError> {
+    let resource = CliResourceType::of_kind(Kind::App);
+    let (mut sent, mut moves, mut staying, mut planned) = (vec![], vec![], vec![], PlannedChanges::default());
     for mut app in apps {
         let (_, name) = identity(&app)?;
-        let live = sender.known(resource).await?.get(&name);
+        let live = sender.existing(resource).await?.get(&name);
         let before = live.as_ref().map_or(&app, |live| &live.resource).clone();
-        let (mut patch, mut said) = (json!({}), vec![]);
+        let (mut patch, mut changes) = (json!({}), vec![]);
         for (channel, step) in
             steps(&before, versions.get(&name).map_or(&[], Vec::as_slice), sender.job.moves_channels)
         {
@@ -54,28 +54,28 @@ pub(super) async fn send(
                 before["spec"]["channels"][channel].as_str().unwrap_or("none"),
             );
             match step {
-                Step::Reached(version) => app["metadata"]["annotations"][reached] = json!(version),
-                Step::Stay(version) => staying.push(format!("{name} {channel} {now} ({version})")),
-                Step::Move(version) => {
+                ChannelAction::Reached(version) => app["metadata"]["annotations"][reached] = json!(version),
+                ChannelAction::Stay(version) => staying.push(format!("{name} {channel} {now} ({version})")),
+                ChannelAction::Move(version) => {
                     patch["metadata"]["annotations"][reached] = json!(version);
                     patch["spec"]["channels"][channel] = json!(version);
-                    said.push(format!("{channel} {now} -> {version}"));
+                    changes.push(format!("{channel} {now} -> {version}"));
                 }
             }
         }
         sent.push(sender.send(&app).await?);
-        if let Some(live) = live.filter(|_| !said.is_empty()) {
+        if let Some(live) = live.filter(|_| !changes.is_empty()) {
             plan_patch(&mut planned, resource, &live, &patch);
-            moves.push((name, patch, said));
+            moves.push((name, patch, changes));
         }
     }
     if !staying.is_empty() {
-        let more = if staying.len() > TOLD_MAX {
-            format!(" and {} more", staying.len() - TOLD_MAX)
+        let more = if staying.len() > LISTED_MAX {
+            format!(" and {} more", staying.len() - LISTED_MAX)
         } else {
             String::new()
         };
-        staying.truncate(TOLD_MAX);
+        staying.truncate(LISTED_MAX);
         let way = "--move-channels, a rollout or the app's spec.follow moves them";
         note(&format!("channels stay behind newer versions: {}{more}; {way}", staying.join(", ")));
     }
@@ -85,36 +85,42 @@ pub(super) async fn send(
 
 /// Moves channels, unless together they change too many sites.
 async fn move_all(
-    sender: &Sender<'_>,
-    planned: &Planned,
+    sender: &ImportSender<'_>,
+    planned: &PlannedChanges,
     moves: Vec<(String, Value, Vec<String>)>,
-) -> Result<Vec<Sent>, Failure> {
-    let (job, resource) = (sender.job, Resource::of_kind(Kind::App));
+) -> Result<Vec<ImportResult>, CliError> {
+    let (job, resource) = (sender.job, CliResourceType::of_kind(Kind::App));
     if let Err(failure) = planned.check(job.session, job.max_sites_of_channels).await {
         let Some(why) = refusal(&failure) else { return Err(failure) };
         note(&format!("no channel moves: {why}"));
-        let refused = Sent { plural: "channels", outcome: Outcome::Refused, complaint: None };
-        return Ok(vec![refused; moves.iter().map(|(.., said)| said.len()).sum()]);
+        let refused = ImportResult { plural: "channels", outcome: ImportOutcome::Refused, warning: None };
+        return Ok(vec![refused; moves.iter().map(|(.., changes)| changes.len()).sum()]);
     }
     let mut sent = vec![];
-    for (name, patch, said) in moves {
+    for (name, patch, changes) in moves {
         let path = job.path(resource, Some(&name)).with_parameter(job.max_sites_of_channels);
-        let moved = job.session.merge_patch(&path, &patch).await.map(|_| Outcome::Moved);
-        let Sent { outcome, complaint, .. } = Sent::of(resource, &name, moved)?;
+        let moved = job.session.merge_patch(&path, &patch).await.map(|_| ImportOutcome::Moved);
+        let ImportResult { outcome, warning: complaint, .. } = ImportResult::of(resource, &name, moved)?;
         match complaint {
-            Some(why) => note(&format!("{} does not move: {why}", said.join(", "))),
-            None => print::out(&format!("{}: {}\n", resource.reported(&name), said.join(", ")))?,
+            Some(why) => note(&format!("{} does not move: {why}", changes.join(", "))),
+            None => print::out(&format!("{}: {}\n", resource.reported(&name), changes.join(", ")))?,
         }
-        sent.extend(said.iter().map(|_| Sent { plural: "channels", outcome, complaint: None }));
+        sent.extend(changes.iter().map(|_| ImportResult { plural: "channels", outcome, warning: None }));
     }
     Ok(sent)
 }
 
 /// Returns the action for each channel that has a candidate version. `is_requested` is `--move-channels`.
-fn steps<'a, 'v>(app: &'a Value, versions: &'v [String], is_asked: bool) -> Vec<(&'a str, Step<'v>)> {
-    let parsed = |value: &Value| Version::parse(value.as_str()?).ok();
-    let mut series =
-        BTreeMap::from([("stable", (Series::all(false), false)), ("beta", (Series::all(true), false))]);
+fn steps<'a, 'v>(
+    app: &'a Value,
+    versions: &'v [String],
+    is_requested: bool,
+) -> Vec<(&'a str, ChannelAction<'v>)> {
+    let parsed = |value: &Value| SemanticVersion::parse(value.as_str()?).ok();
+    let mut series = BTreeMap::from([
+        ("stable", (VersionSeries::all(false), false)),
+        ("beta", (VersionSeries::all(true), false)),
+    ]);
     for (channel, text) in app["spec"]["follow"].as_object().into_iter().flatten() {
         // A newer release may support other series syntax; leave such a channel unchanged.
         match text.as_str().and_then(|text| text.parse().ok()) {
@@ -122,20 +128,24 @@ fn steps<'a, 'v>(app: &'a Value, versions: &'v [String], is_asked: bool) -> Vec<
             None => series.remove(channel.as_str()),
         };
     }
-    let versions: Vec<(Version, &str)> =
-        versions.iter().filter_map(|text| Some((Version::parse(text).ok()?, text.as_str()))).collect();
-    let step = |(channel, (series, follows)): (&'a str, (Series, bool))| {
+    let versions: Vec<(SemanticVersion, &str)> = versions
+        .iter()
+        .filter_map(|text| Some((SemanticVersion::parse(text).ok()?, text.as_str())))
+        .collect();
+    let step = |(channel, (series, follows)): (&'a str, (VersionSeries, bool))| {
         let (newest, text) = versions.iter().filter(|(version, _)| version.is_in(&series)).max()?;
         let now = &app["spec"]["channels"][channel];
         let reached = parsed(&app["metadata"]["annotations"][format!("{REACHED}{channel}")]);
         let was_there = reached.is_some_and(|reached| reached.is_in(&series) && reached >= *newest);
         let step = match parsed(now) {
             Some(now) if now >= *newest && was_there => return None,
-            Some(now) if now >= *newest => Step::Reached(text),
-            _ if is_asked => Step::Move(text),
-            version if follows && !was_there && (version.is_some() || now.is_null()) => Step::Move(text),
+            Some(now) if now >= *newest => ChannelAction::Reached(text),
+            _ if is_requested => ChannelAction::Move(text),
+            version if follows && !was_there && (version.is_some() || now.is_null()) => {
+                ChannelAction::Move(text)
+            }
             _ if now.is_null() => return None,
-            _ => Step::Stay(text),
+            _ => ChannelAction::Stay(text),
         };
         Some((channel, step))
     };
@@ -149,25 +159,26 @@ mod tests {
     #[test]
     fn a_channel_moves_forward_on_request_or_within_its_series_and_never_undoes_a_rollback() {
         let versions = ["1.9.0", "2.4.0", "2.5.0", "2.6.0-rc.1", "3.0.0"].map(str::to_owned);
-        for (now, follow, reached, is_asked, expected) in [
-            ("2.4.0", "", "2.4.0", false, Some(Step::Stay("3.0.0"))),
-            ("2.4.0", "", "3.0.0", true, Some(Step::Move("3.0.0"))),
-            ("2.4.0", "2.x", "2.4.0", false, Some(Step::Move("2.5.0"))),
-            ("2.4.0", "2.x", "3.0.0", false, Some(Step::Move("2.5.0"))),
-            ("2.4.0", "2.x-0", "", false, Some(Step::Move("2.6.0-rc.1"))),
-            ("2.4.0", "2.x", "2.5.0", false, Some(Step::Stay("2.5.0"))),
-            ("1.9.0", "2.x", "2.5.1", false, Some(Step::Stay("2.5.0"))),
-            ("2.4.0", "2.x", "2.5.0", true, Some(Step::Move("2.5.0"))),
-            ("3.0.0", "2.x", "", true, Some(Step::Reached("2.5.0"))),
-            ("latest", "2.x", "", false, Some(Step::Stay("2.5.0"))),
+        for (now, follow, reached, is_requested, expected) in [
+            ("2.4.0", "", "2.4.0", false, Some(ChannelAction::Stay("3.0.0"))),
+            ("2.4.0", "", "3.0.0", true, Some(ChannelAction::Move("3.0.0"))),
+            ("2.4.0", "2.x", "2.4.0", false, Some(ChannelAction::Move("2.5.0"))),
+            ("2.4.0", "2.x", "3.0.0", false, Some(ChannelAction::Move("2.5.0"))),
+            ("2.4.0", "2.x-0", "", false, Some(ChannelAction::Move("2.6.0-rc.1"))),
+            ("2.4.0", "2.x", "2.5.0", false, Some(ChannelAction::Stay("2.5.0"))),
+            ("1.9.0", "2.x", "2.5.1", false, Some(ChannelAction::Stay("2.5.0"))),
+            ("2.4.0", "2.x", "2.5.0", true, Some(ChannelAction::Move("2.5.0"))),
+            ("3.0.0", "2.x", "", true, Some(ChannelAction::Reached("2.5.0"))),
+            ("latest", "2.x", "", false, Some(ChannelAction::Stay("2.5.0"))),
             ("2.4.0", "4.x", "", true, None),
         ] {
             let mut app = json!({"metadata": {"annotations": {format!("{REACHED}stable"): reached}}, "spec": {"channels": {"stable": now}}});
             if !follow.is_empty() {
                 app["spec"]["follow"] = json!({"stable": follow});
             }
-            let step = steps(&app, &versions, is_asked).into_iter().find(|(channel, _)| *channel == "stable");
-            assert_eq!(step.map(|(_, step)| step), expected, "{app} {is_asked}");
+            let step =
+                steps(&app, &versions, is_requested).into_iter().find(|(channel, _)| *channel == "stable");
+            assert_eq!(step.map(|(_, step)| step), expected, "{app} {is_requested}");
         }
     }
 }

@@ -5,18 +5,18 @@ use std::sync::{Arc, OnceLock};
 
 use driftless_content::Digest;
 use driftless_format::archive::CHART_BYTES_MAX;
-use driftless_format::import::Fetch;
+use driftless_format::import::FetchChartDigest;
 use ureq::Agent;
 use ureq::http::Uri;
 
-use super::known::Known;
+use super::known::ExistingResources;
 use crate::cli::client::web;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// Returns a callback that finds a chart's digest. Releases are immutable, so it downloads only charts that the catalog
 /// lacks.
-pub(super) fn digests(releases: Arc<Known>) -> Arc<Fetch> {
+pub(super) fn digests(releases: Arc<ExistingResources>) -> Arc<FetchChartDigest> {
     let agents = [OnceLock::new(), OnceLock::new()];
     Arc::new(move |release, url| {
         if let Some(digest) =

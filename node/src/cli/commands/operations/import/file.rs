@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_core::name::Kind;
-use driftless_format::import::{Format, Input, PROBLEMS_MAX, Summary};
+use driftless_format::import::{ImportFormat, ImportInput, ImportSummary, PROBLEMS_MAX};
 use driftless_format::yaml::to_yaml;
 use futures_util::{Stream, StreamExt as _};
 use serde_json::Value;
@@ -15,12 +15,12 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use super::known::Known;
-use super::send::{Job, Outcome, Sender, Sent};
+use super::known::ExistingResources;
+use super::send::{ImportJob, ImportOutcome, ImportResult, ImportSender};
 use super::{channels, fetch, prune};
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
-use crate::cli::manifest::preview::Planned;
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
+use crate::cli::manifest::preview::PlannedChanges;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
 use crate::cli::output::table::align;
@@ -30,22 +30,22 @@ const WAITING_MAX: usize = 256;
 /// Pause between two progress messages.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 /// Maximum number of the node's rejections that are printed; the rest are only counted.
-const TOLD_MAX: u64 = 20;
+const PRINTED_MAX: u64 = 20;
 /// Number of resources that a dry run previews; `SHOWN_LINES_MAX` limits the lines of each.
 const SHOWN_MAX: usize = 3;
 const SHOWN_LINES_MAX: usize = 40;
 
 /// The result of a file's import.
 #[derive(Debug)]
-pub(in crate::cli) struct Done {
-    summary: Summary,
-    counts: BTreeMap<(&'static str, Outcome), u64>,
+pub(in crate::cli) struct FileImportResult {
+    summary: ImportSummary,
+    counts: BTreeMap<(&'static str, ImportOutcome), u64>,
 }
 
 /// State accumulated while one file is imported.
 #[derive(Default)]
-struct Progress {
-    counts: BTreeMap<(&'static str, Outcome), u64>,
+struct FileImportProgress {
+    counts: BTreeMap<(&'static str, ImportOutcome), u64>,
     complaints: u64,
     first: Vec<Value>,
     /// The apps, which are written only after their releases.
@@ -56,10 +56,12 @@ struct Progress {
     of_hiera: BTreeSet<(String, String)>,
 }
 
-impl Done {
+impl FileImportResult {
     /// Returns whether the whole file was imported, with no rejected entry and no outdated resource left.
-    pub(super) fn is_whole(&self) -> bool {
-        let is_bad = |(_, outcome): &(&str, Outcome)| matches!(outcome, Outcome::Refused | Outcome::Outdated);
+    pub(super) fn is_complete(&self) -> bool {
+        let is_bad = |(_, outcome): &(&str, ImportOutcome)| {
+            matches!(outcome, ImportOutcome::Refused | ImportOutcome::Outdated)
+        };
         self.summary.report.refused == 0 && !self.counts.keys().any(is_bad)
     }
 
@@ -70,7 +72,8 @@ impl Done {
         };
         let mut parts: Vec<String> = self.counts.clone().into_iter().map(counted).collect();
         let report = &self.summary.report;
-        let left_out = if report.format == Format::Hiera { "left out or not exact" } else { "left out" };
+        let left_out =
+            if report.format == ImportFormat::Hiera { "left out or not exact" } else { "left out" };
         parts.extend(parts.is_empty().then(|| "nothing".to_owned()));
         parts.extend((report.repeated > 0).then(|| format!("{} entries repeated", report.repeated)));
         parts.extend((report.refused > 0).then(|| format!("{} entries {left_out}", report.refused)));
@@ -80,33 +83,33 @@ impl Done {
 
 /// Imports one file.
 pub(in crate::cli) async fn import_file(
-    job: &Job<'_>,
+    job: &ImportJob<'_>,
     file: &str,
-    format: Option<Format>,
-) -> Result<Done, Failure> {
-    let failed = |error| Failure::Refused(format!("reading {file} failed: {error}"));
+    format: Option<ImportFormat>,
+) -> Result<FileImportResult, CliError> {
+    let failed = |error| CliError::Refused(format!("reading {file} failed: {error}"));
     let (path, options, extras) = (file.to_owned(), job.options.clone(), job.extras.clone());
-    let read = spawn_blocking(move || (Input::read(&path, format, &options, &extras), options, extras));
+    let read = spawn_blocking(move || (ImportInput::read(&path, format, &options, &extras), options, extras));
     let (input, options, mut extras) = read.await.map_err(failed)?;
     let input = input?;
     let format = input.format();
-    let sender = Sender::new(job, format);
-    if job.fetches && format == Format::HelmIndex {
-        extras.fetch = Some(fetch::digests(sender.known(Resource::of_kind(Kind::Release)).await?));
+    let sender = ImportSender::new(job, format);
+    if job.fetches && format == ImportFormat::HelmIndex {
+        extras.fetch = Some(fetch::digests(sender.existing(CliResourceType::of_kind(Kind::Release)).await?));
     }
     let (queue, mut resources) = mpsc::channel::<Value>(WAITING_MAX);
     // After a failed send the channel is closed. The thread then converts the rest of the file without effect.
     let converting = spawn_blocking(move || {
         input.convert(&options, &extras, &mut |resource| drop(queue.blocking_send(resource)))
     });
-    let mut progress = Progress::default();
+    let mut progress = FileImportProgress::default();
     let resources = futures_util::stream::poll_fn(|context| resources.poll_recv(context));
     progress.send_all(&sender, file, format, resources).await?;
     let summary = converting.await.map_err(failed)??;
     for sent in channels::send(&sender, std::mem::take(&mut progress.apps), &progress.versions).await? {
         progress.count(sent);
     }
-    if format == Format::Hiera && !summary.is_partial {
+    if format == ImportFormat::Hiera && !summary.is_partial {
         prune::prune(&sender, &progress.of_hiera).await?.into_iter().for_each(|sent| progress.count(sent));
     }
     if job.dry_run.is_some() {
@@ -120,27 +123,27 @@ pub(in crate::cli) async fn import_file(
     if problems.len() == PROBLEMS_MAX {
         note(&format!("{file}: further problems are only counted"));
     }
-    Ok(Done { summary, counts: progress.counts })
+    Ok(FileImportResult { summary, counts: progress.counts })
 }
 
-impl Progress {
+impl FileImportProgress {
     async fn send_all(
         &mut self,
-        sender: &Sender<'_>,
+        sender: &ImportSender<'_>,
         file: &str,
-        format: Format,
+        format: ImportFormat,
         mut resources: impl Stream<Item = Value> + Unpin,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CliError> {
         // Load the releases first: awaiting this list in the loop below could deadlock with a pending request that
         // holds its lock.
         let releases = match format {
-            Format::HelmIndex => sender.known(Resource::of_kind(Kind::Release)).await?,
+            ImportFormat::HelmIndex => sender.existing(CliResourceType::of_kind(Kind::Release)).await?,
             _ => Arc::default(),
         };
         // With a site limit, the node checks the whole file before any write, so buffer the resources as compact JSON.
         let mut whole = vec![];
         if sender.job.is_limited {
-            let mut planned = Planned::default();
+            let mut planned = PlannedChanges::default();
             while let Some(resource) = resources.next().await {
                 if resource["kind"] != "App" {
                     sender.plan(&mut planned, &resource).await?;
@@ -153,25 +156,31 @@ impl Progress {
             whole.into_iter().map(|text| serde_json::from_str(&text).expect("it was written as JSON"));
         let send = async |resource: Value| {
             let sent = if resource["kind"] == "App" { None } else { Some(sender.send(&resource).await?) };
-            Ok::<_, Failure>((resource, sent))
+            Ok::<_, CliError>((resource, sent))
         };
         let mut answers = std::pin::pin!(
             futures_util::stream::iter(whole).chain(resources).map(&send).buffered(sender.job.concurrency)
         );
-        let (mut total, mut say_at) = (0u64, Instant::now() + PROGRESS_EVERY);
+        let (mut total, mut report_at) = (0u64, Instant::now() + PROGRESS_EVERY);
         while let Some(answer) = answers.next().await {
             let (resource, sent) = answer?;
             self.take(&releases, format, resource, sent);
             total += 1;
-            if Instant::now() >= say_at {
+            if Instant::now() >= report_at {
                 note(&format!("{file}: {total} so far"));
-                say_at = Instant::now() + PROGRESS_EVERY;
+                report_at = Instant::now() + PROGRESS_EVERY;
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, releases: &Known, format: Format, resource: Value, sent: Option<Sent>) {
+    fn take(
+        &mut self,
+        releases: &ExistingResources,
+        format: ImportFormat,
+        resource: Value,
+        sent: Option<ImportResult>,
+    ) {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (name, spec) = (text(&resource["metadata"]["name"]), &resource["spec"]);
         if self.first.len() < SHOWN_MAX {
@@ -179,20 +188,21 @@ impl Progress {
         }
         let Some(sent) = sent else { return self.apps.push(resource) };
         let is_yanked = || releases.get(&name).is_some_and(|live| live.resource["spec"]["yanked"] == true);
-        if format == Format::Hiera {
+        if format == ImportFormat::Hiera {
             self.of_hiera.insert((text(&resource["kind"]), name));
-        } else if format == Format::HelmIndex && sent.outcome != Outcome::Refused && !is_yanked() {
+        } else if format == ImportFormat::HelmIndex && sent.outcome != ImportOutcome::Refused && !is_yanked()
+        {
             self.versions.entry(text(&spec["app"])).or_default().push(text(&spec["version"]));
         }
         self.count(sent);
     }
 
-    fn count(&mut self, Sent { plural, outcome, complaint }: Sent) {
+    fn count(&mut self, ImportResult { plural, outcome, warning: complaint }: ImportResult) {
         *self.counts.entry((plural, outcome)).or_default() += 1;
         if let Some(complaint) = complaint {
             self.complaints += 1;
-            if self.complaints <= TOLD_MAX + 1 {
-                note(if self.complaints <= TOLD_MAX {
+            if self.complaints <= PRINTED_MAX + 1 {
+                note(if self.complaints <= PRINTED_MAX {
                     &complaint
                 } else {
                     "more were refused; they are only counted"
@@ -203,7 +213,7 @@ impl Progress {
 }
 
 /// Formats the dry-run preview: how each column is mapped, and the first resources.
-fn preview(summary: &Summary, first: &[Value]) -> String {
+fn preview(summary: &ImportSummary, first: &[Value]) -> String {
     let rows = summary.columns.iter().map(|(column, what)| vec![column.clone(), what.clone()]);
     let rows: Vec<Vec<String>> =
         [vec!["COLUMN".to_owned(), "BECOMES".to_owned()]].into_iter().chain(rows).collect();

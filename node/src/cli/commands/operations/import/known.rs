@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::cli::client::context::Session;
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
+use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
 use crate::cli::manifest::three_way::LAST_APPLIED;
 
 /// Field manager name under which a Hiera import writes. A later import removes only fields that this manager owns.
@@ -14,23 +14,23 @@ pub(super) const HIERA_MANAGER: &str = "driftless-hiera";
 
 /// Existing resources of one kind by name, stored as JSON strings because 100,000 parsed sites would take a gigabyte.
 #[derive(Default)]
-pub(super) struct Known(BTreeMap<Box<str>, Box<str>>);
+pub(super) struct ExistingResources(BTreeMap<Box<str>, Box<str>>);
 
 /// A resource as it exists on the server before the import.
-pub(super) struct Live {
+pub(super) struct LiveResource {
     /// The user-written fields: name, namespace, labels, annotations, spec and a machine's status.
     pub(super) resource: Value,
     /// The `managedFields` set (`fieldsV1`) owned by the last Hiera import, or null if there is none.
-    pub(super) of_hiera: Value,
+    pub(super) hiera_fields: Value,
 }
 
-impl Known {
-    pub(super) async fn list(session: &Session, resource: Resource) -> Result<Self, Failure> {
+impl ExistingResources {
+    pub(super) async fn list(session: &CliSession, resource: CliResourceType) -> Result<Self, CliError> {
         let mut known = Self::default();
         let path = resource.path(Some(&session.namespace), None);
         let take = |item: Value| {
             let name = item["metadata"]["name"].as_str().unwrap_or_default().into();
-            let Live { resource, of_hiera } = Live::of(item);
+            let LiveResource { resource, hiera_fields: of_hiera } = LiveResource::of(item);
             known.0.insert(name, Value::Array(vec![resource, of_hiera]).to_string().into());
             None
         };
@@ -38,10 +38,10 @@ impl Known {
         Ok(known)
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<Live> {
+    pub(super) fn get(&self, name: &str) -> Option<LiveResource> {
         let (resource, of_hiera) =
             serde_json::from_str(self.0.get(name)?).expect("the entry was serialised as JSON by `list`");
-        Some(Live { resource, of_hiera })
+        Some(LiveResource { resource, hiera_fields: of_hiera })
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
@@ -49,7 +49,7 @@ impl Known {
     }
 }
 
-impl Live {
+impl LiveResource {
     pub(super) fn of(mut item: Value) -> Self {
         let mut metadata = item["metadata"].take();
         // An import never removes values that `apply` set, so the last-applied annotation is irrelevant here.
@@ -68,6 +68,6 @@ impl Live {
         if item["status"].get("ready").is_some() {
             resource["status"] = item["status"].take();
         }
-        Self { resource, of_hiera: of_hiera.unwrap_or_default() }
+        Self { resource, hiera_fields: of_hiera.unwrap_or_default() }
     }
 }

@@ -7,22 +7,22 @@ use std::collections::BTreeSet;
 use driftless_core::name::Kind;
 use driftless_format::import::LIKE_LABEL;
 
-use super::send::{Outcome, Sender, Sent};
-use crate::cli::client::resource_names::Resource;
-use crate::cli::failure::Failure;
-use crate::cli::manifest::preview::Planned;
+use super::send::{ImportOutcome, ImportResult, ImportSender};
+use crate::cli::client::resource_names::CliResourceType;
+use crate::cli::failure::CliError;
+use crate::cli::manifest::preview::PlannedChanges;
 
 /// Reports outdated profiles and overrides, or deletes them with `--prune`. `imported` holds the kind and name of each
 /// resource in the current import.
 pub(super) async fn prune(
-    sender: &Sender<'_>,
-    given: &BTreeSet<(String, String)>,
-) -> Result<Vec<Sent>, Failure> {
+    sender: &ImportSender<'_>,
+    imported: &BTreeSet<(String, String)>,
+) -> Result<Vec<ImportResult>, CliError> {
     let job = sender.job;
-    let has = |kind: &str, name: &str| given.contains(&(kind.to_owned(), name.to_owned()));
-    let (mut outdated, mut planned) = (vec![], Planned::default());
-    for resource in [Kind::Profile, Kind::Override].map(Resource::of_kind) {
-        let known = sender.known(resource).await?;
+    let has = |kind: &str, name: &str| imported.contains(&(kind.to_owned(), name.to_owned()));
+    let (mut outdated, mut planned) = (vec![], PlannedChanges::default());
+    for resource in [Kind::Profile, Kind::Override].map(CliResourceType::of_kind) {
+        let known = sender.existing(resource).await?;
         for (name, live) in known
             .names()
             .filter(|name| !has(resource.kind, name))
@@ -34,7 +34,7 @@ pub(super) async fn prune(
             // The first release set no field manager, so its imports are recognised by name and reason.
             let is_older = name.contains("hiera")
                 && spec["reason"].as_str().is_some_and(|reason| reason.starts_with("imported: "));
-            if (is_older || !live.of_hiera.is_null()) && site.is_none_or(|site| has("Site", site)) {
+            if (is_older || !live.hiera_fields.is_null()) && site.is_none_or(|site| has("Site", site)) {
                 planned.delete(resource, &job.session.namespace, name);
                 outdated.push((resource, name.to_owned()));
             }
@@ -47,13 +47,13 @@ pub(super) async fn prune(
     for (resource, name) in outdated {
         let path = job.path(resource, Some(&name)).with_parameter(job.max_sites);
         let outcome = if job.prunes {
-            job.session.delete(&path).await.map(|_| Outcome::Deleted)
+            job.session.delete(&path).await.map(|_| ImportOutcome::Deleted)
         } else {
-            Ok(Outcome::Outdated)
+            Ok(ImportOutcome::Outdated)
         };
-        let mut sent = Sent::of(resource, &name, outcome)?;
+        let mut sent = ImportResult::of(resource, &name, outcome)?;
         if !job.prunes {
-            sent.complaint = Some(format!(
+            sent.warning = Some(format!(
                 "{} still applies, and Hiera no longer gives it; --prune deletes it",
                 resource.reported(&name)
             ));

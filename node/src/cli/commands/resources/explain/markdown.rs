@@ -1,6 +1,6 @@
 //! Formats the schemas of all kinds as one Markdown document, `docs/REFERENCE.md`.
 
-use driftless_api::{SERVED, Served};
+use driftless_api::{SERVED, ServedKind};
 use serde_json::Value;
 
 use super::Schemas;
@@ -45,7 +45,7 @@ pub(super) fn reference(schemas: &Value) -> String {
     out
 }
 
-fn section(schemas: &Schemas<'_>, served: &Served) -> String {
+fn section(schemas: &Schemas<'_>, served: &ServedKind) -> String {
     let kind = served.kind.name();
     let scope = if served.namespaced() { "in a namespace" } else { "of the whole fleet" };
     let written = if served.writable { "" } else { "; written by daemons and by enrolment, read only here" };
@@ -90,7 +90,7 @@ fn row(out: &mut String, schemas: &Schemas<'_>, path: &str, field: &Value, requi
     if depth == DEPTH_MAX {
         return;
     }
-    let (shape, path) = below(schemas, field, path);
+    let (shape, path) = element_schema(schemas, field, path);
     let required: Vec<&str> =
         shape["required"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     for (name, field) in shape["properties"].as_object().into_iter().flatten() {
@@ -100,13 +100,13 @@ fn row(out: &mut String, schemas: &Schemas<'_>, path: &str, field: &Value, requi
 }
 
 /// Descends through arrays and maps to the schema that declares properties, and returns it with its path.
-fn below<'a>(schemas: &Schemas<'a>, schema: &'a Value, path: &str) -> (&'a Value, String) {
+fn element_schema<'a>(schemas: &Schemas<'a>, schema: &'a Value, path: &str) -> (&'a Value, String) {
     let schema = schemas.resolved(schema);
     if schema["items"].is_object() {
-        return below(schemas, &schema["items"], &format!("{path}[]"));
+        return element_schema(schemas, &schema["items"], &format!("{path}[]"));
     }
     if schema["additionalProperties"].is_object() {
-        below(schemas, &schema["additionalProperties"], &format!("{path}.*"))
+        element_schema(schemas, &schema["additionalProperties"], &format!("{path}.*"))
     } else {
         (schema, path.to_owned())
     }
@@ -132,11 +132,11 @@ mod tests {
     use driftless_api::schemas;
 
     #[test]
-    fn the_reference_is_what_the_schemas_say() {
+    fn committed_reference_matches_schemas() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/REFERENCE.md");
-        let held = std::fs::read_to_string(path).unwrap_or_default();
+        let committed = std::fs::read_to_string(path).unwrap_or_default();
         assert!(
-            held == reference(&schemas()),
+            committed == reference(&schemas()),
             "docs/REFERENCE.md is not current: driftless explain --all -o markdown > docs/REFERENCE.md"
         );
     }

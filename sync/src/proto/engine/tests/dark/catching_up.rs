@@ -2,7 +2,7 @@
 
 use driftless_core::capability::Capabilities;
 use driftless_core::name::Document;
-use driftless_core::replica::{ChangeRequest, ReplicaView, Write};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, ReplicaView};
 use serde_json::Value;
 
 use super::super::*;
@@ -39,7 +39,7 @@ fn restart_in_a_catch_up_keeps_the_prefix_hidden() {
     for is_old in [false, true] {
         let (mut world, hub, edge) = site_with_prefix(is_old);
         let disk = world.nodes[edge].replica.store().fork();
-        world.nodes[edge] = Seat::new(kind_of("store-1"), STORE_1, 2, disk, edge_interest("store-1"));
+        world.nodes[edge] = NetworkNode::new(kind_of("store-1"), STORE_1, 2, disk, edge_interest("store-1"));
         world.start(edge, hub);
         assert_eq!(watch(&mut world, edge, is_old, 20), [1, 2], "old hub: {is_old}");
     }
@@ -86,8 +86,8 @@ fn revoking_the_vanished_hub_confirms_what_it_left() {
     let resource =
         json!({"metadata": {"name": "hub-eu"}, "spec": {"key": testing::author(HUB_EU).to_string()}});
     let document = Document::new(Kind::Revocation, "", "hub-eu").unwrap();
-    let write = Write::new(document, ChangeRequest::Put(resource), "ann", 1);
-    replica.write(Write { author: Some(testing::author(testing::AUTHORITY)), ..write }).unwrap();
+    let write = DocumentWrite::new(document, ChangeRequest::Put(resource), "ann", 1);
+    replica.write(DocumentWrite { author: Some(testing::author(testing::AUTHORITY)), ..write }).unwrap();
     world.commit(us);
     world.run();
     assert!(world.nodes[edge].replica.is_catching_up());
@@ -107,7 +107,7 @@ fn hub_that_is_catching_up_passes_on_no_prefix_even_under_its_own_write() {
     world.pass_until(|world| world.shows(us, Kind::Profile, "base", HARMFUL));
     let base = Document::new(Kind::Profile, "acme", "base").unwrap();
     let patch = ChangeRequest::MergePatch(json!({"metadata": {"labels": {"team": "tills"}}}));
-    world.nodes[us].replica.write(Write::new(base, patch, "ann", 1)).unwrap();
+    world.nodes[us].replica.write(DocumentWrite::new(base, patch, "ann", 1)).unwrap();
     world.commit(us);
     assert_eq!(watch(&mut world, edge, false, 5), [1, 2]);
     assert!(!world.nodes[edge].replica.is_catching_up());
@@ -171,8 +171,8 @@ fn unrequested_watermark_ends_the_session() {
 }
 
 /// Returns a hub, and a disconnected edge whose complete state has this value in the profile `base`.
-fn site_that_runs(value: u64) -> (Table, usize, usize) {
-    let mut world = Table::set();
+fn site_that_runs(value: u64) -> (TestNetwork, usize, usize) {
+    let mut world = TestNetwork::new();
     let (hub, edge) = (world.hub("hub-eu", HUB_EU, 1), world.edge("store-1", STORE_1, 1));
     world.write(hub, Kind::Profile, "base", value);
     world.connect(edge, hub);
@@ -182,7 +182,7 @@ fn site_that_runs(value: u64) -> (Table, usize, usize) {
 }
 
 /// Returns a hub, and an edge that lost its link after the harmful change and before the revert.
-fn site_with_prefix(is_old: bool) -> (Table, usize, usize) {
+fn site_with_prefix(is_old: bool) -> (TestNetwork, usize, usize) {
     let (mut world, hub, edge) = site_that_runs(1);
     backlog_with_revert(&mut world, hub, 2);
     world.start(edge, hub);
@@ -195,13 +195,13 @@ fn site_with_prefix(is_old: bool) -> (Table, usize, usize) {
 }
 
 /// Writes a harmful value, some 150 KB of other changes, and then `last`.
-fn backlog_with_revert(world: &mut Table, hub: usize, last: u64) {
+fn backlog_with_revert(world: &mut TestNetwork, hub: usize, last: u64) {
     world.write(hub, Kind::Profile, "base", HARMFUL);
     (0..25).for_each(|seed| filler(world, hub, seed));
     world.write(hub, Kind::Profile, "base", last);
 }
 
-fn filler(world: &mut Table, hub: usize, seed: u64) {
+fn filler(world: &mut TestNetwork, hub: usize, seed: u64) {
     let mut random = testing::random::Random::new(seed);
     let notes: String = (0..400).map(|_| format!("{:016x}", random.bits())).collect();
     let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"notes": notes}});
@@ -210,12 +210,12 @@ fn filler(world: &mut Table, hub: usize, seed: u64) {
 }
 
 /// Delivers all frames, advances time by `seconds`, and returns the values that `node` could have applied, in order.
-fn watch(world: &mut Table, node: usize, is_old: bool, seconds: u64) -> Vec<u64> {
+fn watch(world: &mut TestNetwork, node: usize, is_old: bool, seconds: u64) -> Vec<u64> {
     let mut seen = Vec::from_iter(applied(world, node));
     for second in 0..=seconds {
         if second > 0 {
             world.now += 1_000;
-            (0..world.nodes.len()).for_each(|node| world.input(node, Input::Tick));
+            (0..world.nodes.len()).for_each(|node| world.input(node, EngineInput::Tick));
         }
         while {
             seen.extend(applied(world, node));
@@ -227,8 +227,8 @@ fn watch(world: &mut Table, node: usize, is_old: bool, seconds: u64) -> Vec<u64>
 }
 
 /// Delivers one frame. With `is_old`, it removes the watermark capability from handshakes.
-fn step(world: &mut Table, is_old: bool) -> bool {
-    if let Some((_, Input::Frame { bytes, .. })) = world.waiting.front_mut().filter(|_| is_old)
+fn step(world: &mut TestNetwork, is_old: bool) -> bool {
+    if let Some((_, EngineInput::Frame { bytes, .. })) = world.waiting.front_mut().filter(|_| is_old)
         && let Ok((number, Frame::Hello(hello))) = frame::decode(bytes)
     {
         *bytes = frame::encode(number, &Frame::Hello(Hello { capabilities: Capabilities::NONE, ..hello }));
@@ -236,20 +236,20 @@ fn step(world: &mut Table, is_old: bool) -> bool {
     world.step()
 }
 
-impl Table {
+impl TestNetwork {
     fn pass_until(&mut self, is_done: impl Fn(&Self) -> bool) {
         let deadline = self.now + 10_000;
         while !is_done(self) {
             assert!(self.now < deadline, "it does not happen");
             if !self.step() {
                 self.now += 100;
-                (0..self.nodes.len()).for_each(|node| self.input(node, Input::Tick));
+                (0..self.nodes.len()).for_each(|node| self.input(node, EngineInput::Tick));
             }
         }
     }
 }
 
-fn applied(world: &Table, node: usize) -> Option<u64> {
+fn applied(world: &TestNetwork, node: usize) -> Option<u64> {
     value(&world.nodes[node].replica.complete(), Kind::Profile, "base")
 }
 

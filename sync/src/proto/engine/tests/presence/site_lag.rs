@@ -3,7 +3,7 @@
 use super::*;
 use crate::proto::frame::presence::BEHIND_SITES_MAX;
 
-fn is_synced(world: &Table, hub: usize) -> Option<bool> {
+fn is_synced(world: &TestNetwork, hub: usize) -> Option<bool> {
     let site = Scope::site("acme", "store-1");
     world.nodes[hub].engine.site_lags().get("hub-us").map(|lag| lag.is_synced(&site))
 }
@@ -17,13 +17,13 @@ fn a_site_of_another_hub_is_synced_only_once_it_holds_the_change() {
     assert_eq!(is_synced(&world, eu), Some(false), "the other hub lacks it");
     world.run();
     assert_eq!(is_synced(&world, eu), Some(false), "the other hub has not reported since");
-    world.pass(5_000);
+    world.advance_time(5_000);
     assert_eq!(is_synced(&world, eu), Some(false), "the site has not acknowledged it");
     world.commit(edge);
-    world.pass(1_000);
+    world.advance_time(1_000);
     assert_eq!(is_synced(&world, eu), Some(true));
     world.carried.clear();
-    world.pass(120_000);
+    world.advance_time(120_000);
     assert_eq!(world.carried.len(), 0, "idle hubs report nothing");
 }
 
@@ -37,7 +37,7 @@ fn a_change_of_another_site_leaves_a_site_synced() {
 }
 
 #[test]
-fn a_hub_with_too_many_sites_behind_vouches_for_none() {
+fn hub_with_too_many_lagging_sites_reports_none_as_synced() {
     let (mut world, [eu, us, _]) = two_regions();
     let many = (0..BEHIND_SITES_MAX).map(|number| Scope::site(&"n".repeat(63), &format!("{number:x<63}")));
     for (behind, expected) in [(Some(many.collect()), true), (None, false)] {
@@ -54,16 +54,16 @@ fn a_site_may_not_report_on_others() {
 }
 
 #[test]
-fn the_sites_of_a_hub_are_known_again_once_its_copy_has_gone() {
+fn site_lag_recovers_after_a_duplicate_hub_disconnects() {
     let (mut world, [eu, us, _]) = two_regions();
     let copy = world.hub("hub-us", HUB_US, 2);
     world.connect(copy, eu);
-    world.pass(1_000);
+    world.advance_time(1_000);
     world.disconnect(copy, eu, "switched off");
     world.run();
     assert!(!world.is_connected(us, eu), "this hub knows only the sites of the copy");
     world.connect(us, eu);
-    world.pass(1_000);
+    world.advance_time(1_000);
     let heard = world.nodes[eu].engine.presence().site(&Scope::site("acme", "store-1"));
     assert!(heard.is_some_and(|heard| heard.lease.is_connected()));
     assert_eq!(is_synced(&world, eu), Some(true));

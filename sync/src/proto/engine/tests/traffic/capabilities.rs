@@ -1,12 +1,12 @@
 //! Tests that what a session sends and trusts depends on the peer's capabilities.
 
 use super::*;
-use crate::proto::{Delivery, EventPlace, PeerKind};
+use crate::proto::{Delivery, EventLocator, PeerKind};
 
 #[test]
 fn only_hubs_with_the_capability_receive_quotas() {
     for capabilities in [Capabilities::CURRENT, Capabilities::NONE] {
-        let mut world = Table::set();
+        let mut world = TestNetwork::new();
         let [hub, other] =
             [("hub-eu", HUB_EU), ("hub-us", HUB_US)].map(|(name, key)| world.hub(name, key, 1));
         let edge = world.edge("store-1", STORE_1, 1);
@@ -20,12 +20,12 @@ fn only_hubs_with_the_capability_receive_quotas() {
         world.write(hub, Kind::Profile, "base", 1);
         world.connect(edge, hub);
         connect_announcing(&mut world, other, hub, capabilities);
-        world.pass(10_000);
+        world.advance_time(10_000);
         let has_quota = |node| world.resource(node, Kind::ContentQuota, "default").is_some();
         assert_eq!([other, edge].map(has_quota), [capabilities == Capabilities::CURRENT, false]);
         assert!(world.shows(other, Kind::Profile, "base", 1));
         assert_eq!(world.peer(hub, other).state, PeerState::InSync);
-        let place = EventPlace { scope: "quotas/acme".parse().unwrap(), chain: world.chain(hub), seq: 1 };
+        let place = EventLocator { scope: "quotas/acme".parse().unwrap(), chain: world.chain(hub), seq: 1 };
         let seat = &world.nodes[hub];
         let hubs = seat.engine.deliveries(&place, PeerKind::is_hub, false, &seat.replica).unwrap();
         let expected = if has_quota(other) { Delivery::Durable } else { Delivery::OutsideInterest };
@@ -41,13 +41,13 @@ fn a_cut_is_recognised_by_its_code_and_only_from_an_older_peer_by_its_text() {
         (Capabilities::CURRENT, other.code(), cut.wire_text(), false),
         (Capabilities::NONE, other.code(), cut.wire_text(), true),
     ] {
-        let mut world = Table::set();
+        let mut world = TestNetwork::new();
         let hub = world.hub("hub-eu", HUB_EU, 1);
         let edge = world.edge("store-1", STORE_1, 1);
         world.write(hub, Kind::Profile, "base", 1);
         connect_announcing(&mut world, edge, hub, capabilities);
         world.inject(hub, edge, vec![Frame::Bye { code, reason: text }]);
-        let place = EventPlace { scope: Scope::profiles("acme"), chain: world.chain(hub), seq: 1 };
+        let place = EventLocator { scope: Scope::profiles("acme"), chain: world.chain(hub), seq: 1 };
         let seat = &world.nodes[hub];
         let peers = seat.engine.deliveries(&place, |_| true, true, &seat.replica).unwrap();
         assert_eq!(
@@ -61,17 +61,17 @@ fn a_cut_is_recognised_by_its_code_and_only_from_an_older_peer_by_its_text() {
 #[test]
 fn a_trimmed_scope_reaches_only_peers_with_the_capability() {
     for has_retention in [true, false] {
-        let mut world = Table::set();
+        let mut world = TestNetwork::new();
         let [hub, other] =
             [("hub-eu", HUB_EU), ("hub-us", HUB_US)].map(|(name, key)| world.hub(name, key, 1));
         (1..4).for_each(|value| world.write(hub, Kind::Entry, "shop/milk", value));
         let scope = Scope::entries("acme", "shop");
         testing::trim(&mut world.nodes[hub].replica, &scope);
         let changed = [Scope::fleet(), scope.clone()].into();
-        world.input(hub, Input::Committed { changed });
+        world.input(hub, EngineInput::Committed { changed });
         let capabilities = Capabilities::CURRENT.with(Capability::Retention, has_retention);
         connect_announcing(&mut world, other, hub, capabilities);
-        world.pass(1_000);
+        world.advance_time(1_000);
         while world.nodes[other].replica.execute_outdated().unwrap() {}
         assert_eq!(world.shows(other, Kind::Entry, "shop/milk", 3), has_retention);
         assert_eq!(world.nodes[other].replica.vector(&scope).is_empty(), !has_retention);
@@ -85,10 +85,10 @@ fn a_trimmed_scope_reaches_only_peers_with_the_capability() {
 }
 
 /// Connects two nodes, whose handshakes announce these capabilities.
-fn connect_announcing(world: &mut Table, dialler: usize, acceptor: usize, capabilities: Capabilities) {
+fn connect_announcing(world: &mut TestNetwork, dialler: usize, acceptor: usize, capabilities: Capabilities) {
     world.start(dialler, acceptor);
-    let announce = |(_, input): &mut (usize, Input)| {
-        if let Input::Frame { bytes, .. } = input
+    let announce = |(_, input): &mut (usize, EngineInput)| {
+        if let EngineInput::Frame { bytes, .. } = input
             && let Ok((number, Frame::Hello(hello))) = frame::decode(bytes)
         {
             *bytes = frame::encode(number, &Frame::Hello(Hello { capabilities, ..hello }));

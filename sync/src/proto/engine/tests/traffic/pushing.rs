@@ -6,7 +6,7 @@ use super::super::*;
 const EDGES: usize = 8;
 
 fn connected() -> Star {
-    let mut star = Star::new(EDGES, edge_interest, Limits::default());
+    let mut star = Star::new(EDGES, edge_interest, EngineLimits::default());
     (1..=EDGES).for_each(|edge| star.connect(edge, 100_000_000, 1));
     star.pass(1_000);
     star.sent.clear();
@@ -19,7 +19,7 @@ fn pushes(star: &Star) -> Vec<u64> {
 }
 
 #[test]
-fn single_changes_leave_at_once_however_fast_they_follow() {
+fn single_changes_are_sent_immediately_at_any_rate() {
     let mut star = connected();
     let mut written = vec![];
     for value in 0..20 {
@@ -31,7 +31,7 @@ fn single_changes_leave_at_once_however_fast_they_follow() {
 }
 
 #[test]
-fn the_commits_of_a_burst_travel_together_and_the_first_one_at_once() {
+fn burst_is_batched_after_its_first_commit() {
     let mut star = connected();
     let began_ms = star.now_ms();
     for commit in 0..40 {
@@ -50,8 +50,8 @@ fn the_commits_of_a_burst_travel_together_and_the_first_one_at_once() {
 }
 
 #[test]
-fn an_acknowledgement_leaves_before_the_bulk_of_its_commit() {
-    let mut world = Table::set();
+fn acknowledgement_is_sent_before_bulk_data_of_its_commit() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let edge = world.edge("store-1", STORE_1, 1);
     let limits = &mut world.nodes[hub].engine.node.config.limits;

@@ -5,28 +5,28 @@
 
 use driftless_core::capability::Capabilities;
 use driftless_core::event::ChainId;
-use driftless_core::event::version_vector::Vector;
-use driftless_core::ids::{Author, Boot, EventId};
+use driftless_core::event::version_vector::VersionVector;
+use driftless_core::ids::{Author, EventId, WriterEpoch};
 
 use super::super::*;
-use crate::proto::Question;
+use crate::proto::PropagationQuery;
 use crate::proto::engine::sessions::SESSIONS_PER_KEY_MAX;
-use crate::proto::frame::codec::Codec;
-use crate::proto::frame::presence::Told;
-use crate::proto::frame::{Cells, Found, Held, Holdings};
+use crate::proto::frame::codec::EventsEncoder;
+use crate::proto::frame::presence::SitePresenceReport;
+use crate::proto::frame::{Cells, HandshakeDigests, ScopeDifferences, ScopeSummary};
 
-struct Stage {
-    world: Table,
+struct EngineAttackFixture {
+    world: TestNetwork,
     hub: usize,
     mallory: usize,
     honest: usize,
     news: u64,
 }
 
-impl Stage {
+impl EngineAttackFixture {
     /// Creates a hub with two sites, one of which has a compromised node.
-    fn set() -> Self {
-        let mut world = Table::set();
+    fn new() -> Self {
+        let mut world = TestNetwork::new();
         let hub = world.hub("hub-eu", HUB_EU, 1);
         let mallory = world.edge("store-1", STORE_1, 1);
         let honest = world.edge("store-2", STORE_2, 1);
@@ -37,7 +37,7 @@ impl Stage {
     }
 
     /// Asserts that a new write reaches the honest site, and that nothing else has changed at the hub.
-    fn goes_on(&mut self, attack: &str) {
+    fn assert_unaffected(&mut self, attack: &str) {
         self.news += 1;
         self.world.write(self.hub, Kind::Profile, "base", self.news);
         self.world.run();
@@ -54,42 +54,51 @@ fn scope(name: &str) -> Scope {
 }
 
 fn chain(number: u16) -> ChainId {
-    ChainId { author: Author([7; 32]), boot: Boot([number.to_be_bytes(); 8].concat().try_into().unwrap()) }
+    ChainId {
+        author: Author([7; 32]),
+        boot: WriterEpoch([number.to_be_bytes(); 8].concat().try_into().unwrap()),
+    }
 }
 
-fn heads(heads: impl IntoIterator<Item = (ChainId, u64)>) -> Vector {
-    let head = |seq| driftless_core::event::version_vector::Head { seq, id: EventId([7; 32]) };
+fn heads(heads: impl IntoIterator<Item = (ChainId, u64)>) -> VersionVector {
+    let head = |seq| driftless_core::event::version_vector::ChainHead { seq, id: EventId([7; 32]) };
     heads.into_iter().map(|(chain, seq)| (chain, head(seq))).collect()
 }
 
-fn vector(name: &str, vector: Vector, ask: Ask) -> Frame {
+fn vector(name: &str, vector: VersionVector, ask: VectorRequest) -> Frame {
     Frame::Vector { scope: scope(name), vector, ask }
 }
 
 /// Expected result of an attack: the session ends with a reason that contains this text, or it continues and the attack
 /// has no effect.
 #[derive(Clone, Copy)]
-enum Expected {
+enum AttackOutcome {
     Ends(&'static str),
     GoesOn,
 }
-use Expected::*;
+use AttackOutcome::*;
 
-type Attack = fn(&Stage) -> Vec<Frame>;
+type AttackFrames = fn(&EngineAttackFixture) -> Vec<Frame>;
 
 /// The attacks, each as a name, an expected outcome and a function that builds its frames.
-const ATTACKS: &[(&str, Expected, Attack)] = &[
+const ATTACKS: &[(&str, AttackOutcome, AttackFrames)] = &[
     ("asks for another tenant's profiles", Ends("is not for"), |_| {
-        vec![Frame::Interest { added: vec![(scope("profiles/other"), Held::default())], removed: vec![] }]
+        vec![Frame::Interest {
+            added: vec![(scope("profiles/other"), ScopeSummary::default())],
+            removed: vec![],
+        }]
     }),
     ("asks for another site", Ends("is not for"), |_| {
-        vec![Frame::Interest { added: vec![(scope("sites/acme/store-2"), Held::default())], removed: vec![] }]
+        vec![Frame::Interest {
+            added: vec![(scope("sites/acme/store-2"), ScopeSummary::default())],
+            removed: vec![],
+        }]
     }),
     ("tells of a scope that is not shared", Ends("outside this session"), |_| {
-        vec![vector("sites/acme/store-2", Vector::default(), Ask::Reply)]
+        vec![vector("sites/acme/store-2", VersionVector::default(), VectorRequest::Reply)]
     }),
     ("lists more scopes than a peer may", Ends("malformed scopes"), |_| {
-        let added = |app| (scope(&format!("catalog/acme/app-{app}")), Held::default());
+        let added = |app| (scope(&format!("catalog/acme/app-{app}")), ScopeSummary::default());
         vec![Frame::Interest { added: (0..5_000).map(added).collect(), removed: vec![] }]
     }),
     ("greets twice", Ends("out of turn"), |stage| {
@@ -99,14 +108,14 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
             fleet: testing::fleet(),
             boot: testing::boot(5),
             interest: edge_interest("store-1"),
-            holdings: Holdings::Scopes(vec![Held::default(); stage.world.nodes.len()]),
+            holdings: HandshakeDigests::Scopes(vec![ScopeSummary::default(); stage.world.nodes.len()]),
             knows_entries: true,
             offers_blobs: false,
             capabilities: Capabilities::CURRENT,
         })]
     }),
     ("speaks as if it were a hub, of presence", Ends("out of turn"), |_| {
-        vec![Frame::Presence(vec![Told { site: scope("sites/acme/store-2"), silent_ms: None }])]
+        vec![Frame::Presence(vec![SitePresenceReport { site: scope("sites/acme/store-2"), silent_ms: None }])]
     }),
     ("announces unknown chains", GoesOn, |_| {
         vec![Frame::Announce(vec![(scope("fleet"), heads([(chain(1), 5)]))])]
@@ -115,15 +124,15 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
         vec![Frame::Cells(Cells { root: Some([3; 16]), first: 0, scopes: 1, cells: vec![Cell::default()] })]
     }),
     ("speaks as if it were a hub, of pages", Ends("out of turn"), |_| {
-        vec![Frame::Page { scopes: vec![(scope("fleet"), Held::default())], last: true }]
+        vec![Frame::Page { scopes: vec![(scope("fleet"), ScopeSummary::default())], last: true }]
     }),
     ("speaks as if it were a hub, of what was found", Ends("out of turn"), |_| {
-        vec![Frame::Found(Found { differing: vec![[1; 4]], ..Found::default() })]
+        vec![Frame::Found(ScopeDifferences { differing: vec![[1; 4]], ..ScopeDifferences::default() })]
     }),
     ("asks where a change is, which hubs do", Ends("out of turn"), |_| {
         vec![Frame::Inquiry {
             number: 1,
-            question: Question::Reach { places: vec![], after: Default::default() },
+            question: PropagationQuery::Reach { places: vec![], after: Default::default() },
         }]
     }),
     ("asks for cells without end", Ends("out of turn"), |_| vec![Frame::More { cells: 4_096 }]),
@@ -134,33 +143,36 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
         vec![Frame::Ack { through: u64::MAX, incomplete: vec![] }]
     }),
     ("has the hub search its log again and again", Ends("searches of the log"), |_| {
-        vec![vector("fleet", Vector::default(), Ask::Restart); 1_000]
+        vec![vector("fleet", VersionVector::default(), VectorRequest::Restart); 1_000]
     }),
     ("holds places that no event can have", GoesOn, |_| {
         let places = [1, u64::MAX / 2, u64::MAX / 2 + 1, u64::MAX - 2, u64::MAX - 1];
         let rows = places.into_iter().enumerate().map(|(number, seq)| (chain(number as u16), seq));
-        vec![vector("fleet", heads(rows), Ask::Reply)]
+        vec![vector("fleet", heads(rows), VectorRequest::Reply)]
     }),
     ("holds thousands of unknown chains", GoesOn, |_| {
-        vec![vector("fleet", heads((0..8_000).map(|number| (chain(number), 5))), Ask::Reply)]
+        vec![vector("fleet", heads((0..8_000).map(|number| (chain(number), 5))), VectorRequest::Reply)]
     }),
     ("holds other events at every place", GoesOn, |stage| {
         let own = stage.world.nodes[stage.hub].replica.vector(&Scope::fleet());
         let rows = own.iter().map(|(chain, head)| (chain, head.seq));
-        vec![vector("fleet", heads(rows), Ask::Reply); 20]
+        vec![vector("fleet", heads(rows), VectorRequest::Reply); 20]
     }),
     ("says that every chain parts", GoesOn, |stage| {
         let own = stage.world.nodes[stage.hub].replica.vector(&Scope::fleet());
-        vec![vector("fleet", heads(own.iter().map(|(chain, _)| (chain, u64::MAX - 1))), Ask::Reply); 20]
+        vec![
+            vector("fleet", heads(own.iter().map(|(chain, _)| (chain, u64::MAX - 1))), VectorRequest::Reply);
+            20
+        ]
     }),
     ("sends frames of unknown types", GoesOn, |_| vec![Frame::Unknown { code: 99 }; 100]),
 ];
 
 #[test]
-fn no_peer_of_the_table_stops_or_slows_another() {
+fn no_attack_stops_or_slows_another_peer() {
     let mut unexpected = vec![];
     for (attack, expected, make) in ATTACKS {
-        let mut stage = Stage::set();
+        let mut stage = EngineAttackFixture::new();
         let before = stage.world.views(stage.hub);
         let frames = make(&stage);
         let reason = stage.world.inject(stage.hub, stage.mallory, frames);
@@ -174,51 +186,55 @@ fn no_peer_of_the_table_stops_or_slows_another() {
         }
         assert_eq!(stage.world.views(stage.hub), before, "{attack}");
         stage.world.run();
-        stage.goes_on(attack);
+        stage.assert_unaffected(attack);
     }
     assert!(unexpected.is_empty(), "{unexpected:#?}");
 }
 
 #[test]
-fn one_key_holds_few_sessions_and_names_no_scopes_to_remember() {
-    let mut stage = Stage::set();
+fn sessions_and_tracked_scopes_are_bounded_per_key() {
+    let mut stage = EngineAttackFixture::new();
     let hub = stage.hub;
     let mallory = stage.mallory;
     let frames = (0..20).flat_map(|round| {
         let names = (0..100).map(|name| scope(&format!("catalog/acme/a{round}-{name}")));
-        let added: Vec<_> = names.map(|scope| (scope, Held::default())).collect();
+        let added: Vec<_> = names.map(|scope| (scope, ScopeSummary::default())).collect();
         let removed = added.iter().map(|(scope, _)| scope.clone()).collect();
         [Frame::Interest { added, removed: vec![] }, Frame::Interest { added: vec![], removed }]
     });
     stage.world.inject(hub, mallory, frames.collect());
     assert!(stage.world.is_connected(hub, mallory));
     assert!(stage.world.nodes[hub].engine.exchange.holdings.vectors().len() < 10);
-    stage.goes_on("two thousand names");
+    stage.assert_unaffected("two thousand names");
     let key = testing::author(STORE_1);
     for number in 0..100 {
         let peer = PeerInfo { key, kind: kind_of("store-1"), dialled: false };
         let session = SessionId(1_000_000 + number);
-        stage.world.input(hub, Input::Connected { session, peer });
+        stage.world.input(hub, EngineInput::Connected { session, peer });
     }
     assert_eq!(stage.world.nodes[hub].engine.sessions.with_key(key).count(), SESSIONS_PER_KEY_MAX);
-    stage.goes_on("a hundred connections");
+    stage.assert_unaffected("a hundred connections");
 }
 
 /// Returns an encoded, valid frame of events.
-fn events_frame(stage: &Stage, number: u64) -> Vec<u8> {
+fn events_frame(stage: &EngineAttackFixture, number: u64) -> Vec<u8> {
     let replica = &stage.world.nodes[stage.honest].replica;
     let profiles = scope("profiles/acme");
     let entries = replica.log(&profiles, 0, usize::MAX).unwrap().entries;
     let pack = Pack::of(entries.iter().map(|entry| (&profiles, entry)));
-    frame::encode_events(number, &Codec::default().encode(&pack, &Prefix::default()), Backlog::Drained)
+    frame::encode_events(
+        number,
+        &EventsEncoder::default().encode(&pack, &Prefix::default()),
+        SenderBacklog::Drained,
+    )
 }
 
 /// Corrupts every byte of every kind of frame, once by flipping one bit and once by flipping all.
 #[test]
-fn no_flipped_bit_of_a_frame_panics_or_reaches_anybody() {
-    let mut stage = Stage::set();
+fn corrupted_frames_neither_panic_nor_propagate() {
+    let mut stage = EngineAttackFixture::new();
     let before = stage.world.views(stage.hub);
-    type Encoded = Box<dyn Fn(&Stage, u64) -> Vec<u8>>;
+    type Encoded = Box<dyn Fn(&EngineAttackFixture, u64) -> Vec<u8>>;
     let mut kinds: Vec<Encoded> = vec![Box::new(events_frame)];
     for frame in frame::tests::frames() {
         kinds.push(Box::new(move |_, number| frame::encode(number, &frame)));
@@ -238,7 +254,7 @@ fn no_flipped_bit_of_a_frame_panics_or_reaches_anybody() {
                 let mut bytes = make(&stage, number);
                 let at = at.min(bytes.len() - 1);
                 bytes[at] ^= mask;
-                stage.world.input(stage.hub, Input::Frame { session, bytes });
+                stage.world.input(stage.hub, EngineInput::Frame { session, bytes });
                 flips += 1;
                 violations += u64::from(!stage.world.is_connected(stage.hub, stage.mallory));
             }
@@ -247,5 +263,5 @@ fn no_flipped_bit_of_a_frame_panics_or_reaches_anybody() {
     assert!(flips > 1_500 && violations > flips / 2, "{violations} of {flips}");
     assert_eq!(stage.world.views(stage.hub), before);
     stage.world.run();
-    stage.goes_on("flipped bits");
+    stage.assert_unaffected("flipped bits");
 }

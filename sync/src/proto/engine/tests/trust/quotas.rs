@@ -4,8 +4,8 @@
 use driftless_core::name::Document;
 
 use super::super::*;
-use crate::proto::frame::codec::Codec;
-use crate::proto::{Claimed, RefusedFor};
+use crate::proto::frame::codec::EventsEncoder;
+use crate::proto::{ClaimedAuthor, RefusedFor};
 
 fn profiles() -> Scope {
     "profiles/acme".parse().unwrap()
@@ -21,12 +21,16 @@ fn forged_profile(number: u64) -> Vec<u8> {
     let scope = profiles();
     let entries = rogue.log(&profiles(), 0, usize::MAX).unwrap().entries;
     let pack = Pack::of(entries.iter().map(|entry| (&scope, entry)));
-    frame::encode_events(number, &Codec::default().encode(&pack, &Prefix::default()), Backlog::Drained)
+    frame::encode_events(
+        number,
+        &EventsEncoder::default().encode(&pack, &Prefix::default()),
+        SenderBacklog::Drained,
+    )
 }
 
 #[test]
-fn a_forbidden_write_leaves_only_a_note_with_its_author() {
-    let mut world = Table::set();
+fn forbidden_write_is_only_recorded_as_a_rejection_with_its_author() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let rogue = world.edge("store-1", STORE_1, 1);
     let honest = world.edge("store-2", STORE_2, 1);
@@ -36,7 +40,7 @@ fn a_forbidden_write_leaves_only_a_note_with_its_author() {
         world.connect(rogue, hub);
         let session = world.session(hub, rogue);
         let number = world.nodes[hub].engine.sessions.get(&session).unwrap().next_received;
-        world.input(hub, Input::Frame { session, bytes: forged_profile(number) });
+        world.input(hub, EngineInput::Frame { session, bytes: forged_profile(number) });
         assert!(world.is_connected(hub, rogue), "the hub goes on with the peer that brought it");
         // The sender's engine did not send the frame, so it treats the response as a violation and ends the session.
         world.run();
@@ -49,7 +53,7 @@ fn a_forbidden_write_leaves_only_a_note_with_its_author() {
     let row = rows.into_iter().find(|row| row.reason == RefusedFor::NotAllowed).unwrap();
     let author = testing::author(STORE_1);
     assert_eq!((row.times, row.peer.key), (3, author));
-    assert_eq!(row.author, Some(Claimed { author, is_proven: true }));
+    assert_eq!(row.author, Some(ClaimedAuthor { author, is_proven: true }));
     assert_eq!(row.document, Some(Document::new(Kind::Profile, "acme", "worse").unwrap()));
     world.write(hub, Kind::Profile, "base", 7);
     world.run();
@@ -57,8 +61,8 @@ fn a_forbidden_write_leaves_only_a_note_with_its_author() {
 }
 
 #[test]
-fn a_forged_signature_is_noted_as_what_it_says() {
-    let mut world = Table::set();
+fn forged_signature_is_recorded_under_its_claimed_author() {
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let rogue = world.edge("store-1", STORE_1, 1);
     world.connect(rogue, hub);
@@ -72,19 +76,22 @@ fn a_forged_signature_is_noted_as_what_it_says() {
     let session = world.session(hub, rogue);
     let number = world.nodes[hub].engine.sessions.get(&session).unwrap().next_received;
     let pack = Pack::of(entries.iter().take(1).map(|entry| (&scope, entry)));
-    let bytes =
-        frame::encode_events(number, &Codec::default().encode(&pack, &Prefix::default()), Backlog::Drained);
-    world.input(hub, Input::Frame { session, bytes });
+    let bytes = frame::encode_events(
+        number,
+        &EventsEncoder::default().encode(&pack, &Prefix::default()),
+        SenderBacklog::Drained,
+    );
+    world.input(hub, EngineInput::Frame { session, bytes });
     let rows = world.nodes[hub].engine.refused().rows();
-    let claimed = Claimed { author: testing::author(STORE_1), is_proven: false };
+    let claimed = ClaimedAuthor { author: testing::author(STORE_1), is_proven: false };
     assert_eq!((rows[0].reason, rows[0].author), (RefusedFor::Signature, Some(claimed)));
     assert_eq!(rows[0].scope, Some(scope));
 }
 
 #[test]
-fn only_the_node_that_writes_without_end_is_held_up() {
+fn only_the_node_over_its_quota_is_throttled() {
     const HOUR_MS: u64 = 3_600_000;
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let rogue = world.edge("store-1", STORE_1, 1);
     let other = world.hub("hub-us", HUB_US, 1);
@@ -110,7 +117,7 @@ fn only_the_node_that_writes_without_end_is_held_up() {
     // Both hubs store the same accepted events, and other nodes are still served.
     world.write(honest, Kind::Machine, "store-2.m1", 5);
     world.run();
-    world.pass(2_000);
+    world.advance_time(2_000);
     let scope: Scope = "sites/acme/store-1".parse().unwrap();
     assert_eq!(world.nodes[hub].replica.digest(&scope), world.nodes[other].replica.digest(&scope));
     assert!(
@@ -121,7 +128,7 @@ fn only_the_node_that_writes_without_end_is_held_up() {
     for _ in 0..10 {
         world.now += HOUR_MS;
         world.connect(rogue, hub);
-        world.pass(2_000);
+        world.advance_time(2_000);
     }
     assert!(world.shows(hub, Kind::Machine, "store-1.m1", value + 50));
     assert!(world.shows(other, Kind::Machine, "store-1.m1", value + 50));

@@ -9,7 +9,7 @@ use crate::proto::{PeerInfo, RefusedFor};
 const NEWCOMER: u16 = 13;
 
 /// Revokes `key` as the fleet's authority, keeping none of its events valid, and delivers the revocation to `node`.
-fn revoke(world: &mut Table, node: usize, key: u16) {
+fn revoke(world: &mut TestNetwork, node: usize, key: u16) {
     let mut authority = testing::open(MemoryStore::new(), testing::AUTHORITY, 7);
     carry(&world.nodes[node].replica, &mut authority);
     let spec = json!({"key": testing::author(key).to_string()});
@@ -17,13 +17,13 @@ fn revoke(world: &mut Table, node: usize, key: u16) {
     authority.commit().unwrap();
     carry(&authority, &mut world.nodes[node].replica);
     // `carry` commits directly, so notify the engine of the commit.
-    world.input(node, Input::Committed { changed: vec![Scope::fleet()] });
+    world.input(node, EngineInput::Committed { changed: vec![Scope::fleet()] });
     world.run();
 }
 
 #[test]
 fn a_node_with_a_withdrawn_enrolment_is_disconnected_with_the_reason() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let eu = world.hub("hub-eu", HUB_EU, 1);
     let us = world.hub("hub-us", HUB_US, 1);
     let spec = json!({"key": testing::author(NEWCOMER).to_string(), "role": "edge", "node": "n1"});
@@ -48,7 +48,7 @@ fn a_node_with_a_withdrawn_enrolment_is_disconnected_with_the_reason() {
 
 #[test]
 fn a_certificate_of_a_revoked_hub_is_good_only_for_an_enrolled_node() {
-    let mut world = Table::set();
+    let mut world = TestNetwork::new();
     let hub = world.hub("hub-eu", HUB_EU, 1);
     let known = world.edge("store-1", STORE_1, 1);
     let unknown = world.edge("store-3", NEWCOMER, 1);
@@ -56,13 +56,13 @@ fn a_certificate_of_a_revoked_hub_is_good_only_for_an_enrolled_node() {
         world.connect(edge, hub);
         let session = world.session(hub, edge);
         let mut outputs = vec![];
-        let Seat { engine, replica, .. } = &mut world.nodes[hub];
+        let NetworkNode { engine, replica, .. } = &mut world.nodes[hub];
         engine.end_unvouched(session, replica, &mut outputs);
-        world.carry(hub, outputs);
+        world.route_outputs(hub, outputs);
         world.run();
     }
     assert!(world.is_connected(known, hub) && !world.is_connected(unknown, hub));
-    let Seat { engine, replica, .. } = &mut world.nodes[hub];
+    let NetworkNode { engine, replica, .. } = &mut world.nodes[hub];
     let mut is_refused = |key: u16, site: &str, is_vouched: bool| {
         let peer = PeerInfo { key: testing::author(key), kind: kind_of(site), dialled: false };
         engine.refusal(60_000, &peer, is_vouched, replica).is_some()

@@ -5,8 +5,8 @@ use driftless_core::store::MemoryStore;
 use super::super::*;
 
 #[test]
-fn a_hub_that_met_a_second_history_first_gets_back_what_stands() {
-    let mut world = Table::set();
+fn hub_that_received_the_second_history_first_recovers_the_valid_events() {
+    let mut world = TestNetwork::new();
     let hubs = [world.hub("hub-eu", HUB_EU, 1), world.hub("hub-us", HUB_US, 1)];
     let third = world.hub("hub-ap", 3, 1);
     let fourth = world.hub("hub-sa", 4, 1);
@@ -18,7 +18,7 @@ fn a_hub_that_met_a_second_history_first_gets_back_what_stands() {
     world.disconnect(third, hubs[0], "partition");
     world.disconnect(third, hubs[1], "partition");
     let kind = world.nodes[third].kind.clone();
-    world.nodes.push(Seat::new(kind, 3, 1, image, Interest::All));
+    world.nodes.push(NetworkNode::new(kind, 3, 1, image, Interest::All));
     let copy = world.nodes.len() - 1;
     (2..6).for_each(|value| world.write(third, Kind::Profile, "base", value));
     (20..29).for_each(|value| world.write(copy, Kind::Profile, "base", value));
@@ -44,9 +44,9 @@ fn a_hub_that_met_a_second_history_first_gets_back_what_stands() {
         world.commit(hub);
     }
     world.run();
-    let ask = |world: &mut Table| {
+    let ask = |world: &mut TestNetwork| {
         let asked = (0..10).map(|_| {
-            world.pass(10_000);
+            world.advance_time(10_000);
             world.ask_for_missing(hubs[1])
         });
         asked.sum::<usize>()

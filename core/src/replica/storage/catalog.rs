@@ -1,0 +1,617 @@
+//! The catalog: in-memory metadata on every scope and document, and the cache of document states.
+
+mod dirty;
+pub(in crate::replica) mod label_index;
+pub(in crate::replica) mod pending_fences;
+mod recent_views;
+pub(in crate::replica) mod scope;
+mod unproven_gaps;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use dirty::DirtyDocuments;
+use label_index::{LabelIndex, LabelSelector};
+use recent_views::RecentViews;
+use scope::{DocumentEntry, ScopeState, record_version};
+use serde_json::Value;
+
+use crate::authority::{KeyStatement, site_tombstone};
+use crate::document::{DocumentState, HistoryCompleteness};
+use crate::event::ChainId;
+use crate::event::record::LogRecord;
+use crate::event::record::boot_retirement::EpochFence;
+use crate::event::record::gap::Gap;
+use crate::event::version_vector::{ChainHead, VersionVector};
+use crate::ids::{Author, Digest, EventId, WriterEpoch};
+use crate::name::{Document, Kind, NameError, Scope};
+use crate::replica::storage::catalog::pending_fences::PendingFences;
+use crate::replica::storage::catalog::scope::{
+    CompactedByDocument, DurableScopeState, ScopeLogUsage, ScopeScrubReport,
+};
+use crate::replica::storage::record_check::compacted_to;
+use crate::store::StoreError;
+
+/// Maximum number of clean document states that are cached in memory.
+const CACHED_DOCUMENTS_MAX: usize = 4_096;
+
+/// Approximate size in bytes of the gap that a fenced chain leaves in the log until the log is rewritten.
+const GAP_BYTES: u64 = 160;
+
+/// A change of one document, as delivered to watches.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DocumentChange {
+    /// Log position at which the document changed.
+    pub position: u64,
+    /// The document that changed.
+    pub document: Document,
+    /// Whether the document is deleted after the change.
+    pub deleted: bool,
+    /// Whether the change created the document.
+    pub created: bool,
+}
+
+/// The replica's in-memory metadata: its scopes, the documents in each, and cached document states.
+#[derive(Debug)]
+pub(in crate::replica) struct ScopeCatalog {
+    scopes: BTreeMap<Scope, ScopeState>,
+    pub(in crate::replica) labels: LabelIndex,
+    states: BTreeMap<Document, Arc<DocumentState>>,
+    /// Cached JSON resources of recently written documents, whose states are in `states`.
+    views: RecentViews,
+    /// Epoch fences received from peers that cannot be applied yet.
+    pending_fences: PendingFences,
+    /// Scopes in which an epoch fence was applied since the last commit.
+    newly_fenced: BTreeSet<Scope>,
+    /// Documents whose in-memory state is newer than their stored record.
+    dirty: DirtyDocuments,
+}
+
+impl ScopeCatalog {
+    /// Creates a catalog from the scope records that were loaded from the store.
+    pub(in crate::replica) fn new(scopes: BTreeMap<Scope, ScopeState>) -> Self {
+        Self {
+            scopes,
+            labels: LabelIndex::default(),
+            states: BTreeMap::new(),
+            views: RecentViews::default(),
+            pending_fences: PendingFences::default(),
+            newly_fenced: BTreeSet::new(),
+            dirty: DirtyDocuments::default(),
+        }
+    }
+
+    /// Builds the label index over the documents of all scopes.
+    pub(super) fn index_labels(&mut self) -> Result<(), NameError> {
+        for (scope, state) in &mut self.scopes {
+            for ((kind, name), entry) in &mut state.documents {
+                self.labels.intern(&mut entry.labels);
+                let document = document_in(scope, *kind, name)?;
+                if !entry.deleted {
+                    self.labels.insert(&document, &entry.labels);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Iterates over all scopes with their metadata, in order.
+    pub(in crate::replica) fn scopes(&self) -> btree_map::Iter<'_, Scope, ScopeState> {
+        self.scopes.iter()
+    }
+
+    /// Iterates over the scopes from a lower bound on, in order.
+    pub(in crate::replica) fn scopes_from(
+        &self,
+        from: Bound<&Scope>,
+    ) -> btree_map::Range<'_, Scope, ScopeState> {
+        self.scopes.range::<Scope, _>((from, Bound::Unbounded))
+    }
+
+    /// Returns a scope's metadata, if the replica knows the scope.
+    pub(in crate::replica) fn scope(&self, scope: &Scope) -> Option<&ScopeState> {
+        self.scopes.get(scope)
+    }
+
+    /// Returns a scope's metadata for modification, adding the scope if it is new.
+    fn scope_or_new(&mut self, scope: &Scope) -> &mut ScopeState {
+        self.scopes.entry(scope.clone()).or_default()
+    }
+
+    /// Removes a scope and its documents from the catalog. Returns the key statements that its events made.
+    pub(in crate::replica) fn forget(&mut self, scope: &Scope) -> Option<Vec<KeyStatement>> {
+        let state = self.scopes.remove(scope)?;
+        for ((kind, name), entry) in state.documents {
+            if let Ok(document) = document_in(scope, kind, &name) {
+                self.labels.remove(&document, &entry.labels);
+                self.states.remove(&document);
+            }
+            self.labels.release(entry.labels);
+        }
+        Some(state.statements)
+    }
+
+    /// Returns the last stored event of a chain, staged or durable.
+    pub(in crate::replica) fn head(&self, scope: &Scope, chain: &ChainId) -> Option<ChainHead> {
+        self.scopes.get(scope)?.vector.head(chain)
+    }
+
+    /// Returns the `previous` and `succeeds` header fields for a chain's next event, which may start a writer epoch.
+    pub(in crate::replica) fn link(
+        &self,
+        scope: &Scope,
+        chain: &ChainId,
+    ) -> (Option<EventId>, Option<(WriterEpoch, u64)>) {
+        let Some(state) = self.scopes.get(scope) else { return (None, None) };
+        if let Some(head) = state.vector.head(chain) {
+            return (Some(head.id), None);
+        }
+        let of_author = state.vector.iter().filter(|(other, _)| other.author == chain.author);
+        // Skip forked chains, whose last event differs between replicas.
+        let earlier = of_author.filter(|(other, head)| !other.is_closing() && head.fork_place().is_none());
+        // Without an index by id, the longest chain approximates the epoch that was written last.
+        match earlier.max_by_key(|(_, head)| head.seq) {
+            Some((other, head)) => (Some(head.id), Some((other.boot, head.seq))),
+            None => (None, None),
+        }
+    }
+
+    /// Returns the last durable sequence number of a chain, or `u64::MAX` if the chain has forked.
+    pub(in crate::replica) fn durable_to(&self, scope: &Scope, chain: &ChainId) -> u64 {
+        self.scopes.get(scope).map_or(0, |state| match state.durable.head(chain) {
+            Some(head) if head.fork_place().is_some() => u64::MAX,
+            _ => state.durable.seq(chain),
+        })
+    }
+
+    /// Returns whether the replica stores a record's chain up to that record's end, staged or durable.
+    pub(in crate::replica) fn contains_record(&self, record: &LogRecord) -> bool {
+        let state = self.scopes.get(record.scope());
+        state.is_some_and(|state| state.vector.covers(&record.chain(), record.last().seq))
+    }
+
+    /// Returns whether a chain's writer epoch has been fenced by its author.
+    pub(in crate::replica) fn is_fenced(&self, scope: &Scope, chain: &ChainId) -> bool {
+        chain.boot.started_ms().is_some()
+            && self.scopes.get(scope).is_some_and(|state| state.vector.is_closed(chain))
+    }
+
+    /// Returns a document's catalog entry: its version, deletion flag, conflict count and labels.
+    pub(in crate::replica) fn entry(&self, document: &Document) -> Option<&DocumentEntry> {
+        let key = (document.kind(), document.name().to_owned());
+        self.scopes.get(&document.scope())?.documents.get(&key)
+    }
+
+    /// Returns the live documents of a kind that have all `labels`, in one namespace or all, sorted by namespace and
+    /// name.
+    pub(in crate::replica) fn select(
+        &self,
+        kind: Kind,
+        namespace: Option<&str>,
+        labels: &LabelSelector,
+    ) -> Vec<Document> {
+        self.labels.select(kind, namespace, labels)
+    }
+
+    /// Returns the live documents of a kind and namespace whose names start with `prefix`, sorted by name.
+    pub(in crate::replica) fn with_prefix(&self, kind: Kind, namespace: &str, prefix: &str) -> Vec<Document> {
+        self.labels.with_prefix(kind, namespace, prefix)
+    }
+
+    /// Returns the documents of a kind, including deleted ones, in one namespace or all. Scans every scope.
+    pub(in crate::replica) fn names_ever(&self, kind: Kind, namespace: Option<&str>) -> Vec<Document> {
+        let of_kind = self.scopes.iter().flat_map(|(scope, state)| {
+            state.of_kind(kind).filter_map(move |(name, _)| document_in(scope, kind, name).ok())
+        });
+        of_kind.filter(|document| namespace.is_none_or(|wanted| wanted == document.namespace())).collect()
+    }
+
+    /// Returns the documents with conflicts, sorted by kind, namespace and name. Scans every document.
+    pub(in crate::replica) fn conflicted(&self) -> Vec<Document> {
+        let mut conflicted: Vec<Document> = vec![];
+        for (scope, state) in &self.scopes {
+            let listed = state.documents.iter().filter(|(_, entry)| entry.conflicts > 0);
+            conflicted.extend(listed.filter_map(|((kind, name), _)| document_in(scope, *kind, name).ok()));
+        }
+        conflicted.sort_unstable();
+        conflicted
+    }
+
+    /// Returns the most recently changed documents of some kinds with their positions, newest first. Scans all of them.
+    pub(in crate::replica) fn last_changed(&self, kinds: &[Kind], limit: usize) -> Vec<(u64, Document)> {
+        let entries = self.scopes.iter().flat_map(|(scope, state)| {
+            kinds.iter().flat_map(move |kind| {
+                state.of_kind(*kind).map(move |(name, entry)| (entry.version, scope, *kind, name))
+            })
+        });
+        let mut newest: Vec<_> = entries.collect();
+        newest.sort_unstable_by_key(|(position, ..)| Reverse(*position));
+        newest.truncate(limit);
+        let document = |(position, scope, kind, name): (u64, &Scope, Kind, &str)| {
+            Some((position, document_in(scope, kind, name).ok()?))
+        };
+        newest.into_iter().filter_map(document).collect()
+    }
+
+    /// Records a document's new state as of `position`: updates its catalog entry, caches the state and marks it dirty.
+    pub(in crate::replica) fn project(
+        &mut self,
+        document: &Document,
+        state: Arc<DocumentState>,
+        position: u64,
+    ) -> DocumentChange {
+        let (change, recorded) = self.update_entry(document, &state, position);
+        self.views.forget(document);
+        self.states.insert(document.clone(), state);
+        self.dirty.note(document, position, recorded);
+        change
+    }
+
+    /// Records a document's new state as [`Self::project`] does, after a rebuild from its full history.
+    pub(in crate::replica) fn project_rebuilt(
+        &mut self,
+        document: &Document,
+        state: Arc<DocumentState>,
+        position: u64,
+    ) -> DocumentChange {
+        let change = self.project(document, state, position);
+        self.dirty.note_rebuilt(document);
+        change
+    }
+
+    /// Updates a document's catalog entry and labels from `state`. Returns the change and the entry's previous version.
+    fn update_entry(
+        &mut self,
+        document: &Document,
+        state: &DocumentState,
+        position: u64,
+    ) -> (DocumentChange, Option<u64>) {
+        let mut entry = DocumentEntry::of(state, position);
+        self.labels.intern(&mut entry.labels);
+        let deleted = entry.deleted;
+        let labels = Arc::clone(&entry.labels);
+        let key = (document.kind(), document.name().to_owned());
+        let before = self.scopes.entry(document.scope()).or_default().documents.insert(key, entry);
+        let listed = before.as_ref().filter(|before| !before.deleted).map(|before| &*before.labels);
+        self.labels.change(document, listed, (!deleted).then_some(&*labels));
+        let version = before.as_ref().map(|before| before.version);
+        let created = before.as_ref().is_none_or(|before| before.deleted) && !deleted;
+        // Drop this reference first, because `release` relies on the reference count.
+        drop(labels);
+        before.into_iter().for_each(|before| self.labels.release(before.labels));
+        (DocumentChange { position, document: document.clone(), deleted, created }, version)
+    }
+
+    /// Returns a document's state if it is cached.
+    pub(in crate::replica) fn state(&self, document: &Document) -> Option<&Arc<DocumentState>> {
+        self.states.get(document)
+    }
+
+    /// Returns a document's cached JSON resource, if it was written recently and its state is still cached.
+    pub(in crate::replica) fn view(&self, document: &Document) -> Option<&Arc<Value>> {
+        self.views.get(document).filter(|_| self.states.contains_key(document))
+    }
+
+    /// Caches the JSON resource of a document's current state. Site-written documents are skipped, to save memory at
+    /// edges.
+    pub(in crate::replica) fn keep_view(&mut self, document: &Document, resource: &Arc<Value>) {
+        if let Some(state) = self.states.get(document).filter(|_| !document.is_site_written()) {
+            self.views.keep(document, resource, state.bytes());
+        }
+    }
+
+    /// Removes a document's state from the cache and returns it.
+    pub(in crate::replica) fn take_state(&mut self, document: &Document) -> Option<Arc<DocumentState>> {
+        self.views.forget(document);
+        self.states.remove(document)
+    }
+
+    /// Returns the epoch fences received from peers that cannot be applied yet.
+    pub(in crate::replica) fn pending_fences(&self) -> &PendingFences {
+        &self.pending_fences
+    }
+
+    /// Returns the received epoch fences that cannot be applied yet, for modification.
+    pub(in crate::replica) fn pending_fences_mut(&mut self) -> &mut PendingFences {
+        &mut self.pending_fences
+    }
+
+    /// Puts an unchanged document state back into the cache.
+    pub(in crate::replica) fn keep_state(&mut self, document: &Document, state: Arc<DocumentState>) {
+        self.views.forget(document);
+        self.states.insert(document.clone(), state);
+    }
+
+    /// Evicts all document states from memory, including dirty ones.
+    pub(in crate::replica) fn drop_states(&mut self) {
+        self.states.clear();
+    }
+
+    /// Evicts the cached document states that are not dirty.
+    pub(in crate::replica) fn drop_written_states(&mut self) {
+        self.states.retain(|document, _| self.dirty.contains(document));
+    }
+
+    /// Evicts all clean document states if the cache exceeds its limit.
+    pub(in crate::replica) fn trim_states(&mut self) {
+        if self.states.len() > CACHED_DOCUMENTS_MAX + self.dirty.len() {
+            self.drop_written_states();
+        }
+    }
+
+    /// Returns the number of documents whose in-memory state is newer than their stored record.
+    pub(in crate::replica) fn dirty_documents(&self) -> usize {
+        self.dirty.len()
+    }
+
+    /// Returns whether a document's in-memory state is newer than its stored record.
+    pub(in crate::replica) fn is_dirty(&self, document: &Document) -> bool {
+        self.dirty.contains(document)
+    }
+
+    /// Marks all dirty documents of a scope as rebuilt from their full history, so that the next flush writes them.
+    pub(in crate::replica) fn note_rebuilt(&mut self, scope: &Scope) {
+        self.dirty.all_rebuilt(scope);
+    }
+
+    /// Encodes a scope's record as of a flushed position. Dirty documents get the version of their stored records.
+    pub(in crate::replica) fn encode_scope(
+        &self,
+        scope: &Scope,
+        flushed: u64,
+    ) -> Result<Vec<u8>, StoreError> {
+        let empty = ScopeState::default();
+        self.scopes.get(scope).unwrap_or(&empty).encode(record_version(scope), flushed, self.dirty.of(scope))
+    }
+
+    /// Advances a chain's head in the scope's staged version vector.
+    pub(in crate::replica) fn advance(&mut self, scope: &Scope, chain: ChainId, head: ChainHead) {
+        self.scope_or_new(scope).vector.advance(chain, head);
+    }
+
+    /// Promotes a scope's staged version vector to durable after a commit. Returns the previous durable state.
+    pub(in crate::replica) fn commit(&mut self, scope: &Scope) -> Option<DurableScopeState> {
+        Some(self.scopes.get_mut(scope)?.commit())
+    }
+
+    /// Records an enrolment or revocation that an event of a scope made.
+    pub(in crate::replica) fn add_statement(&mut self, scope: &Scope, statement: KeyStatement) {
+        self.scope_or_new(scope).statements.push(statement);
+    }
+
+    /// Returns the keys that a chain's events enrol or revoke.
+    pub(in crate::replica) fn keys_named_in(&self, scope: &Scope, chain: &ChainId) -> BTreeSet<Author> {
+        let statements = self.scopes.get(scope).into_iter().flat_map(|state| &state.statements);
+        statements.filter(|said| said.chain == *chain).map(|said| said.key).collect()
+    }
+
+    /// Records that a checkpoint of a document compacts these chains, each up to a sequence number.
+    pub(super) fn mark_compacted(&mut self, document: &Document, chains: &[(ChainId, u64)]) {
+        let key = (document.kind(), document.name().to_owned());
+        let covered = self.scope_or_new(&document.scope()).compacted.entry(key).or_default();
+        chains.iter().for_each(|(chain, seq)| covered.raise(*chain, *seq));
+    }
+
+    /// Removes and returns a scope's record of what its checkpoints compact, so that it can be recomputed.
+    pub(super) fn take_compacted(&mut self, scope: &Scope) -> CompactedByDocument {
+        self.scopes
+            .get_mut(scope)
+            .map_or_else(CompactedByDocument::new, |state| std::mem::take(&mut state.compacted))
+    }
+
+    /// Adds to the estimate of how many bytes of a scope's log are compacted and can be pruned.
+    pub(in crate::replica) fn add_compacted_bytes(&mut self, scope: &Scope, bytes: u64) {
+        if let Some(state) = self.scopes.get_mut(scope) {
+            state.weight.covered_bytes = state.weight.covered_bytes.saturating_add(bytes);
+        }
+    }
+
+    /// Applies an epoch fence to its scope's metadata. Returns the chains that it fences.
+    pub(in crate::replica) fn apply_fence(
+        &mut self,
+        closing: &EpochFence,
+        bytes: &Arc<[u8]>,
+    ) -> BTreeSet<ChainId> {
+        let chain = closing.chain();
+        let before_ms = closing.before_ms();
+        self.newly_fenced.insert(closing.scope().clone());
+        let state = self.scope_or_new(closing.scope());
+        if state.vector.closed_before(&chain.author) <= before_ms {
+            state.fences.insert(chain.author, Arc::clone(bytes));
+        }
+        let is_closed = |other: &ChainId| is_fenced_by(other, &chain.author, before_ms);
+        let closed: BTreeSet<ChainId> =
+            state.vector.iter().map(|(chain, _)| chain).filter(is_closed).collect();
+        state.vector.advance(chain, closing.head());
+        state.unproven_gaps.forget(is_closed);
+        state.weight.covered_bytes += GAP_BYTES * closed.len() as u64;
+        closed
+    }
+
+    /// Returns and clears the scopes in which an epoch fence was applied since the last call.
+    pub(in crate::replica) fn take_newly_fenced(&mut self) -> BTreeSet<Scope> {
+        std::mem::take(&mut self.newly_fenced)
+    }
+
+    /// Records that a chain has forked, and discards its unproven gaps.
+    pub(in crate::replica) fn mark_forked(&mut self, scope: &Scope, chain: ChainId, head: ChainHead) {
+        let state = self.scope_or_new(scope);
+        state.vector.advance(chain, head);
+        state.unproven_gaps.forget(|told| *told == chain);
+    }
+
+    /// Buffers a gap received from a peer. Returns a gap that can be accepted now, because checkpoints compact all its
+    /// events.
+    pub(in crate::replica) fn receive_gap(&mut self, gap: Gap) -> Option<Gap> {
+        let chain = gap.chain;
+        let state = self.scope_or_new(&gap.scope);
+        state.unproven_gaps.insert(gap);
+        let head = state.vector.head(&chain);
+        let covered = compacted_to(&state.compacted, &chain);
+        state.unproven_gaps.take(&chain, head, |gap| gap.last.seq <= covered)
+    }
+
+    /// Removes and returns the longest buffered gap that continues a chain and satisfies `is_proven`.
+    pub(in crate::replica) fn take_gap(
+        &mut self,
+        scope: &Scope,
+        chain: &ChainId,
+        is_proven: impl Fn(&Gap) -> bool,
+    ) -> Option<Gap> {
+        let state = self.scopes.get_mut(scope)?;
+        state.unproven_gaps.take(chain, state.vector.head(chain), is_proven)
+    }
+
+    /// Records that a scope's log is flushed to segments up to a position, which added `bytes` bytes.
+    pub(super) fn note_flushed(&mut self, scope: &Scope, position: u64, bytes: u64) {
+        if let Some(state) = self.scopes.get_mut(scope) {
+            state.weight.log_bytes = state.weight.log_bytes.saturating_add(bytes);
+            state.flushed = position;
+        }
+    }
+
+    /// Sets a scope's flushed position to the end of its segments, when its stored record is stale or lost.
+    pub(in crate::replica) fn note_log_end(&mut self, scope: &Scope, position: u64) {
+        self.scope_or_new(scope).flushed = position;
+    }
+
+    /// Records that a scope's log was rewritten without its compacted events, leaving `log_bytes` bytes.
+    pub(super) fn note_pruned(&mut self, scope: &Scope, log_bytes: u64) {
+        if let Some(state) = self.scopes.get_mut(scope) {
+            state.rewrites += 1;
+            state.weight = ScopeLogUsage { log_bytes, covered_bytes: 0 };
+        }
+    }
+
+    /// Records that a repair rewrote a scope's log with the recovered events, and that it now ends at a position.
+    pub(in crate::replica) fn note_repaired(&mut self, scope: &Scope, flushed: u64) {
+        if let Some(state) = self.scopes.get_mut(scope) {
+            state.flushed = flushed;
+            state.rewrites += 1;
+        }
+    }
+
+    /// Sets these documents' versions ahead of their stored records, so that they are rebuilt even after a crash.
+    pub(in crate::replica) fn outdate<'d>(
+        &mut self,
+        documents: impl Iterator<Item = &'d Document>,
+        version: u64,
+    ) {
+        for document in documents {
+            let Some(state) = self.scopes.get_mut(&document.scope()) else { continue };
+            let key = (document.kind(), document.name().to_owned());
+            state.documents.entry(key).or_default().version = version;
+        }
+    }
+
+    /// Stores the result of a completed scrub of one scope.
+    pub(in crate::replica) fn note_scrubbed(&mut self, found: &ScopeScrubReport) {
+        if let Some(state) = self.scopes.get_mut(&found.scope) {
+            state.scrubbed = Some(found.clone());
+        }
+    }
+
+    /// Carries a decommissioned site's previous durable state into its new era, so that the next commit can report it.
+    pub(in crate::replica) fn begin_era(&mut self, scope: &Scope, before: DurableScopeState, rewrites: u64) {
+        let state = self.scope_or_new(scope);
+        (state.durable, state.digest, state.rewrites) = (before.vector, before.digest, rewrites);
+    }
+
+    /// Returns the documents that were rebuilt from their full history and marks them clean. The caller must write
+    /// them.
+    pub(super) fn take_rebuilt(&mut self) -> Vec<Document> {
+        self.dirty.take_rebuilt()
+    }
+
+    /// Returns a scope's documents that are dirty since `until` or earlier, and marks them clean for the caller to
+    /// write.
+    pub(super) fn take_dirty(&mut self, scope: &Scope, until: u64) -> Vec<Document> {
+        self.dirty.take(scope, until)
+    }
+
+    /// Returns whether a document's events may depend on pruned events, because of a checkpoint or an epoch fence.
+    pub(in crate::replica) fn is_checkpointed(&self, document: &Document) -> bool {
+        if self.history_completeness(document) == HistoryCompleteness::Closed {
+            return true;
+        }
+        let key = (document.kind(), document.name().to_owned());
+        self.scope(&document.scope()).is_some_and(|state| state.compacted.contains_key(&key))
+    }
+
+    /// Returns whether the replica stores any event of a site other than its tombstone.
+    pub(in crate::replica) fn has_site_events(&self, scope: &Scope) -> bool {
+        let events = self.scope(scope).map_or(0, |state| state.vector.events());
+        events > u64::from(self.era(scope) > 0)
+    }
+
+    /// Returns the current era of a site's scope: how often a site of that name has been decommissioned.
+    pub(in crate::replica) fn era(&self, scope: &Scope) -> u16 {
+        self.scope(scope).map_or(0, |state| site_tombstone::era(scope, &state.vector))
+    }
+
+    /// Returns a peer's version vector of a scope, or an empty one if it belongs to an earlier era.
+    pub(in crate::replica) fn ignore_earlier_era(
+        &self,
+        scope: &Scope,
+        vector: VersionVector,
+    ) -> VersionVector {
+        let current_era = self.era(scope);
+        if current_era > 0 && site_tombstone::era(scope, &vector) < current_era {
+            VersionVector::default()
+        } else {
+            vector
+        }
+    }
+
+    /// Returns whether a document's history is complete, or may lack events of fenced writer epochs.
+    ///
+    /// A pending fence counts too: it may be waiting for events that depend on the fenced epochs, which the sending
+    /// peers have already dropped.
+    pub(in crate::replica) fn history_completeness(&self, document: &Document) -> HistoryCompleteness {
+        let scope = document.scope();
+        let is_pending = || self.pending_fences.has_any_of(&scope);
+        let is_applied = || self.scope(&scope).is_some_and(|state| !state.fences.is_empty());
+        if document.is_site_written() && (is_applied() || is_pending()) {
+            HistoryCompleteness::Closed
+        } else {
+            HistoryCompleteness::Whole
+        }
+    }
+
+    /// Returns the result of a scope's last scrub, or `None` if its version vector has changed since.
+    pub(in crate::replica) fn scrubbed(&self, scope: &Scope) -> Option<&ScopeScrubReport> {
+        let state = self.scope(scope)?;
+        state.scrubbed.as_ref().filter(|found| found.digest == state.digest)
+    }
+
+    /// Iterates in order over the scopes after `after` that have durable events.
+    pub(in crate::replica) fn scopes_after(
+        &self,
+        after: Option<&Scope>,
+    ) -> impl Iterator<Item = &Scope> + use<'_> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.scopes_from(from).filter(|(_, state)| !state.durable.is_empty()).map(|(scope, _)| scope)
+    }
+
+    /// Returns the version vector of a scope's durable events.
+    pub(in crate::replica) fn vector(&self, scope: &Scope) -> VersionVector {
+        self.scope(scope).map_or_else(VersionVector::default, |state| state.durable.clone())
+    }
+
+    /// Returns the digest of a scope's durable version vector, which is zero for an empty scope.
+    pub(in crate::replica) fn digest(&self, scope: &Scope) -> Digest {
+        self.scope(scope).map_or_else(Digest::default, |state| state.digest)
+    }
+}
+
+/// Returns whether a chain belongs to one of `author`'s fenceable writer epochs that started before `before_ms`.
+pub(in crate::replica) fn is_fenced_by(chain: &ChainId, author: &Author, before_ms: u64) -> bool {
+    chain.author == *author && chain.started_before(before_ms)
+}
+
+/// Builds the identity of a document from its kind, its name and its scope's namespace.
+pub(crate) fn document_in(scope: &Scope, kind: Kind, name: &str) -> Result<Document, NameError> {
+    Document::new(kind, scope.namespace().unwrap_or_default(), name)
+}
