@@ -9,6 +9,7 @@ mod clusters;
 mod content;
 mod entries;
 mod fuzzing;
+mod golden;
 mod imported;
 mod judged;
 mod keys;
