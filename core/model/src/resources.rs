@@ -1,1 +1,7 @@
 //! The spec and status of each kind.
+
+pub mod content_quota;
+pub mod hub;
+pub mod hub_status;
+pub mod member;
+pub mod revocation;

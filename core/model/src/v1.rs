@@ -1,1 +1,10 @@
 //! The requests and responses of the routes under `/v1`.
+
+pub mod access;
+pub mod authority;
+pub mod bundle;
+pub mod content;
+pub mod digest;
+pub mod peers;
+pub mod status;
+pub mod tokens;

@@ -29,6 +29,9 @@ use driftless_identity::{
     AccessError, AccessToken, IssuedCredential, NodeIdentity, NodeKind, PeerIdentity, Principal, TokenId,
     operator_node_key,
 };
+use driftless_model::meta::ObjectMeta;
+use driftless_model::resources::hub_status::RevokedCredentialLists;
+use driftless_model::resources::revocation::RevocationSpec;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 
@@ -80,13 +83,13 @@ impl Credentials {
     fn read_revocations(&mut self, replica: &NodeReplica) -> Result<(), StoreError> {
         let authority = replica.authority();
         for view in readable(replica, Kind::Revocation)? {
-            let spec = &view.resource["spec"];
-            let key = spec["key"].as_str().and_then(|key| key.parse().ok());
+            let spec = RevocationSpec::of(&view.resource);
+            let key = spec.key.parse().ok();
             let Some(key) = key.filter(|key| authority.is_revoked(key)) else { continue };
-            let is_lost = spec["issuedStands"] != true;
+            let is_lost = !spec.issued_credentials_valid;
             *self.revoked.entry(key).or_default() |= is_lost;
             let revoked_at = revoke::revoked_at(view.document.name());
-            match revoke::revoked_site(&view.resource) {
+            match revoke::revoked_site(&ObjectMeta::of(&view.resource)) {
                 Some(site) if is_lost => self.revoke_site(site_tag(&self.fleet, site), revoked_at),
                 Some(_) => {}
                 None => self.hub_revoked_at = revoked_at.max(self.hub_revoked_at),
@@ -256,8 +259,10 @@ fn readable(replica: &NodeReplica, kind: Kind) -> Result<Vec<View>, StoreError> 
 
 /// Returns the credentials that a hub's status lists as revoked, each with its expiry time.
 pub(crate) fn withdrawn_in(status: &Value) -> impl Iterator<Item = (TokenId, u64)> {
-    let tokens = status.pointer("/spec/withdrawnTokens").and_then(Value::as_object);
-    tokens.into_iter().flatten().filter_map(|(id, expires)| Some((id.parse().ok()?, expires.as_u64()?)))
+    RevokedCredentialLists::of(status)
+        .by_id
+        .into_iter()
+        .filter_map(|(id, expires)| Some((id.parse().ok()?, expires)))
 }
 
 /// Returns whether a peer is this node's own local operator, whose key is in its data directory.

@@ -12,8 +12,13 @@ use driftless_core::name::{Kind, Scope};
 use driftless_core::store::Store as _;
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::{catch_up, own_revocation};
+use driftless_model::v1::peers::{ALL_PEERS, PeerCut, PeerLink, PeerLinkKind, PeerList};
+use driftless_model::v1::status::{
+    FleetRole, NodeCondition, NodeStatus, OtherHubSummary, PeerCounts, SitePresenceCounts,
+};
+use driftless_model::{decode, encode};
 use driftless_sync::proto::{CutTarget, PeerKind, PeerStatus, SyncCondition};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::authority::decommission;
 use super::links::presence::{CachedPresence, why_not_synced};
@@ -25,8 +30,7 @@ use super::{Runtime, maintenance};
 const FORKS_SHOWN_MAX: usize = 64;
 
 impl Runtime {
-    /// Returns `{peers: [{name, kind, region, state, since, lastHeard, lagEvents, lagBytes, lagSeconds,
-    /// inFlightBytes, lastAcked, reason, cut}]}`.
+    /// Returns the node's [`PeerList`].
     pub(crate) async fn peers_json(&self) -> Result<Value, StatusError> {
         let peers = self.owner.read_async(|node| {
             let now = now_ms();
@@ -36,23 +40,25 @@ impl Runtime {
             let peers = node.engine.peers();
             let lags = lag::lags(node, &peers, now);
             let row = |peer: &PeerStatus| {
-                let mut row = peer_row(node, peer, &wall);
-                row["lastHeard"] = json!(match peer.session {
+                let last_heard = match peer.session {
                     Some(session) => now.saturating_sub(node.silent_ms(session)),
                     None => presences.wall(peer.lease),
-                });
-                lag::add_to_row(&mut row, lags.get(&peer.peer.key));
-                row
+                };
+                lag::with_lag(peer_link(node, peer, &wall), last_heard, lags.get(&peer.peer.key))
             };
-            let rows: Vec<Value> = peers.iter().map(row).collect();
-            let cuts: Vec<Value> = node.engine.cuts().map(|(target, until_ms)| {
+            let cuts = node.engine.cuts().map(|(target, until_ms)| {
                 let peer = match target {
-                    CutTarget::All => "all".to_owned(),
+                    CutTarget::All => ALL_PEERS.to_owned(),
                     CutTarget::Named(name) => name.clone(),
                 };
-                json!({"peer": peer, "until": until_ms.map(|until| now + until.saturating_sub(engine_now))})
-            }).collect();
-            json!({"peers": rows, "cuts": cuts})
+                let until = until_ms.map(|until| now + until.saturating_sub(engine_now));
+                PeerCut { peer, until, ..Default::default() }
+            });
+            encode(&PeerList {
+                peers: peers.iter().map(row).collect(),
+                cuts: cuts.collect(),
+                ..Default::default()
+            })
         });
         peers.await.map_err(|error| StatusError::unavailable(error.to_string()))
     }
@@ -65,12 +71,12 @@ impl Runtime {
             let peers = node.engine.peers();
             let own =
                 peers.iter().filter(|peer| !is_hub || peer.peer.kind.own_scope().as_ref() == Some(&site));
-            own.map(|peer| peer_row(node, peer, &wall)).collect()
+            own.map(|peer| encode(&peer_link(node, peer, &wall))).collect()
         });
         rows.await.map_err(|error| StatusError::unavailable(error.to_string()))
     }
 
-    /// Returns an overview of the fleet, as far as this node knows it.
+    /// Returns the part of the [`NodeStatus`] that the node itself knows. The API adds the rest.
     pub(crate) async fn status_json(&self) -> Result<Value, StatusError> {
         let presences = self.presences();
         let runtime = self.clone();
@@ -88,25 +94,34 @@ impl Runtime {
                 as_of_ms = older.or(as_of_ms);
             }
             let others = hubs(&node.replica).into_iter().filter(|hub| hub.name != identity.display_name());
-            let others: Vec<Value> = others.map(|hub| hub_row(&presences, &hub)).collect();
             let peers = node.engine.peers();
             let connected = peers.iter().filter(|peer| peer.session.is_some());
             let behind = connected.clone().filter(|peer| peer.lag_events > 0).count();
-            json!({
-                "node": identity.display_name(),
-                "role": if identity.is_hub() { "hub" } else { "edge" },
-                "fleet": identity.fleet.to_string(),
-                "addresses": advertised,
-                "position": node.replica.position(),
-                "scopes": node.replica.scopes().count(),
-                "diskBytes": node.replica.store().space().disk_bytes,
-                "sites": {"total": sites.len(), "phases": phases, "asOf": as_of_ms},
-                "hubs": others,
-                "profiles": node.replica.names(Kind::Profile, None, &any).len(),
-                "conflicts": node.replica.conflicted().len(),
-                "peers": {"connected": connected.count(), "behind": behind},
-                "lastContact": presences.hub_ms,
-                "conditions": conditions(node, identity.is_hub()),
+            encode(&NodeStatus {
+                node: identity.display_name(),
+                role: if identity.is_hub() { FleetRole::Hub } else { FleetRole::Edge },
+                fleet: identity.fleet.to_string(),
+                addresses: advertised,
+                position: node.replica.position(),
+                scopes: node.replica.scopes().count() as u64,
+                disk_bytes: node.replica.store().space().disk_bytes,
+                sites: SitePresenceCounts {
+                    total: sites.len() as u64,
+                    phases: phases.into_iter().map(|(phase, count)| (phase.to_owned(), count)).collect(),
+                    as_of: as_of_ms,
+                    ..Default::default()
+                },
+                hubs: others.map(|hub| hub_summary(&presences, hub)).collect(),
+                profiles: node.replica.names(Kind::Profile, None, &any).len() as u64,
+                conflicts: node.replica.conflicted().len() as u64,
+                peers: PeerCounts {
+                    connected: connected.count() as u64,
+                    behind: behind as u64,
+                    ..Default::default()
+                },
+                last_contact: presences.hub_ms,
+                conditions: conditions(node, identity.is_hub()),
+                ..Default::default()
             })
         });
         status.await.map_err(|error| StatusError::unavailable(error.to_string()))
@@ -114,34 +129,41 @@ impl Runtime {
 }
 
 /// Returns the status row of another hub, including when it was last seen.
-fn hub_row(presences: &CachedPresence, hub: &KnownHub) -> Value {
+fn hub_summary(presences: &CachedPresence, hub: KnownHub) -> OtherHubSummary {
     let heard = hub.key.and_then(|key| presences.hub(key));
     let heard_ms = heard.map(|(heard_ms, _)| heard_ms);
     let is_connected = heard.is_some_and(|(_, is_connected)| is_connected);
     let phase = if is_connected { "Fresh" } else { phase(heard_ms, now_ms()) };
-    json!({"name": hub.name, "region": hub.region, "phase": phase, "lastHeard": heard_ms})
+    OtherHubSummary {
+        name: hub.name,
+        region: hub.region,
+        phase: phase.to_owned(),
+        last_heard: heard_ms,
+        ..Default::default()
+    }
 }
 
-fn peer_row(node: &DaemonNode, peer: &PeerStatus, wall: &impl Fn(u64) -> u64) -> Value {
+fn peer_link(node: &DaemonNode, peer: &PeerStatus, wall: &impl Fn(u64) -> u64) -> PeerLink {
     let region = match &peer.peer.kind {
         PeerKind::Hub { region, .. } => Some(region.clone()),
         PeerKind::Site { .. } => None,
     };
     let cut = node.engine.is_cut(&peer.peer.kind);
-    json!({
-        "name": peer.peer.kind.to_string(),
-        "kind": if peer.peer.kind.is_hub() { "hub" } else { "site" },
-        "region": region,
-        "key": peer.peer.key.short(),
-        "state": lag::state(node, peer),
-        "dialled": peer.peer.dialled,
-        "since": wall(peer.since_ms),
-        "lagEvents": peer.lag_events,
-        "inFlightBytes": peer.in_flight_bytes,
-        "lastAcked": peer.last_acked_ms.map(wall),
-        "reason": why_not_connected(peer).or_else(|| why_not_synced(peer)),
-        "cut": cut,
-    })
+    PeerLink {
+        name: peer.peer.kind.to_string(),
+        kind: if peer.peer.kind.is_hub() { PeerLinkKind::Hub } else { PeerLinkKind::Site },
+        region,
+        key: peer.peer.key.short(),
+        state: lag::state(node, peer).into(),
+        dialled: peer.peer.dialled,
+        since: wall(peer.since_ms),
+        lag_events: peer.lag_events,
+        in_flight_bytes: peer.in_flight_bytes as u64,
+        last_acked: peer.last_acked_ms.map(wall),
+        reason: why_not_connected(peer).or_else(|| why_not_synced(peer)),
+        cut,
+        ..Default::default()
+    }
 }
 
 /// Returns why the last session with a peer ended, unless there is a new one.
@@ -150,7 +172,7 @@ fn why_not_connected(peer: &PeerStatus) -> Option<String> {
 }
 
 /// Returns the `NoHub` condition, with the last known reason, if the edge's site has no uplink.
-fn no_hub(node: &DaemonNode) -> Option<Value> {
+fn no_hub(node: &DaemonNode) -> Option<NodeCondition> {
     let peers = node.engine.peers();
     let hubs = peers.iter().filter(|peer| peer.peer.kind.is_hub());
     let last = hubs.max_by_key(|peer| peer.since_ms);
@@ -159,24 +181,24 @@ fn no_hub(node: &DaemonNode) -> Option<Value> {
         None => "none was reached since the node started; its log says why".to_owned(),
     };
     let message = format!("no hub is connected, and changes wait on both sides ({why})");
-    (!node.engine.site_has_uplink()).then(|| json!({"type": "NoHub", "message": message}))
+    (!node.engine.site_has_uplink()).then(|| NodeCondition::new("NoHub", message))
 }
 
-fn conditions(node: &DaemonNode, is_hub: bool) -> Vec<Value> {
-    let conditions = node.engine.conditions().iter().map(condition_json);
+fn conditions(node: &DaemonNode, is_hub: bool) -> Vec<NodeCondition> {
+    let conditions = node.engine.conditions().iter().map(sync_condition);
     let waits = catch_up::write_block_reason(&node.replica).map(|why| why.map(str::to_owned));
     let waits = waits.unwrap_or_else(|error| Some(error.to_string()));
-    let waits = waits.map(|message| json!({"type": "Restored", "message": message}));
+    let waits = waits.map(|message| NodeCondition::new("Restored", message));
     let revoked =
         own_revocation::revocation_message(&node.replica).unwrap_or_else(|error| Some(error.to_string()));
-    let revoked = revoked.map(|message| json!({"type": "Revoked", "message": message}));
+    let revoked = revoked.map(|message| NodeCondition::new("Revoked", message));
     let risk = node.replica.store().power_loss_risk();
-    let risk = risk.map(|risk| json!({"type": "NotDurable", "message": risk.to_string()}));
+    let risk = risk.map(|risk| NodeCondition::new("NotDurable", risk.to_string()));
     let conditions = revoked
         .into_iter()
         .chain(conditions)
         .chain(risk)
-        .chain(maintenance::conditions(node))
+        .chain(maintenance::conditions(node).iter().map(decode).collect::<Vec<_>>())
         .chain(decommission::conditions(node));
     let conditions = conditions.chain(waits).chain(refusals::condition(node)).chain(forks(node));
     conditions
@@ -187,37 +209,38 @@ fn conditions(node: &DaemonNode, is_hub: bool) -> Vec<Value> {
 
 /// Returns a `Forked` condition for each forked chain. Forks are recorded in the log, so every node that stores the
 /// scope reports them.
-fn forks(node: &DaemonNode) -> impl Iterator<Item = Value> {
+fn forks(node: &DaemonNode) -> impl Iterator<Item = NodeCondition> {
     node.replica.authority().forks().take(FORKS_SHOWN_MAX).map(|(scope, chain, place)| {
         let who = node_of(&node.replica, &chain.author);
         let own = if chain.author == node.replica.author() { "; a copy of this node is running: stop the copy and restart this node" } else { "; a copy of that node is running, or its key was stolen: stop the copy, or revoke the key" };
-        json!({
-            "type": "Forked",
-            "message": format!(
-                "{who} signed two different events as number {place} of one run (boot {}) in {scope}; its events from there on have no effect{own}",
-                chain.boot
-            ),
-            "scope": scope.to_string(),
-            "author": chain.author.to_string(),
-            "boot": chain.boot.to_string(),
-            "place": place,
-        })
+        let message = format!(
+            "{who} signed two different events as number {place} of one run (boot {}) in {scope}; its events from there on have no effect{own}",
+            chain.boot
+        );
+        NodeCondition {
+            scope: Some(scope.to_string()),
+            author: Some(chain.author.to_string()),
+            writer_epoch: Some(chain.boot.to_string()),
+            sequence_number: Some(place),
+            ..NodeCondition::new("Forked", message)
+        }
     })
 }
 
-fn condition_json(condition: &SyncCondition) -> Value {
-    match condition {
-        SyncCondition::OwnHistoryRecovered { author, boot, scope, events } => json!({
-            "type": "OwnHistoryRecovered",
-            "message": format!(
+fn sync_condition(condition: &SyncCondition) -> NodeCondition {
+    let (r#type, author, message) = match condition {
+        SyncCondition::OwnHistoryRecovered { author, boot, scope, events } => (
+            "OwnHistoryRecovered",
+            author,
+            format!(
                 "peers held {events} events of this node in {scope} (boot {boot}) that its own disk did not, because the disk was lost, restored or rolled back; the node fetched them"
             ),
-            "author": author.to_string(),
-        }),
-        SyncCondition::SameKeyTwice { key } => json!({
-            "type": "SameKeyTwice",
-            "message": "two live nodes use one key, because a data directory was copied: stop the copy and restart the original. If you cannot stop the copy, give the original a new key (`driftless rekey --stolen`)",
-            "author": key.to_string(),
-        }),
-    }
+        ),
+        SyncCondition::SameKeyTwice { key } => (
+            "SameKeyTwice",
+            key,
+            "two live nodes use one key, because a data directory was copied: stop the copy and restart the original. If you cannot stop the copy, give the original a new key (`driftless rekey --stolen`)".to_owned(),
+        ),
+    };
+    NodeCondition { author: Some(author.to_string()), ..NodeCondition::new(r#type, message) }
 }

@@ -11,13 +11,14 @@ use driftless_core::ids::Author;
 use driftless_core::name::Kind;
 use driftless_core::replica::{LabelSelector, Replica};
 use driftless_core::store::StoreError;
+use driftless_model::resources::hub::HubSpec;
 
 /// Returns the name and key of each hub that has not been revoked, sorted by name.
 pub fn enrolled(replica: &Replica) -> Result<Vec<(String, Option<Author>)>, StoreError> {
     let mut hubs = vec![];
     for hub in replica.names(Kind::Hub, None, &LabelSelector::new()) {
         let key = match replica.get(&hub) {
-            Ok(Some(view)) => view.resource["spec"]["key"].as_str().and_then(|key| key.parse().ok()),
+            Ok(Some(view)) => HubSpec::of(&view.resource).key.parse().ok(),
             Ok(None) => continue,
             // A hub whose document is damaged still counts, with an unknown key.
             Err(StoreError::Damaged { key: Some(_), .. }) => None,

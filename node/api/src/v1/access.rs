@@ -4,7 +4,9 @@ use axum::Json;
 use axum::extract::{Extension, Path, State};
 use axum::http::Uri;
 use driftless_control::error::{ResourceName, StatusError};
-use driftless_identity::caller::Right;
+use driftless_identity::caller::{Right, namespace_of_role};
+use driftless_model::v1::access::CredentialList;
+use driftless_model::{decode, encode};
 
 use super::operations::JsonResult;
 use crate::http::request;
@@ -36,14 +38,12 @@ pub(crate) async fn list(
     caller
         .may_at_home(api.local(), Right::Administer, namespace.as_deref())
         .map_err(|why| StatusError::forbidden(named, &why))?;
-    let mut answer = api.backend().people(CredentialOperation::List).await?;
-    if let (Some(namespace), Some(credentials)) = (namespace, answer["credentials"].as_array_mut()) {
-        let is_in = |role: &serde_json::Value| {
-            role.as_str().and_then(|role| role.split_once('@')).is_some_and(|(_, at)| at == namespace)
-        };
-        credentials.retain(|row| row["roles"].as_array().is_some_and(|roles| roles.iter().all(is_in)));
-    }
-    Ok(Json(answer))
+    let response = api.backend().people(CredentialOperation::List).await?;
+    let Some(namespace) = namespace else { return Ok(Json(response)) };
+    let mut list: CredentialList = decode(&response);
+    let is_in = |role: &String| namespace_of_role(role) == Some(&namespace);
+    list.credentials.retain(|credential| credential.roles.iter().all(is_in));
+    Ok(Json(encode(&list)))
 }
 
 /// `DELETE /v1/access/{name}[?namespace=NAMESPACE]`: with a namespace, users of that name in other namespaces keep

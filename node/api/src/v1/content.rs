@@ -21,10 +21,14 @@ use driftless_control::error::{ResourceName, StatusError};
 use driftless_core::name::{Document, Kind};
 use driftless_fleet::hubs::content::{self as holders, LOST, UNDER_REPLICATED};
 use driftless_identity::caller::Right;
+use driftless_model::v1::content::{
+    BlobOffer, BlobOfferResponse, PushedBlob, ReleaseContentList, StoredReleaseContent,
+};
+use driftless_model::v1::status::NodeContentSummary;
+use driftless_model::{decode, encode};
 use futures_util::StreamExt as _;
 use hyper::body::Body as _;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::operations::JsonResult;
 use crate::http::metric::{Metric, MetricKind};
@@ -77,21 +81,31 @@ pub(crate) async fn list(
         let (held_bytes, bytes) = holding.bytes();
         let (state, message) = holding.state();
         let (replication, holders) = holders::replication(release, &hubs);
-        json!({
-            "name": release.name, "app": release.version.app, "version": release.version.version,
-            "state": state, "message": message, "percent": holding.percent(), "bytes": bytes, "heldBytes": held_bytes,
-            "need": holding.need, "replication": replication, "hubs": holders,
-            "platforms": release.platforms, "artifacts": release.artifacts,
-            "blobs": chosen.as_ref().map(|_| &holding.blobs),
-        })
+        StoredReleaseContent {
+            name: release.name.clone(),
+            app: release.version.app.clone(),
+            version: release.version.version.clone(),
+            state: state.to_owned(),
+            message: message.to_owned(),
+            percent: holding.percent(),
+            bytes,
+            stored_bytes: held_bytes,
+            need: decode(&encode(&holding.need)),
+            replication: replication.to_owned(),
+            hubs: holders.into_iter().map(str::to_owned).collect(),
+            platforms: release.platforms.iter().cloned().collect(),
+            artifacts: release.artifacts.iter().map(encode).collect(),
+            blobs: chosen.as_ref().map(|_| holding.blobs.iter().map(encode).collect()),
+            ..Default::default()
+        }
     });
-    let mut answer = json!({"items": items.collect::<Vec<_>>()});
+    let mut list = ReleaseContentList { items: items.collect(), ..Default::default() };
     if api.local().site.is_none() && chosen.is_none() {
         api.0.registry.uploads.expire(api.now_ms());
         let usage = on_disk(move || blobs.namespace_usage(&namespace)).await;
-        answer["usage"] = json!(usage.map_err(StatusError::internal)?);
+        list.usage = decode(&encode(&usage.map_err(StatusError::internal)?));
     }
-    Ok(Json(answer))
+    Ok(Json(encode(&list)))
 }
 
 /// `GET /v1/content/{namespace}/{digest}`: downloads a blob that a release references.
@@ -136,7 +150,7 @@ pub(crate) async fn offer(
     body: Body,
 ) -> JsonResult {
     let blobs = pushing(&api, &caller, &namespace)?;
-    let digests = Vec::<String>::deserialize(&request::json(&headers, body).await?["digests"])
+    let BlobOffer { digests } = serde_json::from_value(request::json(&headers, body).await?)
         .map_err(|error| StatusError::bad_request(format!("expected {{\"digests\": […]}}: {error}")))?;
     let ids = digests.iter().map(|digest| blob(&namespace, digest)).collect::<Result<Vec<_>, _>>()?;
     let now_ms = api.now_ms();
@@ -144,10 +158,10 @@ pub(crate) async fn offer(
         let mut missing = vec![];
         for id in ids {
             if !blobs.renew(&id, now_ms).map_err(|error| refusal(&id, &error))? {
-                missing.push(id.digest);
+                missing.push(id.digest.to_string());
             }
         }
-        Ok(Json(json!({"missing": missing})))
+        Ok(Json(encode(&BlobOfferResponse { missing, ..Default::default() })))
     })
     .await
 }
@@ -180,13 +194,13 @@ pub(crate) async fn push(
     let now_ms = api.now_ms();
     on_disk(move || incoming.finish(now_ms)).await.map_err(refused)?;
     tracing::info!(by = caller.name, namespace, digest, size, "a blob was pushed");
-    Ok(request::created(json!({"digest": digest, "size": size})))
+    Ok(request::created(encode(&PushedBlob { digest, size, ..Default::default() })))
 }
 
 /// Returns the size of this node's content, and the numbers of under-replicated and lost releases.
-pub(crate) async fn summary(api: &Api) -> Result<Value, StatusError> {
-    let Some(content) = api.backend().content() else { return Ok(Value::Null) };
-    let mut summary = json!(content.blobs.usage().map_err(StatusError::internal)?);
+pub(crate) async fn summary(api: &Api) -> Result<NodeContentSummary, StatusError> {
+    let Some(content) = api.backend().content() else { return Ok(NodeContentSummary::default()) };
+    let usage = content.blobs.usage().map_err(StatusError::internal)?;
     let holdings = holdings(api);
     let mut counts = BTreeMap::from([(UNDER_REPLICATED, 0), (LOST, 0)]);
     if !holdings.is_empty() {
@@ -198,30 +212,37 @@ pub(crate) async fn summary(api: &Api) -> Result<Value, StatusError> {
             counts.entry(state).and_modify(|count| *count += 1);
         }
     }
-    summary["releases"] = json!(counts);
-    Ok(summary)
+    Ok(NodeContentSummary {
+        used_bytes: Some(usage.used_bytes),
+        pinned_bytes: Some(usage.pinned_bytes),
+        limit_bytes: Some(usage.limit_bytes),
+        damaged: Some(usage.damaged),
+        releases: Some(counts.into_iter().map(|(state, count)| (state.to_owned(), count)).collect()),
+        ..Default::default()
+    })
 }
 
 /// Returns the metrics of this node's content.
 pub(crate) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     let Some(content) = api.backend().content() else { return Ok(vec![]) };
     let summary = summary(api).await?;
-    let number = |value: &Value| value.as_f64().unwrap_or_default();
-    let gauge = |name, help, field: &str| Metric::one(name, help, MetricKind::Gauge, number(&summary[field]));
+    let number = |value: Option<u64>| value.unwrap_or_default() as f64;
+    let gauge = |name, help, bytes| Metric::one(name, help, MetricKind::Gauge, number(bytes));
     let traffic = [("sent", &content.traffic.sent), ("received", &content.traffic.received)];
     let traffic = traffic
         .map(|(way, bytes)| (vec![("direction", way.to_owned())], bytes.load(Ordering::Relaxed) as f64));
+    let counts = summary.releases.unwrap_or_default();
     let releases = [UNDER_REPLICATED, LOST]
-        .map(|state| (vec![("state", state.to_owned())], number(&summary["releases"][state])));
-    let damaged = number(&summary["damaged"]);
+        .map(|state| (vec![("state", state.to_owned())], number(counts.get(state).copied())));
+    let damaged = number(summary.damaged);
     Ok(vec![
-        gauge("driftless_content_bytes", "Size of the node's blobs.", "usedBytes"),
+        gauge("driftless_content_bytes", "Size of the node's blobs.", summary.used_bytes),
         gauge(
             "driftless_content_pinned_bytes",
             "Size of the pinned blobs, which are never evicted.",
-            "pinnedBytes",
+            summary.pinned_bytes,
         ),
-        gauge("driftless_content_limit_bytes", "Limit on the size of the node's blobs.", "limitBytes"),
+        gauge("driftless_content_limit_bytes", "Limit on the size of the node's blobs.", summary.limit_bytes),
         Metric::one(
             "driftless_content_damaged_blobs",
             "Blobs that the node dropped as damaged.",

@@ -3,6 +3,8 @@
 //! With `held`, it also returns each scope's set hash, computed from the events that can actually be read back from the
 //! store.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
@@ -11,41 +13,18 @@ use driftless_core::name::Scope;
 use driftless_core::replica::{SCRUB_STEP_BYTES, ScopeScrubReport};
 use driftless_fleet::hubs::capabilities::Announcement;
 use driftless_identity::caller::Right;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use driftless_model::v1::digest::{DigestReadBack, DigestRequest, DigestResponse};
 
 use crate::http::request;
 use crate::{Api, Caller};
-
-#[derive(Deserialize)]
-struct DigestQuery {
-    /// Prefix that scope names must have, such as `sites/acme/`.
-    #[serde(default)]
-    prefix: String,
-    /// Whether to read back the log to compute each scope's set hash.
-    #[serde(default)]
-    held: ReadBackMode,
-}
-
-#[derive(Default, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum ReadBackMode {
-    /// Do not compute set hashes.
-    #[default]
-    No,
-    /// Read back only the scopes that changed since they were last scrubbed.
-    Known,
-    /// Read back every scope.
-    Read,
-}
 
 /// Returns the digests of the scopes that the caller may read, by name, and one digest over all of them.
 pub(crate) async fn digest(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Value>, StatusError> {
-    let DigestQuery { prefix, held } = request::query(&uri)?;
+) -> Result<Json<DigestResponse>, StatusError> {
+    let DigestRequest { prefix, read_back: depth } = request::query(&uri)?;
     let local = api.local().clone();
     let digests = api
         .read(move |held| {
@@ -55,28 +34,27 @@ pub(crate) async fn digest(
             };
             let readable = held.scopes().filter(may_read);
             let named = readable.map(|scope| (scope.to_string(), held.digest(scope)));
-            named.filter(|(name, _)| name.starts_with(&prefix)).collect::<std::collections::BTreeMap<_, _>>()
+            named.filter(|(name, _)| name.starts_with(&prefix)).collect::<BTreeMap<_, _>>()
         })
         .await?;
     let mut hasher = blake3::Hasher::new_derive_key("driftless digest of scopes v1");
     for (name, digest) in &digests {
         hasher.update(&(name.len() as u64).to_be_bytes()).update(name.as_bytes()).update(&digest.0);
     }
-    let scopes: Map<String, Value> =
-        digests.iter().map(|(name, digest)| (name.clone(), json!(digest.to_string()))).collect();
-    let mut answer = json!({
-        "node": api.local().node,
-        "digest": hasher.finalize().to_hex().as_str(),
-        "scopes": scopes,
-        "capabilities": Announcement::current().capabilities,
-    });
-    if held != ReadBackMode::No {
+    let mut response = DigestResponse {
+        node: api.local().node.clone(),
+        digest: hasher.finalize().to_hex().to_string(),
+        scopes: Some(digests.iter().map(|(name, digest)| (name.clone(), digest.to_string())).collect()),
+        capabilities: Announcement::current().capabilities,
+        ..Default::default()
+    };
+    if depth != DigestReadBack::Never {
         let (hashes, missing) =
-            read_back(&api, digests.into_keys().collect(), held == ReadBackMode::Read).await?;
-        answer["held"] = hashes.into();
-        answer["missing"] = missing.into();
+            read_back(&api, digests.into_keys().collect(), depth == DigestReadBack::All).await?;
+        response.set_hashes = Some(hashes);
+        response.missing = Some(missing);
     }
-    Ok(Json(answer))
+    Ok(Json(response))
 }
 
 /// Returns the set hash of each scope, paired with the digest that it belongs to, and the number of missing events in
@@ -87,9 +65,9 @@ async fn read_back(
     api: &Api,
     scopes: Vec<String>,
     afresh: bool,
-) -> Result<(Map<String, Value>, Map<String, Value>), StatusError> {
-    let mut hashes = Map::new();
-    let mut missing = Map::new();
+) -> Result<(BTreeMap<String, String>, BTreeMap<String, u64>), StatusError> {
+    let mut hashes = BTreeMap::new();
+    let mut missing = BTreeMap::new();
     for name in scopes {
         let Ok(scope) = name.parse::<Scope>() else { continue };
         let of = scope.clone();
@@ -100,9 +78,9 @@ async fn read_back(
         };
         // The node may have dropped the scope in between.
         let Some(found) = found else { continue };
-        hashes.insert(name.clone(), json!(format!("{} {}", found.digest, found.held)));
+        hashes.insert(name.clone(), format!("{} {}", found.digest, found.held));
         if found.missing > 0 {
-            missing.insert(name, json!(found.missing));
+            missing.insert(name, found.missing);
         }
     }
     Ok((hashes, missing))

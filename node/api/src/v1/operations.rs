@@ -6,8 +6,12 @@ use axum::extract::{Extension, State};
 use axum::http::HeaderMap;
 use driftless_control::error::StatusError;
 use driftless_format::time::parse_duration;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use driftless_model::v1::access::CallerIdentity;
+use driftless_model::v1::authority::RevokeKeysRequest;
+use driftless_model::v1::peers::{ALL_PEERS, CutPeerRequest, HealPeerRequest};
+use serde::Deserialize as _;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::http::gate::PresentedCredential;
 use crate::http::request;
@@ -16,16 +20,20 @@ use crate::{Api, Caller, CredentialOrigin, NodeOperation};
 pub(crate) type JsonResult = Result<Json<Value>, StatusError>;
 
 /// `GET /v1/whoami`.
-pub(crate) async fn whoami(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Json<Value> {
+pub(crate) async fn whoami(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+) -> Json<CallerIdentity> {
     let may_write = caller.may_write(api.local());
-    Json(json!({
-        "name": caller.name,
-        "roles": caller.roles,
-        "mayWrite": may_write.is_ok(),
-        "why": may_write.err(),
-        "node": api.local().node,
-        "fleet": api.local().fleet.to_string(),
-    }))
+    Json(CallerIdentity {
+        name: caller.name,
+        roles: caller.roles,
+        may_write: may_write.is_ok(),
+        why: may_write.err(),
+        node: api.local().node.clone(),
+        fleet: api.local().fleet.to_string(),
+        ..Default::default()
+    })
 }
 
 /// `GET /v1/peers`.
@@ -45,12 +53,12 @@ pub(crate) async fn cut(
     headers: HeaderMap,
     body: Body,
 ) -> JsonResult {
-    let link: PeerRequest = link(&headers, body).await?;
-    let for_ms = link.duration.as_deref().map(|text| {
+    let CutPeerRequest { peer, duration } = peer_request(&headers, body).await?;
+    let for_ms = duration.as_deref().map(|text| {
         parse_duration(text)
             .ok_or_else(|| StatusError::bad_request(format!("for: {text:?} is not a duration such as 10m")))
     });
-    operate(&api, NodeOperation::Cut { peer: link.peer(), for_ms: for_ms.transpose()?, by: caller.name })
+    operate(&api, NodeOperation::Cut { peer: named_peer(peer), for_ms: for_ms.transpose()?, by: caller.name })
         .await
 }
 
@@ -61,8 +69,8 @@ pub(crate) async fn heal(
     headers: HeaderMap,
     body: Body,
 ) -> JsonResult {
-    let link = link(&headers, body).await?;
-    operate(&api, NodeOperation::Heal { peer: link.peer(), by: caller.name }).await
+    let HealPeerRequest { peer } = peer_request(&headers, body).await?;
+    operate(&api, NodeOperation::Heal { peer: named_peer(peer), by: caller.name }).await
 }
 
 /// `POST /v1/compact`: responds with the contents and size of the store before and after compaction.
@@ -80,7 +88,7 @@ pub(crate) async fn revoke(
 ) -> JsonResult {
     let request = request::json(&headers, body).await?;
     // A prepared revocation has no effect until the holder of the authority's key signs it.
-    if request["prepare"] != true {
+    if !RevokeKeysRequest::deserialize(&request).is_ok_and(|request| request.prepare) {
         check_authority(&api, &vouched, &caller)?;
     }
     operate(&api, NodeOperation::Revoke { request, by: caller.name }).await
@@ -144,20 +152,12 @@ pub(crate) async fn operate(api: &Api, operation: NodeOperation) -> JsonResult {
     api.backend().operate(operation).await.map(Json)
 }
 
-#[derive(Deserialize)]
-struct PeerRequest {
-    peer: String,
-    #[serde(rename = "for")]
-    duration: Option<String>,
+/// Returns the name of a peer, or `None` for all peers.
+fn named_peer(peer: String) -> Option<String> {
+    (peer != ALL_PEERS).then_some(peer)
 }
 
-impl PeerRequest {
-    fn peer(&self) -> Option<String> {
-        (self.peer != "all").then(|| self.peer.clone())
-    }
-}
-
-async fn link(headers: &HeaderMap, body: Body) -> Result<PeerRequest, StatusError> {
+async fn peer_request<T: DeserializeOwned>(headers: &HeaderMap, body: Body) -> Result<T, StatusError> {
     let value = request::json(headers, body).await?;
     serde_json::from_value(value)
         .map_err(|error| StatusError::bad_request(format!("expected {{\"peer\": NAME or \"all\"}}: {error}")))

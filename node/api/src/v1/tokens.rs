@@ -10,9 +10,12 @@ use axum::body::Body;
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use driftless_control::error::{ResourceName, StatusError};
+use driftless_identity::ADMIN_NAME;
 use driftless_identity::caller::{Right, namespace_of_role};
-use driftless_identity::{ADMIN_NAME, IssuedCredential};
-use serde::Deserialize as _;
+use driftless_model::v1::access::{CredentialList, CredentialSummary};
+use driftless_model::v1::status::FleetRole;
+use driftless_model::v1::tokens::{CreateTokenRequest, JoinTokenGrant, TokenList, TokenSummary};
+use driftless_model::{decode, encode};
 use serde_json::Value;
 
 use super::operations::{JsonResult, check_authority, operate};
@@ -28,11 +31,12 @@ pub(crate) async fn list(
 ) -> JsonResult {
     let namespace = request::namespace(&uri)?;
     check(&api, &caller, namespace.as_deref())?;
-    let Json(mut answer) = operate(&api, NodeOperation::Tokens).await?;
-    if let (Some(namespace), Some(tokens)) = (namespace, answer["tokens"].as_array_mut()) {
-        tokens.retain(|token| reach_of_row(token) == TokenExtent::In([namespace.clone()].into()));
-    }
-    Ok(Json(answer))
+    let response = operate(&api, NodeOperation::Tokens).await?;
+    let Some(namespace) = namespace else { return Ok(response) };
+    let mut list: TokenList = decode(&response.0);
+    let extent = TokenExtent::In([namespace].into());
+    list.tokens.retain(|token| listed_extent(token) == extent);
+    Ok(Json(encode(&list)))
 }
 
 /// `POST /v1/tokens`.
@@ -44,17 +48,20 @@ pub(crate) async fn create(
     body: Body,
 ) -> Result<(StatusCode, Json<Value>), StatusError> {
     let request = request::json(&headers, body).await?;
-    match reach(&request) {
+    // Authorisation reads the body exactly as the node will when it issues the token.
+    let parsed =
+        CreateTokenRequest::parse(&request).map_err(|error| StatusError::bad_request(error.to_string()))?;
+    match requested_extent(&parsed) {
         TokenExtent::In(namespaces) => {
             namespaces.iter().try_for_each(|namespace| check(&api, &caller, Some(namespace)))?;
-            if let Some(user) = request["user"].as_str() {
-                check_name(&api, &caller, user, &namespaces).await?;
+            if let CreateTokenRequest::Access(access) = &parsed {
+                check_name(&api, &caller, &access.user, &namespaces).await?;
             }
         }
-        reach => {
+        extent => {
             check(&api, &caller, None)?;
             // The token enrols a hub or grants fleet-wide administration, and this hub would be its issuer.
-            if reach == TokenExtent::Authority {
+            if extent == TokenExtent::Authority {
                 check_authority(&api, &vouched, &caller)?;
             }
         }
@@ -69,9 +76,8 @@ pub(crate) async fn revoke(
     Path(id): Path<String>,
 ) -> JsonResult {
     if caller.may_administer(api.local()).is_err() {
-        let Json(answer) = operate(&api, NodeOperation::Tokens).await?;
-        let mut tokens = answer["tokens"].as_array().into_iter().flatten();
-        match tokens.find(|token| token["id"] == id.as_str()).map(reach_of_row) {
+        let list: TokenList = decode(&operate(&api, NodeOperation::Tokens).await?.0);
+        match list.tokens.iter().find(|token| token.id == id).map(listed_extent) {
             Some(TokenExtent::In(namespaces)) => {
                 namespaces.iter().try_for_each(|namespace| check(&api, &caller, Some(namespace)))?;
             }
@@ -100,14 +106,13 @@ async fn check_name(
     if caller.may_administer(api.local()).is_ok() {
         return Ok(());
     }
-    let known = api.backend().people(CredentialOperation::List).await?;
-    let known = Vec::<IssuedCredential>::deserialize(&known["credentials"]).map_err(StatusError::internal)?;
+    let known: CredentialList = decode(&api.backend().people(CredentialOperation::List).await?);
     let overlaps = |role: &String| namespace_of_role(role).is_none_or(|at| namespaces.contains(at));
     let is_beyond = |role: &String| caller.may(Right::Administer, namespace_of_role(role)).is_err();
-    let conflicts = |other: &IssuedCredential| {
+    let conflicts = |other: &CredentialSummary| {
         other.user == user && other.roles.iter().any(overlaps) && other.roles.iter().any(is_beyond)
     };
-    if user != ADMIN_NAME && !known.iter().any(conflicts) {
+    if user != ADMIN_NAME && !known.credentials.iter().any(conflicts) {
         return Ok(());
     }
     let why = format!(
@@ -128,32 +133,35 @@ enum TokenExtent {
     Authority,
 }
 
-/// Returns the extent of a requested token. An invalid request counts as fleet-wide, and is rejected later.
-fn reach(request: &Value) -> TokenExtent {
-    let text = |key: &str| request[key].as_str();
-    match (text("user"), text("role")) {
-        (Some(_), _) => reach_of_roles(&request["roles"]),
-        (None, Some("edge")) => TokenExtent::In([text("namespace").unwrap_or("default").to_owned()].into()),
-        (None, Some("hub")) => TokenExtent::Authority,
-        (None, _) => TokenExtent::Fleet,
+/// Returns the extent of a requested token. An unknown role counts as fleet-wide, and is rejected later.
+fn requested_extent(request: &CreateTokenRequest) -> TokenExtent {
+    match request {
+        CreateTokenRequest::Access(access) => extent_of_roles(&access.roles),
+        CreateTokenRequest::Join(join) => match join.role {
+            FleetRole::Edge => {
+                TokenExtent::In([join.namespace.as_deref().unwrap_or("default").to_owned()].into())
+            }
+            FleetRole::Hub => TokenExtent::Authority,
+            _ => TokenExtent::Fleet,
+        },
     }
 }
 
 /// Returns the extent of a token as listed by `GET /v1/tokens`.
-fn reach_of_row(token: &Value) -> TokenExtent {
-    match token.pointer("/spec/purpose/edge/namespace").and_then(Value::as_str) {
-        Some(namespace) => TokenExtent::In([namespace.to_owned()].into()),
-        None => reach_of_roles(&token["access"]["roles"]),
+fn listed_extent(token: &TokenSummary) -> TokenExtent {
+    match (token.spec.as_ref().and_then(JoinTokenGrant::edge), &token.access) {
+        (Some(edge), _) => TokenExtent::In([edge.namespace.clone()].into()),
+        (None, Some(access)) => extent_of_roles(&access.roles),
+        (None, None) => TokenExtent::Fleet,
     }
 }
 
-fn reach_of_roles(roles: &Value) -> TokenExtent {
-    let roles: Vec<&str> = roles.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+fn extent_of_roles(roles: &[String]) -> TokenExtent {
     let namespaces: Option<BTreeSet<String>> =
         roles.iter().map(|role| role.split_once('@').map(|(_, namespace)| namespace.to_owned())).collect();
     match namespaces {
         Some(namespaces) if !namespaces.is_empty() => TokenExtent::In(namespaces),
-        _ if roles.contains(&"admin") => TokenExtent::Authority,
+        _ if roles.iter().any(|role| role == "admin") => TokenExtent::Authority,
         _ => TokenExtent::Fleet,
     }
 }
@@ -174,14 +182,18 @@ mod tests {
             (json!({"user": "ci", "roles": ["viewer@acme", "operator@b"]}), within(&["acme", "b"])),
             (json!({"user": "ci", "roles": ["viewer@acme", "operator"]}), TokenExtent::Fleet),
             (json!({"user": "ci", "roles": ["viewer@acme", "admin"]}), TokenExtent::Authority),
-            (
-                json!({"user": "ci", "role": "edge", "namespace": "acme", "roles": ["admin"]}),
-                TokenExtent::Authority,
-            ),
             (json!({"user": "ci", "roles": []}), TokenExtent::Fleet),
-            (json!({}), TokenExtent::Fleet),
+            (json!({"role": "relay"}), TokenExtent::Fleet),
+            // Serde also reads a struct from an array of its fields.
+            (json!(["hub", null, null, null, null, {}, 1, 60]), TokenExtent::Authority),
         ] {
-            assert_eq!(reach(&request), reaches, "{request}");
+            let extent = CreateTokenRequest::parse(&request).ok().map(|parsed| requested_extent(&parsed));
+            assert_eq!(extent, Some(reaches), "{request}");
+        }
+        for invalid in
+            [json!({}), json!({"user": "ci", "role": "edge", "namespace": "acme", "roles": ["admin"]})]
+        {
+            assert!(CreateTokenRequest::parse(&invalid).is_err(), "{invalid}");
         }
     }
 }

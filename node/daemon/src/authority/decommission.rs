@@ -10,7 +10,10 @@ use driftless_core::replica::{ChangeRequest, DiscardedChanges, DocumentWrite, Wr
 use driftless_fleet::catch_up;
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::node_replica::NodeReplica;
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::v1::authority::{DecommissionRequest, DecommissionResponse, DecommissionedSite};
+use driftless_model::v1::status::NodeCondition;
+use serde_json::Value;
 
 use crate::Runtime;
 use crate::owner::DaemonNode;
@@ -19,22 +22,6 @@ use crate::owner::DaemonNode;
 const REPORT_DROPPED_FOR_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 /// Maximum number of dropped changes listed in a condition. The hub's log lists more.
 const NAMED_MAX: usize = 8;
-
-/// Body of `POST /v1/decommission`.
-#[derive(Debug, serde::Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct DecommissionRequest {
-    sites: Vec<String>,
-    namespace: Option<String>,
-    /// Whether to proceed even if a site's nodes were seen recently.
-    #[serde(default)]
-    online: bool,
-    #[serde(default)]
-    reason: String,
-    /// Whether to only validate the request.
-    #[serde(default)]
-    dry_run: bool,
-}
 
 /// Reason why no site was decommissioned.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +61,7 @@ impl Runtime {
             .write_async(move |node| decommission(&mut node.replica, &sites, (&by, &reason), dry_run))
             .await;
         match done.map_err(|error| StatusError::unavailable(error.to_string()))? {
-            Ok(done) => Ok(json!({"decommissioned": done})),
+            Ok(decommissioned) => Ok(encode(&DecommissionResponse { decommissioned, ..Default::default() })),
             Err(DecommissionError::Write(error @ WriteError::Store(_))) => {
                 Err(StatusError::internal(error.to_string()))
             }
@@ -88,7 +75,7 @@ fn decommission(
     sites: &[Document],
     (by, reason): (&str, &str),
     is_dry_run: bool,
-) -> Result<Vec<Value>, DecommissionError> {
+) -> Result<Vec<DecommissionedSite>, DecommissionError> {
     let authority = Author(replica.fleet().0);
     if !replica.authors().any(|author| author == authority) {
         return Err(DecommissionError::NoAuthority);
@@ -105,10 +92,11 @@ fn decommission(
         let write = DocumentWrite::new(site.clone(), ChangeRequest::Delete, by, now_ms()).because(reason);
         let name = format!("{}/{}", site.namespace(), site.name());
         if is_dry_run {
-            done.push(json!({"site": name}));
+            done.push(DecommissionedSite { site: name, ..Default::default() });
         // A site that is listed twice is already gone the second time.
         } else if replica.holds_site(&site.scope()) {
-            done.push(json!({"site": name, "events": replica.decommission(&write)?}));
+            let events = Some(replica.decommission(&write)?);
+            done.push(DecommissionedSite { site: name, events, ..Default::default() });
         }
     }
     Ok(done)
@@ -116,7 +104,7 @@ fn decommission(
 
 /// Returns conditions about local changes that were dropped with a site although the decommissioning hub did not have
 /// them.
-pub(crate) fn conditions(node: &DaemonNode) -> Vec<Value> {
+pub(crate) fn conditions(node: &DaemonNode) -> Vec<NodeCondition> {
     let unknown = node.replica.unknown_when_decommissioned().unwrap_or_else(|error| {
         tracing::error!(%error, "the list of changes that were dropped with decommissioned sites cannot be read");
         vec![]
@@ -127,17 +115,13 @@ pub(crate) fn conditions(node: &DaemonNode) -> Vec<Value> {
         let named = unknown.changes.iter().take(NAMED_MAX);
         let named: Vec<String> =
             named.map(|change| format!("{} by {}", change.document, change.by)).collect();
-        json!({
-            "type": "ChangesDecommissioned",
-            "message": format!(
+        let message = format!(
                 "{} changes that people made here were dropped with {scope}, and the hub that \
                  decommissioned it did not have them. The newest: {}. Make them again where they still matter",
                 unknown.count,
                 named.join(", ")
-            ),
-            "scope": scope.to_string(),
-            "changes": unknown.count,
-        })
+            );
+NodeCondition { scope: Some(scope.to_string()), changes: Some(unknown.count), ..NodeCondition::new("ChangesDecommissioned", message) }
     });
     rows.collect()
 }

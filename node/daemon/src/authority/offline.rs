@@ -14,6 +14,10 @@ use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::{SIGNED_TOGETHER_MAX, SigningError, SigningRequest, SigningResponse, TokenRecord};
+use driftless_model::meta::Resource;
+use driftless_model::resources::revocation::RevocationSpec;
+use driftless_model::v1::authority::SignedEventsImport;
+use driftless_model::{decode, encode};
 use rustls_pki_types::CertificateDer;
 use serde_json::{Value, json};
 
@@ -122,8 +126,7 @@ pub(crate) fn record_pending(
     resource: &Value,
 ) -> Result<(), StoreError> {
     delete_obsolete(replica)?;
-    let part =
-        resource["spec"]["part"]["number"].as_u64().map_or_else(String::new, |part| format!(".{part}"));
+    let part = RevocationSpec::of(resource).part.map_or_else(String::new, |part| format!(".{}", part.number));
     let name = format!("{WAITING}{key}{part}");
     let waiting = replica.local_names(WAITING)?;
     let bytes = resource.to_string().into_bytes();
@@ -160,7 +163,7 @@ impl Runtime {
         match taken.await.map_err(|error| StatusError::unavailable(error.to_string()))? {
             Ok((taken, known)) => {
                 tracing::warn!(by, taken, "imported events that the fleet's authority signed offline");
-                Ok(json!({"taken": taken, "known": known}))
+                Ok(encode(&SignedEventsImport { imported: taken, duplicates: known, ..Default::default() }))
             }
             Err(SignedImportError::Store(error) | SignedImportError::Merge(MergeError::Store(error))) => {
                 Err(StatusError::internal(error.to_string()))
@@ -180,13 +183,14 @@ fn waiting(replica: &NodeReplica, by: &str) -> Result<Vec<DocumentWrite>, Revoke
         if let Some(fields) = resource.as_object_mut() {
             fields.remove(TOKEN);
         }
-        let (kind, reason) = if resource["kind"] == Kind::Hub.name() {
+        let pending: Resource = decode(&resource);
+        let (kind, reason) = if pending.kind == Kind::Hub.name() {
             (Kind::Hub, "it asked to join with a token")
         } else {
             (Kind::Revocation, "its node has a new key")
         };
-        let named = resource["metadata"]["name"].as_str().unwrap_or_default();
-        let document = Document::new(kind, FLEET_NAMESPACE, named).expect("only valid names are recorded");
+        let document = Document::new(kind, FLEET_NAMESPACE, &pending.metadata.name)
+            .expect("only valid names are recorded");
         writes.push(DocumentWrite::new(document, ChangeRequest::Put(resource), by, now_ms()).because(reason));
     }
     Ok(writes)
@@ -224,7 +228,7 @@ fn read_pending(replica: &NodeReplica, name: &str) -> Result<Value, StoreError> 
 fn is_obsolete(replica: &NodeReplica, name: &str, resource: &Value) -> Result<bool, StoreError> {
     let key = name.strip_prefix(WAITING).and_then(|key| key.split('.').next()?.parse().ok());
     let Some(key) = key else { return Ok(true) };
-    if resource["kind"] == Kind::Revocation.name() {
+    if decode::<Resource>(resource).kind == Kind::Revocation.name() {
         return Ok(replica.authority().is_revoked(&key));
     }
     let token = resource[TOKEN].as_str().and_then(|id| id.parse().ok());

@@ -18,6 +18,11 @@ use driftless_fleet::catch_up;
 use driftless_fleet::clock::{now_ms, now_seconds};
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::{Principal, SIGNED_TOGETHER_MAX};
+use driftless_model::encode;
+use driftless_model::meta::ObjectMeta;
+use driftless_model::resources::member::EnrolledKeySpec;
+use driftless_model::resources::revocation::{NODE_ANNOTATION, RevocationSpec};
+use driftless_model::v1::authority::{RevokeKeysRequest, RevokeKeysResponse, RevokedKeySummary};
 use serde_json::{Value, json};
 
 use super::offline;
@@ -30,54 +35,6 @@ const KEY_DIGITS: usize = 16;
 /// More would not fit in one response of an offline authority.
 const NAMED_LISTS_MAX: usize = 32;
 
-/// Annotation of a revocation that names the node: `HUB` or `NAMESPACE/SITE.NODE`.
-const NODE_ANNOTATION: &str = "driftless.dev/node";
-
-/// Body of `POST /v1/revoke`, which selects keys by hub, by site or explicitly.
-#[derive(Debug, serde::Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct RevokeRequest {
-    hub: Option<String>,
-    site: Option<String>,
-    namespace: Option<String>,
-    /// One node of the site; the default is all of them.
-    node: Option<String>,
-    key: Option<String>,
-    /// Whether to invalidate all events of the key, including those already stored.
-    #[serde(default)]
-    nothing_stands: bool,
-    /// Whether to succeed even if no unrevoked key matches.
-    #[serde(default)]
-    if_any: bool,
-    /// Whether to return a signing request for an offline authority instead of revoking.
-    #[serde(default)]
-    prepare: bool,
-    #[serde(default)]
-    reason: String,
-}
-
-impl RevokeRequest {
-    /// Returns whether the request selects this key and enrolment.
-    fn names(&self, key: &Author, enrolment: &Enrolment) -> bool {
-        match enrolment {
-            _ if self.key.is_some() => self.key.as_deref() == Some(key.to_string().as_str()),
-            Enrolment::Hub { name } => self.hub.as_ref() == Some(name),
-            Enrolment::Site { namespace, site, node } => {
-                self.site.as_ref() == Some(site)
-                    && self.namespace.as_deref().unwrap_or("default") == namespace
-                    && self.node.as_ref().is_none_or(|wanted| wanted == node)
-            }
-        }
-    }
-
-    fn check(&self) -> Result<(), &'static str> {
-        match (&self.hub, &self.site, &self.key) {
-            (Some(_), None, None) | (None, Some(_), None) | (None, None, Some(_)) => Ok(()),
-            _ => Err("say whose keys: one of hub, site and key"),
-        }
-    }
-}
-
 /// Revocation of one key, before it is written.
 pub(crate) struct KeyRevocation {
     pub(crate) key: Author,
@@ -89,15 +46,26 @@ pub(crate) struct KeyRevocation {
     pub(crate) issued_stands: bool,
 }
 
+/// The whole spec of a `Revocation`. The replica defines the format of the valid events, including their `part`.
+#[derive(serde::Serialize)]
+struct SignedRevocationSpec<'a> {
+    #[serde(flatten)]
+    spec: RevocationSpec,
+    #[serde(flatten)]
+    list: &'a RevocationList,
+    #[serde(skip_serializing_if = "Heads::is_empty")]
+    heads: &'a Heads,
+}
+
 impl Runtime {
     /// Revokes keys. The revocations are durable when this returns.
     pub(crate) async fn revoke(&self, request: Value, by: String) -> Result<Value, StatusError> {
-        let request: RevokeRequest =
+        let request: RevokeKeysRequest =
             serde_json::from_value(request).map_err(|error| StatusError::bad_request(error.to_string()))?;
         let own = self.identity().author();
         let revoked = self.owner.write_async(move |node| revoke(&mut node.replica, &request, own, &by)).await;
         match revoked.map_err(|error| StatusError::unavailable(error.to_string()))? {
-            Ok(answer) => Ok(answer),
+            Ok(response) => Ok(encode(&response)),
             Err(RevokeError::Write(error @ WriteError::Store(_))) => {
                 Err(StatusError::internal(error.to_string()))
             }
@@ -108,10 +76,10 @@ impl Runtime {
 
 fn revoke(
     replica: &mut NodeReplica,
-    request: &RevokeRequest,
+    request: &RevokeKeysRequest,
     own: Author,
     by: &str,
-) -> Result<Value, RevokeError> {
+) -> Result<RevokeKeysResponse, RevokeError> {
     let revocations = requested_revocations(replica, request, own)?;
     revocations.iter().try_for_each(|revocation| keep_withdrawn(replica, revocation, own, by))?;
     if request.prepare {
@@ -121,7 +89,7 @@ fn revoke(
         return if writes.len() > SIGNED_TOGETHER_MAX {
             Err(RevokeError::TooMuch(writes.len()))
         } else {
-            Ok(json!({"request": offline::draft(replica, &writes)?}))
+            Ok(RevokeKeysResponse { request: Some(offline::draft(replica, &writes)?), ..Default::default() })
         };
     }
     if !revocations.is_empty() && !holds_authority(replica) {
@@ -133,9 +101,14 @@ fn revoke(
         let writes = revocation.writes(replica, &request.reason, by)?;
         let document = writes.first().map(|write| write.document.name().to_owned());
         writes.into_iter().try_for_each(|write| sign(replica, write))?;
-        revoked.push(json!({"node": revocation.node(), "revocation": document, "eventsThatStand": stands}));
+        revoked.push(RevokedKeySummary {
+            node: revocation.node(),
+            revocation: document,
+            valid_events: stands,
+            ..Default::default()
+        });
     }
-    Ok(json!({"revoked": revoked}))
+    Ok(RevokeKeysResponse { revoked: Some(revoked), ..Default::default() })
 }
 
 /// Copies a revoked hub's token revocations into this hub's status, because the tokens would otherwise become valid
@@ -202,13 +175,16 @@ pub(crate) fn holds_authority(replica: &NodeReplica) -> bool {
 /// Builds the revocations for the keys that a request selects.
 fn requested_revocations(
     replica: &NodeReplica,
-    request: &RevokeRequest,
+    request: &RevokeKeysRequest,
     own: Author,
 ) -> Result<Vec<KeyRevocation>, RevokeError> {
-    request.check().map_err(RevokeError::Request)?;
+    if [&request.hub, &request.site, &request.key].into_iter().flatten().count() != 1 {
+        return Err(RevokeError::Request("say whose keys: one of hub, site and key"));
+    }
     // A revocation preserves the events that this node has stored, and a restored node does not have all of them yet.
-    if let Some(why) =
-        catch_up::write_block_reason(replica).map_err(WriteError::from)?.filter(|_| !request.nothing_stands)
+    if let Some(why) = catch_up::write_block_reason(replica)
+        .map_err(WriteError::from)?
+        .filter(|_| !request.invalidate_all_events)
     {
         return Err(RevokeError::Restored(why));
     }
@@ -217,7 +193,7 @@ fn requested_revocations(
     // An explicitly named key may be revoked again, to invalidate more of its events and all credentials that it
     // issued.
     let is_open = |key: &Author| request.key.is_some() || !authority.is_revoked(key);
-    let meant = enrolled.filter(|(key, enrolment)| request.names(key, enrolment) && is_open(key));
+    let meant = enrolled.filter(|(key, enrolment)| selects(request, key, enrolment) && is_open(key));
     let keys: BTreeMap<Author, Enrolment> = meant.map(|(key, enrolment)| (*key, enrolment.clone())).collect();
     if keys.is_empty() && !request.if_any {
         return Err(RevokeError::NoSuchKey);
@@ -226,11 +202,27 @@ fn requested_revocations(
         return Err(RevokeError::Oneself);
     }
     let revocations = keys.into_iter().map(|(key, name)| {
-        let stands =
-            if request.nothing_stands { RevocationCutoffs::default() } else { replica.written_by(&key) };
+        let stands = if request.invalidate_all_events {
+            RevocationCutoffs::default()
+        } else {
+            replica.written_by(&key)
+        };
         KeyRevocation { key, name, lists: stands.lists(), issued_stands: false }
     });
     Ok(revocations.collect())
+}
+
+/// Returns whether a request selects this key and enrolment.
+fn selects(request: &RevokeKeysRequest, key: &Author, enrolment: &Enrolment) -> bool {
+    match enrolment {
+        _ if request.key.is_some() => request.key.as_deref() == Some(key.to_string().as_str()),
+        Enrolment::Hub { name } => request.hub.as_ref() == Some(name),
+        Enrolment::Site { namespace, site, node } => {
+            request.site.as_ref() == Some(site)
+                && request.namespace.as_deref().unwrap_or("default") == namespace
+                && request.node.as_ref().is_none_or(|requested| requested == node)
+        }
+    }
 }
 
 /// Returns the time in the name of a revocation document, in Unix seconds; see [`KeyRevocation::writes`].
@@ -241,9 +233,8 @@ pub(crate) fn revoked_at(name: &str) -> u64 {
 /// Returns the namespace and the site of the node that a revocation names, or `None` for a hub.
 ///
 /// An edge has no other source for this, because it does not replicate the enrolments of other sites.
-pub(crate) fn revoked_site(revocation: &Value) -> Option<(&str, &str)> {
-    let (namespace, node) =
-        revocation["metadata"]["annotations"][NODE_ANNOTATION].as_str()?.split_once('/')?;
+pub(crate) fn revoked_site(revocation: &ObjectMeta) -> Option<(&str, &str)> {
+    let (namespace, node) = revocation.annotations.get(NODE_ANNOTATION)?.split_once('/')?;
     Some((namespace, node.split_once('.')?.0))
 }
 
@@ -257,7 +248,7 @@ pub(crate) fn holder(replica: &NodeReplica, name: &Enrolment) -> Option<Author> 
     };
     // A store failure yields no key here, and stops the node soon after.
     let view = replica.get(&document.ok()?).ok()??;
-    view.resource.pointer("/spec/key")?.as_str()?.parse().ok()
+    EnrolledKeySpec::of(&view.resource).key.parse().ok()
 }
 
 impl KeyRevocation {
@@ -312,19 +303,16 @@ impl KeyRevocation {
     }
 
     fn resource(&self, name: &str, list: &RevocationList, heads: &Heads) -> Value {
-        let mut resource = json!({
+        let spec = RevocationSpec {
+            key: self.key.to_string(),
+            issued_credentials_valid: self.issued_stands,
+            part: None,
+        };
+        json!({
             "apiVersion": "driftless.dev/v1",
             "kind": "Revocation",
             "metadata": {"name": name, "annotations": {NODE_ANNOTATION: self.node()}},
-            "spec": list,
-        });
-        resource["spec"]["key"] = json!(self.key.to_string());
-        if !heads.is_empty() {
-            resource["spec"]["heads"] = json!(heads);
-        }
-        if self.issued_stands {
-            resource["spec"]["issuedStands"] = json!(true);
-        }
-        resource
+            "spec": SignedRevocationSpec { spec, list, heads },
+        })
     }
 }

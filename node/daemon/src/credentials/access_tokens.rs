@@ -10,6 +10,8 @@ use driftless_core::store::StoreError;
 use driftless_fleet::clock::{now_ms, now_seconds};
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::{ACCESS_PREFIX, AccessToken, IssuedCredential, TokenId};
+use driftless_model::v1::tokens::{AccessTokenRequest, CreatedToken, TokenState, TokenSummary};
+use driftless_model::{decode, encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -39,17 +41,6 @@ struct AccessTokenRecord {
     at: Option<String>,
 }
 
-/// API request body of `token create --user`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct AccessTokenRequest {
-    user: String,
-    roles: Vec<String>,
-    ttl_seconds: Option<u64>,
-    /// `hubs` or `edges`.
-    at: Option<String>,
-}
-
 /// Reason why a token was not revoked.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WithdrawError {
@@ -68,7 +59,7 @@ pub(crate) enum WithdrawError {
 }
 
 impl Runtime {
-    /// Issues an access token and returns `{id, token, expires}` once its record is durable.
+    /// Issues an access token and returns a [`CreatedToken`] once its record is durable.
     pub(crate) async fn mint_access(&self, request: Value, by: String) -> Result<Value, StatusError> {
         let request: AccessTokenRequest =
             serde_json::from_value(request).map_err(|error| StatusError::bad_request(error.to_string()))?;
@@ -89,7 +80,12 @@ impl Runtime {
         let at = at.transpose()?;
         let minted = self.identity().mint_access_at(&request.user, &request.roles, times, at, random);
         let (token, text) = minted.map_err(|error| StatusError::bad_request(error.to_string()))?;
-        let answer = json!({"id": token.id.to_string(), "token": text, "expires": token.expires});
+        let created = CreatedToken {
+            id: token.id.to_string(),
+            token: text,
+            expires: Some(token.expires),
+            ..Default::default()
+        };
         let AccessToken { name: user, roles, expires, .. } = token;
         let record = AccessTokenRecord { user, roles, minted: times.0, expires, by, at: request.at };
         let stored = self.owner.write_async(move |node| remember(&mut node.replica, token.id, &record));
@@ -97,7 +93,7 @@ impl Runtime {
             .await
             .map_err(|error| StatusError::unavailable(error.to_string()))?
             .map_err(|error| StatusError::internal(error.to_string()))?;
-        Ok(answer)
+        Ok(encode(&created))
     }
 
     /// If `text` is a whole access token, verifies it and returns its id and expiry. Returns `None` for anything else,
@@ -138,18 +134,17 @@ fn records(replica: &NodeReplica) -> Result<Vec<(TokenId, AccessTokenRecord)>, S
     Ok(records)
 }
 
-/// Returns the unexpired access tokens that this hub issued, in the format of `token list`, each with its issue time.
-pub(crate) fn rows(replica: &NodeReplica, hub: &str) -> Result<Vec<(u64, Value)>, StoreError> {
+/// Returns the unexpired access tokens that this hub issued.
+pub(crate) fn rows(replica: &NodeReplica, hub: &str) -> Result<Vec<TokenSummary>, StoreError> {
     let now = now_seconds();
     let status = replica.get(&status_of(hub))?;
     let withdrawn: Vec<TokenId> =
         status.iter().flat_map(|view| withdrawn_in(&view.resource)).map(|(id, _)| id).collect();
     let rows =
         records(replica)?.into_iter().filter(|(_, record)| record.expires > now).map(|(id, record)| {
-            let state = if withdrawn.contains(&id) { "Revoked" } else { "Usable" };
-            let row =
-                json!({"id": id.to_string(), "state": state, "minted": record.minted, "access": record});
-            (record.minted, row)
+            let state = if withdrawn.contains(&id) { TokenState::Revoked } else { TokenState::Usable };
+            let (minted, access) = (record.minted, decode(&encode(&record)));
+            TokenSummary { id: id.to_string(), state, minted, access, ..Default::default() }
         });
     Ok(rows.collect())
 }

@@ -7,6 +7,7 @@ use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_seconds;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::ACCESS_SECONDS_MAX;
+use driftless_model::resources::hub_status::RevokedCredentialLists;
 use serde_json::{Value, json};
 
 use super::withdrawn_in;
@@ -17,8 +18,7 @@ pub(super) const REVOKED_NODES: &str = "revokedNodes";
 /// Returns the revoked users in a hub's status, as the hash of the name and the Unix time in seconds up to which issued
 /// credentials are rejected.
 pub(crate) fn revoked_users_in(status: &Value) -> impl Iterator<Item = (String, u64)> {
-    let people = status.pointer("/spec/people").and_then(Value::as_object);
-    people.into_iter().flatten().filter_map(|(tag, until)| Some((tag.clone(), until.as_u64()?)))
+    RevokedCredentialLists::of(status).by_user.into_iter()
 }
 
 /// Returns the revoked users of a status as JSON, omitting those whose affected credentials have all expired.

@@ -10,7 +10,12 @@ use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_seconds;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::{JoinToken, SitePattern, TokenId, TokenPurpose, TokenRecord, TokenSpec};
-use serde_json::{Value, json};
+use driftless_model::v1::status::FleetRole;
+use driftless_model::v1::tokens::{
+    CreatedToken, JoinTokenRequest, RevokedToken, TokenList, TokenState, TokenSummary,
+};
+use driftless_model::{decode, encode};
+use serde_json::Value;
 
 use super::Credentials;
 use super::access_tokens::{self, WithdrawError};
@@ -58,25 +63,8 @@ fn all(replica: &NodeReplica) -> Result<Vec<TokenRecord>, StoreError> {
     ids.filter_map(|id| load(replica, id).transpose()).collect()
 }
 
-/// API request body of `token create` for a join token: `role`, `site` or `newSites`, `namespace`, `region`, `labels`,
-/// `uses`, `ttlSeconds`.
-#[derive(serde::Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct JoinTokenRequest {
-    role: String,
-    site: Option<String>,
-    new_sites: Option<String>,
-    #[serde(default)]
-    namespace: Option<String>,
-    region: Option<String>,
-    #[serde(default)]
-    labels: std::collections::BTreeMap<String, String>,
-    uses: Option<u32>,
-    ttl_seconds: Option<u64>,
-}
-
 impl Runtime {
-    /// Issues a join token and returns `{id, token, expires, warning}` once its record is durable.
+    /// Issues a join token and returns a [`CreatedToken`] once its record is durable.
     pub(crate) async fn mint(&self, request: Value) -> Result<Value, StatusError> {
         let request: JoinTokenRequest =
             serde_json::from_value(request).map_err(|error| StatusError::bad_request(error.to_string()))?;
@@ -101,30 +89,34 @@ impl Runtime {
             .await
             .map_err(|error| StatusError::unavailable(error.to_string()))?
             .map_err(|error| StatusError::internal(error.to_string()))?;
-        let mut answer = json!({"id": token.id().to_string(), "token": token.as_str(), "expires": expires});
-        if let Some(warning) = existing.and_then(|existing| existing.warning()) {
-            answer["warning"] = json!(warning);
-        }
-        Ok(answer)
+        Ok(encode(&CreatedToken {
+            id: token.id().to_string(),
+            token: token.as_str().to_owned(),
+            expires: Some(expires),
+            warning: existing.and_then(|existing| existing.warning()),
+            ..Default::default()
+        }))
     }
 
     fn spec(&self, request: JoinTokenRequest) -> Result<TokenSpec, StatusError> {
         let bad = |message: &str| Err(StatusError::bad_request(message));
         let uses = request.uses.unwrap_or(1);
-        let purpose = match (request.role.as_str(), request.site, request.new_sites) {
-            ("hub", None, None) => TokenPurpose::Hub,
-            ("hub", ..) => return bad("a token for a hub names no site"),
-            ("edge", Some(site), None) => TokenPurpose::Edge {
+        let purpose = match (request.role, request.site, request.new_sites) {
+            (FleetRole::Hub, None, None) => TokenPurpose::Hub,
+            (FleetRole::Hub, ..) => return bad("a token for a hub names no site"),
+            (FleetRole::Edge, Some(site), None) => TokenPurpose::Edge {
                 namespace: request.namespace.unwrap_or_else(|| "default".to_owned()),
                 site: SitePattern::Named(site),
-                labels: request.labels,
+                labels: request.labels.unwrap_or_default(),
             },
-            ("edge", None, Some(pattern)) => TokenPurpose::Edge {
+            (FleetRole::Edge, None, Some(pattern)) => TokenPurpose::Edge {
                 namespace: request.namespace.unwrap_or_else(|| "default".to_owned()),
                 site: SitePattern::New(pattern),
-                labels: request.labels,
+                labels: request.labels.unwrap_or_default(),
             },
-            ("edge", ..) => return bad("a token for an edge names either a site or a pattern of new sites"),
+            (FleetRole::Edge, ..) => {
+                return bad("a token for an edge names either a site or a pattern of new sites");
+            }
             _ => return bad("role is edge or hub"),
         };
         let region = request.region.unwrap_or_else(|| self.region());
@@ -154,22 +146,22 @@ impl Runtime {
         let now = now_seconds();
         rows.extend(records.iter().map(|record| {
             let state = match () {
-                () if record.is_revoked() => "Revoked",
-                () if record.spec().expires <= now => "Expired",
-                () if record.uses_left() == 0 => "Used",
-                () => "Usable",
+                () if record.is_revoked() => TokenState::Revoked,
+                () if record.spec().expires <= now => TokenState::Expired,
+                () if record.uses_left() == 0 => TokenState::Used,
+                () => TokenState::Usable,
             };
-            let row = json!({
-                "id": record.id().to_string(),
-                "state": state,
-                "minted": record.minted(),
-                "usesLeft": record.uses_left(),
-                "spec": record.spec(),
-            });
-            (record.minted(), row)
+            TokenSummary {
+                id: record.id().to_string(),
+                state,
+                minted: record.minted(),
+                uses_left: Some(record.uses_left()),
+                spec: decode(&encode(record.spec())),
+                ..Default::default()
+            }
         }));
-        rows.sort_by_key(|(minted, _)| std::cmp::Reverse(*minted));
-        Ok(json!({"tokens": rows.into_iter().map(|(_, row)| row).collect::<Vec<_>>()}))
+        rows.sort_by_key(|token| std::cmp::Reverse(token.minted));
+        Ok(encode(&TokenList { tokens: rows, ..Default::default() }))
     }
 
     /// Revokes a token, given either the id of one that this hub issued, or the full text of an access token from any
@@ -193,7 +185,11 @@ impl Runtime {
             Ok(store(&mut node.replica, &record)?)
         });
         match revoked.await.map_err(|error| StatusError::unavailable(error.to_string()))? {
-            Ok(()) => Ok(json!({"id": id.to_string(), "state": "Revoked"})),
+            Ok(()) => Ok(encode(&RevokedToken {
+                id: id.to_string(),
+                state: TokenState::Revoked,
+                ..Default::default()
+            })),
             Err(error @ (WithdrawError::Store(_) | WithdrawError::Write(_))) => {
                 Err(StatusError::internal(error.to_string()))
             }

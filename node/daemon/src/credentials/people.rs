@@ -25,6 +25,8 @@ use driftless_fleet::clock::{now_ms, now_seconds};
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::caller::namespace_of_role;
 use driftless_identity::{ACCESS_SECONDS_MAX, ADMIN_NAME, IssuedCredential, TokenId, spooled_records};
+use driftless_model::encode;
+use driftless_model::v1::access::{CredentialList, CredentialState, CredentialSummary, RevokedAccess};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -332,13 +334,29 @@ impl Runtime {
     async fn list_people(&self) -> Result<Value, StatusError> {
         let rows = self.credentials_known().await?;
         let credentials = self.credentials();
-        let rows = rows.iter().map(|(id, row)| {
-            let mut shown = json!(row);
-            shown["id"] = json!(id.to_string());
-            shown["state"] = json!(if credentials.accepts(id, row) { "Usable" } else { "Revoked" });
-            shown
+        let summaries = rows.into_iter().map(|(id, row)| {
+            let state = if credentials.accepts(&id, &row) {
+                CredentialState::Usable
+            } else {
+                CredentialState::Revoked
+            };
+            let IssuedCredential { kind, user, roles, issued, expires } = row.issued;
+            CredentialSummary {
+                id: id.to_string(),
+                kind,
+                user,
+                roles,
+                issued,
+                expires,
+                hub: row.hub,
+                issuer: row.issuer,
+                used: row.used,
+                state,
+                ..Default::default()
+            }
         });
-        Ok(json!({"node": self.identity().display_name(), "credentials": rows.collect::<Vec<_>>()}))
+        let node = self.identity().display_name();
+        Ok(encode(&CredentialList { node, credentials: summaries.collect(), ..Default::default() }))
     }
 
     /// Revokes all credentials of `NAME`, or for `NAME@NAMESPACE` those that give access to the namespace.
@@ -386,7 +404,13 @@ impl Runtime {
         while now_seconds() <= now {
             sleep(Duration::from_millis(20)).await;
         }
-        Ok(json!({"name": name, "namespace": namespace, "state": "Revoked", "credentials": count}))
+        Ok(encode(&RevokedAccess {
+            name: name.to_owned(),
+            namespace: namespace.map(str::to_owned),
+            state: CredentialState::Revoked,
+            credentials: count as u64,
+            ..Default::default()
+        }))
     }
 }
 

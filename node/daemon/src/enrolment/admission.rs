@@ -19,6 +19,9 @@ use driftless_identity::{
     JoinRefused, JoinReply, JoinRequest, JoinTarget, JoinToken, NodeIdentity, RenewalGrant, RenewalRequest,
     TokenPurpose, VerifiedJoin, grant_renewal, hub_resource, verify_join,
 };
+use driftless_model::decode;
+use driftless_model::meta::Resource;
+use driftless_model::resources::member::EnrolledKeySpec;
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -242,7 +245,7 @@ fn facts(
 }
 
 fn key_of(resource: &Value) -> Option<Author> {
-    resource.pointer("/spec/key")?.as_str()?.parse().ok()
+    EnrolledKeySpec::of(resource).key.parse().ok()
 }
 
 /// Returns the identity under which a key is enrolled, or `None` if it is unknown or revoked, or its enrolment was
@@ -282,9 +285,9 @@ pub(crate) fn put(
     by: &str,
     author: Option<Author>,
 ) -> Result<(), WriteError> {
-    let text = |pointer| resource.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-    let kind = text("/kind").parse::<Kind>().expect("generated resources have a valid kind");
-    let document = Document::new(kind, text("/metadata/namespace"), text("/metadata/name"))
+    let Resource { kind, metadata, .. }: Resource = decode(resource);
+    let kind = kind.parse::<Kind>().expect("generated resources have a valid kind");
+    let document = Document::new(kind, &metadata.namespace, &metadata.name)
         .expect("generated resources have a valid name");
     let mut write = DocumentWrite::new(document, ChangeRequest::Put(resource.clone()), by, now_ms());
     write.author = author;

@@ -12,6 +12,7 @@ use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::node_replica::NodeReplica;
+use driftless_model::meta::ObjectMeta;
 use serde_json::json;
 
 /// Maximum number of machines, and of labels, that a warning lists.
@@ -37,7 +38,8 @@ impl ExistingSite {
     ) -> Result<Option<Self>, StoreError> {
         let Ok(site) = Document::new(Kind::Site, namespace, name) else { return Ok(None) };
         let Some(view) = replica.get(&site)? else { return Ok(None) };
-        let present = |key: &String| view.resource["metadata"]["labels"][key].as_str().map(str::to_owned);
+        let site_labels = ObjectMeta::of(&view.resource).labels;
+        let present = |key: &String| site_labels.get(key).cloned();
         let labels = labels.iter().map(|(key, value)| (key.clone(), (value.clone(), present(key))));
         let labels = labels.filter(|(_, (value, present))| Some(value) != present.as_ref()).collect();
         let authority = replica.authority();

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use driftless_fleet::clock::{self, TOLERANCE_MS, machine_ms, now_ms, now_seconds};
 use driftless_format::time::rfc3339;
 use driftless_identity::{NodeIdentity, TlsClock, files};
+use driftless_model::v1::status::NodeCondition;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::{Mutex, watch};
 
 use crate::Runtime;
@@ -124,12 +125,12 @@ pub(crate) fn correct(time: u64) {
 }
 
 /// Returns a condition for the node's status if the machine's clock is wrong.
-pub(crate) fn condition() -> Option<Value> {
+pub(crate) fn condition() -> Option<NodeCondition> {
     ClockRecord::now(0).is_corrected().then(|| {
         let (machine, time) = (rfc3339(machine_ms()), rfc3339(now_ms()));
         let message =
             format!("the machine's clock says {machine}, and the node goes by {time}: set the clock");
-        json!({"type": "ClockWrong", "message": message})
+        NodeCondition::new("ClockWrong", message)
     })
 }
 

@@ -3,15 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use driftless_core::capability::Capability;
 use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
 use driftless_core::replica::WriteError;
 use driftless_fleet::catch_up;
 use driftless_fleet::hubs::capabilities::Announcement;
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_identity::hub_status_resource;
-use serde::Deserialize;
-use serde_json::json;
+use driftless_model::encode;
+use driftless_model::meta::{ObjectMeta, Resource};
+use driftless_model::resources::hub_status::HubStatusSpec;
 
 use super::addresses::Advertise;
 use crate::Runtime;
@@ -23,8 +22,7 @@ use crate::options::api_url;
 const CATCH_UP_POLL: Duration = Duration::from_secs(1);
 
 /// The addresses in the `spec` of a `HubStatus`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[derive(Debug)]
 pub(super) struct PublishedAddresses {
     /// The addresses that nodes dial.
     pub(super) addresses: Vec<String>,
@@ -38,7 +36,8 @@ impl PublishedAddresses {
         let status = replica.get(&Document::new(Kind::HubStatus, FLEET_NAMESPACE, hub).ok()?);
         let status =
             status.inspect_err(|error| tracing::warn!(%error, "the hub cannot read its earlier addresses"));
-        Self::deserialize(&status.ok()??.resource["spec"]).ok()
+        let HubStatusSpec { addresses, advertise, .. } = HubStatusSpec::of(&status.ok()??.resource);
+        Some(Self { addresses, advertise })
     }
 }
 
@@ -91,16 +90,24 @@ fn write_status(
     let remembered = remembered_addresses(replica, name);
     let addresses = advertise.addresses(remembered.clone());
     let Announcement { version, capabilities } = Announcement::current();
-    let mut resource = hub_status_resource(name, &addresses, &published_api_url(api, &addresses), &version);
-    resource["spec"]["capabilities"] = json!(capabilities);
-    // Release 0.2.0 reads these two capabilities as flags.
-    for flag in [Capability::Entries, Capability::Rollouts] {
-        resource["spec"][flag.name()] = json!(true);
-    }
-    if let Some(explicit) = advertise.explicit(remembered) {
-        resource["spec"]["advertise"] = json!(explicit);
-    }
-    let resource = with_access(replica, name, resource)?;
+    let spec = HubStatusSpec {
+        addresses: addresses.clone(),
+        advertise: advertise.explicit(remembered),
+        api: published_api_url(api, &addresses),
+        version,
+        capabilities: Some(capabilities),
+        entries: true,
+        rollouts: true,
+        ..Default::default()
+    };
+    let resource = Resource::<_, ()> {
+        api_version: driftless_api::GROUP_VERSION.to_owned(),
+        kind: Kind::HubStatus.name().to_owned(),
+        metadata: ObjectMeta { name: name.to_owned(), ..Default::default() },
+        spec,
+        ..Default::default()
+    };
+    let resource = with_access(replica, name, encode(&resource))?;
     admission::put(replica, &resource, by, None)?;
     Ok(addresses)
 }

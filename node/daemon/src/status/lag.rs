@@ -9,8 +9,8 @@ use driftless_api::{Metric, MetricKind};
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
 use driftless_fleet::clock::now_ms;
+use driftless_model::v1::peers::{PeerLink, PeerReplication};
 use driftless_sync::proto::{Backlog, PeerState, PeerStatus};
-use serde_json::{Value, json};
 
 use crate::owner::DaemonNode;
 
@@ -51,16 +51,16 @@ pub(crate) fn lags(node: &DaemonNode, peers: &[PeerStatus], now_ms: u64) -> BTre
     lags
 }
 
-/// Adds `lagBytes`, `lagSeconds` and `lagMore` to a peer's row. The first two are null if the peer lags but its backlog
-/// was not read.
-pub(crate) fn add_to_row(row: &mut Value, lag: Option<&Lag>) {
-    let is_behind = row["lagEvents"].as_u64().is_some_and(|events| events > 0);
-    (row["lagBytes"], row["lagSeconds"]) = match lag {
-        Some(lag) => (json!(lag.backlog.bytes), json!(lag.seconds)),
-        None if is_behind => (Value::Null, Value::Null),
-        None => (json!(0), json!(0.0)),
+/// Adds the size and age of a peer's backlog to its link. Both are unknown if the peer lags but its backlog was not
+/// read.
+pub(crate) fn with_lag(link: PeerLink, last_heard_ms: u64, lag: Option<&Lag>) -> PeerReplication {
+    let (lag_bytes, lag_seconds) = match lag {
+        Some(lag) => (Some(lag.backlog.bytes), Some(lag.seconds)),
+        None if link.lag_events > 0 => (None, None),
+        None => (Some(0), Some(0.0)),
     };
-    row["lagMore"] = json!(lag.is_some_and(|lag| lag.backlog.more));
+    let lag_more = lag.is_some_and(|lag| lag.backlog.more);
+    PeerReplication { link, last_heard: Some(last_heard_ms), lag_bytes, lag_seconds, lag_more }
 }
 
 /// Returns metrics: the number of peers by kind and state, and the lag of hubs and of lagging peers.

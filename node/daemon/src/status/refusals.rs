@@ -3,6 +3,7 @@
 use driftless_api::{Metric, MetricKind, StatusError, node_of};
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::rfc3339;
+use driftless_model::v1::status::NodeCondition;
 use driftless_sync::proto::{RefusalRow, RefusedFor};
 use serde_json::{Value, json};
 
@@ -48,7 +49,7 @@ fn row_json(node: &DaemonNode, row: &RefusalRow) -> Value {
 }
 
 /// Returns the `Refused` condition if there was a refusal within the last hour.
-pub(crate) fn condition(node: &DaemonNode) -> Option<Value> {
+pub(crate) fn condition(node: &DaemonNode) -> Option<NodeCondition> {
     let since_ms = node.now_ms().saturating_sub(RECENT_MS);
     let mut rows = node.engine.refused().rows();
     rows.retain(|row| row.last_ms >= since_ms);
@@ -56,16 +57,13 @@ pub(crate) fn condition(node: &DaemonNode) -> Option<Value> {
     let mut peers: Vec<_> = rows.iter().map(|row| row.peer.key).collect();
     peers.sort_unstable();
     peers.dedup();
-    Some(json!({
-        "type": "Refused",
-        "message": format!(
-            "within the last hour this node refused events or sessions of peers (peers: {}), last of {}: {}; `driftless audit refused` lists them",
-            peers.len(),
-            last.peer.kind,
-            last.message
-        ),
-        "peers": peers.len(),
-    }))
+    let message = format!(
+        "within the last hour this node refused events or sessions of peers (peers: {}), last of {}: {}; `driftless audit refused` lists them",
+        peers.len(),
+        last.peer.kind,
+        last.message
+    );
+    Some(NodeCondition { peers: Some(peers.len() as u64), ..NodeCondition::new("Refused", message) })
 }
 
 pub(crate) fn metric(node: &DaemonNode) -> Metric {

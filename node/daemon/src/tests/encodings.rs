@@ -34,8 +34,8 @@ fn own_records_keep_their_encodings() {
     let mut rows: Vec<(String, Vec<u8>)> = values.collect();
 
     held.set_local(&format!("access/{}", TokenId([7; 16])), Some(ACCESS.into())).unwrap();
-    let (_, listed) = access_tokens::rows(&held, "eu-1").unwrap().remove(0);
-    rows.push(("own/access".to_owned(), listed["access"].to_string().into_bytes()));
+    let listed = access_tokens::rows(&held, "eu-1").unwrap().remove(0);
+    rows.push(("own/access".to_owned(), driftless_model::encode(&listed.access).to_string().into_bytes()));
 
     let issued = IssuedCredential {
         kind: "Certificate".to_owned(),

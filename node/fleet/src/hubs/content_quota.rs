@@ -5,6 +5,7 @@ use driftless_core::name::Kind;
 use driftless_core::replica::{LabelSelector, Replica};
 use driftless_core::store::StoreError;
 use driftless_format::size::parse_size;
+use driftless_model::resources::content_quota::ContentQuotaSpec;
 use serde_json::{Value, json};
 
 /// The name of a namespace's only `ContentQuota`.
@@ -16,14 +17,14 @@ pub fn resource(size: &str) -> Value {
         "apiVersion": "driftless.dev/v1",
         "kind": Kind::ContentQuota.name(),
         "metadata": {"name": NAME},
-        "spec": {"limit": size},
+        "spec": ContentQuotaSpec { limit: size.to_owned(), ..Default::default() },
     })
 }
 
 /// Parses the limit of a `ContentQuota` resource, in bytes.
 pub fn limit(resource: &Value) -> Result<u64, String> {
-    let text = resource["spec"]["limit"].as_str().unwrap_or_default();
-    parse_size(text).ok_or_else(|| format!("{text:?} is not a size such as 500MB or 20GiB"))
+    let text = ContentQuotaSpec::of(resource).limit;
+    parse_size(&text).ok_or_else(|| format!("{text:?} is not a size such as 500MB or 20GiB"))
 }
 
 /// Returns every namespace that contains a live resource, with its assigned quota, if any.

@@ -8,6 +8,8 @@ use std::net::IpAddr;
 use driftless_core::name::{Document, Kind, is_label};
 use driftless_core::replica::{LabelSelector, Replica};
 use driftless_core::store::StoreError;
+use driftless_model::meta::ObjectMeta;
+use driftless_model::resources::hub_status::HubStatusSpec;
 use serde_json::Value;
 
 /// `Site` annotation with a comma-separated list of host names and IP addresses.
@@ -19,7 +21,7 @@ const NAME_BYTES_MAX: usize = 253;
 
 /// Parses a site's address annotation, preserving its order, or returns why it is invalid.
 pub fn parse(site: &Value) -> Result<Vec<String>, String> {
-    let text = site["metadata"]["annotations"][ADDRESSES].as_str().unwrap_or_default();
+    let text = ObjectMeta::of(site).annotations.remove(ADDRESSES).unwrap_or_default();
     let words = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty());
     let addresses = words.map(address).collect::<Result<Vec<_>, _>>()?;
     if addresses.len() > ADDRESSES_MAX {
@@ -40,8 +42,8 @@ pub fn certified(replica: &Replica, namespace: &str, site: &str) -> Result<BTree
         return Ok(addresses);
     }
     for hub in replica.list(Kind::HubStatus, None, &LabelSelector::new())? {
-        let listed = hub.resource["spec"]["addresses"].as_array().into_iter().flatten();
-        let hosts = listed.filter_map(|listed| Some(listed.as_str()?.rsplit_once(':')?.0));
+        let listed = HubStatusSpec::of(&hub.resource).addresses;
+        let hosts = listed.iter().filter_map(|listed| Some(listed.rsplit_once(':')?.0));
         for host in hosts.chain([hub.document.name()]).filter_map(|host| address(host).ok()) {
             addresses.remove(&host);
         }

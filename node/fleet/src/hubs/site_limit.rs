@@ -3,6 +3,7 @@
 //! Older nodes have no document kind for namespaces, so the limit is stored as an annotation on a draft profile, which
 //! applies to no site.
 
+use driftless_model::meta::ObjectMeta;
 use serde_json::{Value, json};
 
 /// Name of the draft profile that stores a namespace's site limit.
@@ -29,5 +30,5 @@ pub fn limit(profile: &Value) -> Option<&str> {
 
 /// Returns the number of sites that a resource's [`PERMIT`] annotation allows.
 pub fn permit(resource: &Value) -> Option<usize> {
-    resource["metadata"]["annotations"][PERMIT].as_str()?.parse().ok()
+    ObjectMeta::of(resource).annotations.get(PERMIT)?.parse().ok()
 }

@@ -3,7 +3,7 @@
 use driftless_model::request::{ApiRequest, Decoded, RequestPath};
 use serde_json::Value;
 
-use super::{ClientRequest, ClientResponse, NodeClient, kubeconfig};
+use super::{ClientRequest, NodeClient, kubeconfig};
 use crate::cli::arguments::Global;
 use crate::cli::failure::CliError;
 
@@ -92,10 +92,6 @@ impl CliSession {
             .client
             .json(ClientRequest::send_as(hyper::Method::PATCH, path.as_str(), media_type, patch))
             .await?)
-    }
-
-    pub(in crate::cli) async fn answer(&self, path: &RequestPath) -> Result<ClientResponse, CliError> {
-        Ok(self.client.answer(ClientRequest::get(path.as_str())).await?)
     }
 
     /// Reads a whole collection, as a list or a table.

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use driftless_model::request::RequestPath;
+use driftless_model::v1::access::WhoamiRequest;
 use serde_json::{Value, json};
 
 use crate::cli::client::context::CliSession;
@@ -59,22 +60,19 @@ impl Whoami {
     async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
-        let answer = session.get(&RequestPath::new("/v1/whoami")).await?;
+        let caller = session.call(&WhoamiRequest).await?;
         if !output.wants_table() {
-            return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
+            return print::out_as(&output, &render_objects(&[caller.json], true, &output, false)?);
         }
-        let text = |key: &str| answer[key].as_str().unwrap_or("-").to_owned();
-        let roles = answer["roles"].as_array().into_iter().flatten().filter_map(|role| role.as_str());
-        let roles = roles.collect::<Vec<_>>().join(", ");
-        let may_write = match answer["mayWrite"].as_bool() {
-            Some(true) => "yes".to_owned(),
-            _ => format!("no: {}", text("why")),
+        let roles = caller.roles.join(", ");
+        let may_write = if caller.may_write {
+            "yes".to_owned()
+        } else {
+            format!("no: {}", caller.why.as_deref().unwrap_or("-"))
         };
         print::out(&format!(
             "Name:       {}\nRoles:      {roles}\nMay write:  {may_write}\nNode:       {}\nFleet:      {}\n",
-            text("name"),
-            text("node"),
-            text("fleet")
+            caller.name, caller.node, caller.fleet
         ))
     }
 }

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
-use driftless_model::request::RequestPath;
-use serde_json::{Value, json};
+use driftless_model::v1::authority::{RevokeKeysRequest, RevokedKeySummary};
 
 use crate::cli::client::context::CliSession;
 use crate::cli::failure::CliError;
@@ -54,18 +53,20 @@ pub struct Revoke {
 
 impl Revoke {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
-        let mut request = json!({"nothingStands": self.nothing_stands, "reason": self.reason});
-        if self.site.is_some() {
-            request["namespace"] = json!(session.namespace);
-        }
-        let names = [("site", self.site), ("node", self.node), ("hub", self.hub), ("key", self.key)];
-        for (name, value) in names.into_iter().filter_map(|(name, value)| Some((name, value?))) {
-            request[name] = json!(value);
-        }
+        let request = RevokeKeysRequest {
+            namespace: self.site.is_some().then(|| session.namespace.clone()),
+            hub: self.hub,
+            site: self.site,
+            node: self.node,
+            key: self.key,
+            invalidate_all_events: self.nothing_stands,
+            if_any: false,
+            prepare: self.prepare.is_some(),
+            reason: self.reason,
+        };
         if let Some(file) = &self.prepare {
-            request["prepare"] = json!(true);
-            let answer = session.post(&RequestPath::new("/v1/revoke"), &request).await?;
-            return super::authority::write_request(file, &answer["request"]);
+            let signing_request = session.call(&request).await?.body.request.unwrap_or_default();
+            return super::authority::write_request(file, &signing_request);
         }
         let lines = revoke(session, &request).await?;
         print::out(&format!("{}\n", lines.join("\n")))
@@ -75,13 +76,12 @@ impl Revoke {
 /// Sends a revocation request, and returns one line of output per revoked key.
 pub(in crate::cli::commands) async fn revoke(
     session: &CliSession,
-    request: &Value,
+    request: &RevokeKeysRequest,
 ) -> Result<Vec<String>, CliError> {
-    let answer = session.post(&RequestPath::new("/v1/revoke"), request).await?;
-    let line = |revoked: &Value| {
-        let text = |name: &str| revoked[name].as_str().unwrap_or("?").to_owned();
-        let stands = revoked["eventsThatStand"].as_u64().unwrap_or_default();
-        format!("{} revoked as {}; {stands} events of it stand", text("node"), text("revocation"))
+    let response = session.call(request).await?;
+    let line = |RevokedKeySummary { node, revocation, valid_events, .. }: &RevokedKeySummary| {
+        let revocation = revocation.as_deref().unwrap_or("?");
+        format!("{node} revoked as {revocation}; {valid_events} events of it stand")
     };
-    Ok(answer["revoked"].as_array().into_iter().flatten().map(line).collect())
+    Ok(response.revoked.iter().flatten().map(line).collect())
 }

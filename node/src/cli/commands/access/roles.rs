@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand};
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::human_duration;
-use driftless_identity::IssuedCredential;
 use driftless_identity::caller::namespace_of_role;
-use driftless_model::request::RequestPath;
-use serde::Deserialize as _;
-use serde_json::Value;
+use driftless_model::request::{ApiRequest as _, Decoded};
+use driftless_model::v1::access::{
+    CredentialList, CredentialListRequest, CredentialSummary, RevokeAccessRequest,
+};
 
 use super::pull_user::{self, pull_user};
 use crate::cli::client::context::CliSession;
@@ -76,11 +76,11 @@ async fn revoke(session: &CliSession, name: &str, namespace: Option<&str>) -> Re
     let qualified = qualified_pull_user(session, name, namespace).await?;
     let (mut known, mut scope) = (0, String::new());
     for user in std::iter::once(name).chain(qualified.as_deref()) {
-        let path = RequestPath::new("/v1/access").segment(user).with_some("namespace", namespace);
-        let answer = session.delete(&path).await?;
-        known += answer["credentials"].as_u64().unwrap_or_default();
+        let request = RevokeAccessRequest { name: user.to_owned(), namespace: namespace.map(str::to_owned) };
+        let revoked = session.call(&request).await?;
+        known += revoked.credentials;
         // A hub of an older release ignores the namespace, and omits it from its response.
-        scope = answer["namespace"].as_str().map(|at| format!(" to namespace {at}")).unwrap_or_default();
+        scope = revoked.namespace.as_ref().map(|at| format!(" to namespace {at}")).unwrap_or_default();
     }
     if known == 0 {
         crate::cli::output::note::note(&format!(
@@ -104,9 +104,7 @@ async fn qualified_pull_user(
     if let Some(namespace) = namespace {
         return Ok(qualified(namespace));
     }
-    let listed = session.get(&RequestPath::new("/v1/access")).await?;
-    let known = Vec::<IssuedCredential>::deserialize(&listed["credentials"])
-        .map_err(|error| CliError::unexpected_response("access list", error.to_string()))?;
+    let known = session.call(&CredentialListRequest::default()).await?.body.credentials;
     let (mut exact, mut all) = (BTreeSet::new(), BTreeSet::new());
     for credential in &known {
         for at in credential.roles.iter().filter_map(|role| namespace_of_role(role)) {
@@ -129,13 +127,13 @@ impl AccessListArgs {
     async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
-        let answer = session.get_fleet_or_namespace(RequestPath::new("/v1/access")).await?;
+        let list: Decoded<CredentialList> =
+            session.get_fleet_or_namespace(CredentialListRequest::default().path()).await?.into();
         if !output.wants_table() {
-            return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
+            return print::out_as(&output, &render_objects(&[list.json], true, &output, false)?);
         }
         let now = now_ms();
-        let mut lines: Vec<Vec<String>> =
-            answer["credentials"].as_array().into_iter().flatten().map(|row| line(row, now)).collect();
+        let mut lines: Vec<Vec<String>> = list.credentials.iter().map(|row| line(row, now)).collect();
         if lines.is_empty() {
             crate::cli::output::note::note("No credentials of people or programs are known here.");
             return Ok(());
@@ -149,17 +147,15 @@ impl AccessListArgs {
     }
 }
 
-fn line(row: &Value, now_ms: u64) -> Vec<String> {
-    let text = |key: &str| row[key].as_str().unwrap_or("-").to_owned();
-    let roles = row["roles"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let expires_ms = row["expires"].as_u64().unwrap_or_default().saturating_mul(1_000);
+fn line(row: &CredentialSummary, now_ms: u64) -> Vec<String> {
+    let expires_ms = row.expires.saturating_mul(1_000);
     let expires = format!("in {}", human_duration(expires_ms.saturating_sub(now_ms)));
-    let used = match row["used"].as_u64() {
+    let used = match row.used {
         Some(used) => format!("{} ago", human_duration(now_ms.saturating_sub(used))),
         None => "never here".to_owned(),
     };
-    let roles = roles.collect::<Vec<_>>().join(",");
-    vec![text("user"), text("kind"), roles, text("hub"), expires, used, text("state")]
+    let hub = row.hub.clone();
+    vec![row.user.clone(), row.kind.clone(), row.roles.join(","), hub, expires, used, row.state.to_string()]
 }
 
 #[cfg(test)]
@@ -173,6 +169,6 @@ mod tests {
         let row = json!({"user": "mia", "kind": "Certificate", "roles": ["viewer", "operator@acme"], "hub": "eu",
             "expires": 1_060, "used": null, "state": "Usable"});
         let shown = ["mia", "Certificate", "viewer,operator@acme", "eu", "in 60s", "never here", "Usable"];
-        assert_eq!(line(&row, 1_000_000), shown);
+        assert_eq!(line(&driftless_model::decode(&row), 1_000_000), shown);
     }
 }

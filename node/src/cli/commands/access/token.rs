@@ -8,8 +8,12 @@ use clap::{Args, Subcommand};
 use driftless_fleet::clock::now_ms;
 use driftless_format::text;
 use driftless_format::time::{human_duration, parse_duration, rfc3339};
-use driftless_model::request::RequestPath;
-use serde_json::{Value, json};
+use driftless_model::request::{ApiRequest as _, Decoded};
+use driftless_model::v1::status::FleetRole;
+use driftless_model::v1::tokens::{
+    AccessTokenRequest, CreateTokenRequest, CreatedToken, JoinTokenGrant, JoinTokenRequest,
+    RevokeTokenRequest, TokenList, TokenListRequest, TokenSummary,
+};
 
 use crate::cli::client::context::CliSession;
 use crate::cli::failure::CliError;
@@ -107,9 +111,8 @@ impl Token {
             Self::Create(create) => create.run(session).await,
             Self::List(list) => list.run(session).await,
             Self::Revoke { id } => {
-                let named = from_file(&id)?;
-                let answer = session.delete(&RequestPath::new("/v1/tokens").segment(&named)).await?;
-                print::out(&format!("token {} revoked\n", answer["id"].as_str().unwrap_or(&id)))
+                let revoked = session.call(&RevokeTokenRequest { id_or_token: from_file(&id)? }).await?;
+                print::out(&format!("token {} revoked\n", revoked.id))
             }
         }
     }
@@ -134,48 +137,44 @@ impl Create {
     }
 
     pub(in crate::cli::commands) async fn run(self, session: &CliSession) -> Result<(), CliError> {
-        let request = self.request(&session.namespace)?;
+        let mut request = self.request(&session.namespace)?;
         let Some(sites) = &self.sites else {
-            let answer = session.post(&RequestPath::new("/v1/tokens"), &request).await?;
-            warn(&answer);
-            let id = answer["id"].as_str().unwrap_or_default();
-            crate::cli::output::note::note(&format!(
-                "token {id}, valid until {}",
-                expires(&answer["expires"])
-            ));
+            let created = session.call(&request).await?;
+            warn(&created);
+            let id = &created.id;
+            crate::cli::output::note::note(&format!("token {id}, valid until {}", expires(created.expires)));
             if self.user.is_some() && self.at.is_none() && self.roles.iter().any(|role| role == "admin") {
                 crate::cli::output::note::note(
                     "Every node accepts this token, and a tampered edge that gets it could use it. With --at hubs, only hubs accept it.",
                 );
             }
-            return print::out(&format!("{}\n", text_of(&answer)?));
+            return print::out(&format!("{}\n", text_of(&created)?));
         };
         let directory = self.directory.as_deref().expect("clap asks for it together with --sites");
         std::fs::create_dir_all(directory)
             .map_err(|source| CliError::io("create", directory.display().to_string(), source))?;
         let names = site_names(sites)?;
         for site in &names {
-            let mut request = request.clone();
-            request["site"] = json!(site);
-            let answer = session.post(&RequestPath::new("/v1/tokens"), &request).await?;
-            warn(&answer);
+            if let CreateTokenRequest::Join(join) = &mut request {
+                join.site = Some(site.clone());
+            }
+            let created = session.call(&request).await?;
+            warn(&created);
             let path = directory.join(format!("{site}.token"));
-            write_private(&path, &format!("{}\n", text_of(&answer)?))?;
+            write_private(&path, &format!("{}\n", text_of(&created)?))?;
         }
         crate::cli::output::note::note(&format!("{} tokens in {}", names.len(), directory.display()));
         Ok(())
     }
 
-    fn request(&self, namespace: &str) -> Result<Value, CliError> {
+    /// Validates the arguments, and returns the request that they describe.
+    pub(in crate::cli::commands) fn request(&self, namespace: &str) -> Result<CreateTokenRequest, CliError> {
         let no_duration = |ttl: &String| CliError::Usage(format!("--ttl: {ttl:?} is no duration such as 1h"));
         let parse = |ttl: &String| parse_duration(ttl).ok_or_else(|| no_duration(ttl));
         let ttl_seconds = self.ttl.as_ref().map(parse).transpose()?.map(|ttl_ms| ttl_ms / 1_000);
         if let Some(user) = &self.user {
-            let mut request = json!({"user": user, "roles": self.roles, "ttlSeconds": ttl_seconds});
-            if let Some(at) = &self.at {
-                request["at"] = json!(at);
-            }
-            return Ok(request);
+            let (user, roles, at) = (user.clone(), self.roles.clone(), self.at.clone());
+            return Ok(CreateTokenRequest::Access(AccessTokenRequest { user, roles, ttl_seconds, at }));
         }
         let names_site = self.site.is_some() || self.sites.is_some() || self.new_sites.is_some();
         let role = match self.roles.as_slice() {
@@ -200,26 +199,25 @@ impl Create {
         let mut labels = BTreeMap::new();
         for label in &self.labels {
             match label.split_once('=') {
-                Some((key, value)) if !key.is_empty() => labels.insert(key, value),
+                Some((key, value)) if !key.is_empty() => labels.insert(key.to_owned(), value.to_owned()),
                 _ => return Err(CliError::Usage(format!("--label: {label:?} is not KEY=VALUE"))),
             };
         }
-        let mut request = json!({"role": role, "uses": self.uses, "ttlSeconds": ttl_seconds});
-        if role == EDGE {
-            request["namespace"] = json!(namespace);
-            request["labels"] = json!(labels);
-        }
-        for (key, value) in [("site", &self.site), ("newSites", &self.new_sites), ("region", &self.region)] {
-            if let Some(value) = value {
-                request[key] = json!(value);
-            }
-        }
-        Ok(request)
+        Ok(CreateTokenRequest::Join(JoinTokenRequest {
+            role: FleetRole::from(role.as_str()),
+            site: self.site.clone(),
+            new_sites: self.new_sites.clone(),
+            namespace: (role == EDGE).then(|| namespace.to_owned()),
+            region: self.region.clone(),
+            labels: (role == EDGE).then_some(labels),
+            uses: Some(self.uses),
+            ttl_seconds,
+        }))
     }
 }
 
-fn warn(answer: &Value) {
-    if let Some(warning) = answer["warning"].as_str() {
+fn warn(created: &CreatedToken) {
+    if let Some(warning) = &created.warning {
         crate::cli::output::note::note(&format!("Warning: {warning}"));
     }
 }
@@ -231,13 +229,14 @@ pub(in crate::cli::commands) fn from_file(text: &str) -> Result<String, CliError
     Ok(read.trim().to_owned())
 }
 
-fn text_of(answer: &Value) -> Result<&str, CliError> {
-    answer["token"].as_str().ok_or_else(|| CliError::unexpected_response("token create", "it has no token"))
+fn text_of(created: &CreatedToken) -> Result<&str, CliError> {
+    Some(created.token.as_str())
+        .filter(|token| !token.is_empty())
+        .ok_or_else(|| CliError::unexpected_response("token create", "it has no token"))
 }
 
-fn expires(value: &Value) -> String {
-    value
-        .as_u64()
+fn expires(unix_seconds: Option<u64>) -> String {
+    unix_seconds
         .map_or_else(|| "an unknown time".to_owned(), |seconds| rfc3339(seconds.saturating_mul(1_000)))
 }
 
@@ -275,6 +274,9 @@ pub(in crate::cli::commands) fn write_private(path: &Path, text: &str) -> Result
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let mut file = options.open(path).map_err(failed)?;
+    // The mode above applies only to a new file.
+    #[cfg(unix)]
+    file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600)).map_err(failed)?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)
 }
 
@@ -282,13 +284,13 @@ impl TokenListArgs {
     async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
-        let answer = session.get_fleet_or_namespace(RequestPath::new("/v1/tokens")).await?;
+        let list: Decoded<TokenList> =
+            session.get_fleet_or_namespace(TokenListRequest::default().path()).await?.into();
         if !output.wants_table() {
-            return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
+            return print::out_as(&output, &render_objects(&[list.json], true, &output, false)?);
         }
         let now = now_ms() / 1_000;
-        let mut lines: Vec<Vec<String>> =
-            answer["tokens"].as_array().into_iter().flatten().map(|token| line(token, now)).collect();
+        let mut lines: Vec<Vec<String>> = list.tokens.iter().map(|token| line(token, now)).collect();
         if lines.is_empty() {
             crate::cli::output::note::note("No tokens were minted here.");
             return Ok(());
@@ -303,39 +305,33 @@ impl TokenListArgs {
     }
 }
 
-fn line(token: &Value, now: u64) -> Vec<String> {
-    let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
-    let spec = &token["spec"];
-    let access = &token["access"];
-    let edge = &spec["purpose"]["edge"];
-    let roles = access["roles"].as_array().into_iter().flatten().map(text).collect::<Vec<_>>().join(",");
-    let (role, whom) = match (edge["site"]["named"].as_str(), edge["site"]["new"].as_str()) {
-        _ if access.is_object() => (roles.as_str(), format!("user/{}", text(&access["user"]))),
-        (Some(site), _) => (EDGE, format!("{}/{site}", text(&edge["namespace"]))),
-        (None, Some(pattern)) => (EDGE, format!("{}/{pattern} (new)", text(&edge["namespace"]))),
-        (None, None) => (HUB, "-".to_owned()),
+fn line(token: &TokenSummary, now: u64) -> Vec<String> {
+    let (spec, access) = (token.spec.as_ref(), token.access.as_ref());
+    let (role, whom) = match (access, spec.and_then(JoinTokenGrant::edge)) {
+        (Some(access), _) => (access.roles.join(","), format!("user/{}", access.user)),
+        (None, Some(edge)) => {
+            let pattern = || format!("{} (new)", edge.site.new.as_deref().unwrap_or("-"));
+            let sites = edge.site.named.clone().unwrap_or_else(pattern);
+            (EDGE.to_owned(), format!("{}/{sites}", edge.namespace))
+        }
+        (None, None) => (HUB.to_owned(), "-".to_owned()),
     };
-    let expires = match spec["expires"].as_u64().or(access["expires"].as_u64()) {
+    let expires = match spec.map(|spec| spec.expires).or(access.map(|access| access.expires)) {
         Some(at) if at > now => format!("in {}", human_duration((at - now).saturating_mul(1_000))),
         Some(at) => format!("{} ago", human_duration((now - at).saturating_mul(1_000))),
         None => "-".to_owned(),
     };
-    let left = token["usesLeft"].as_u64().map_or_else(|| "-".to_owned(), |left| left.to_string());
-    vec![
-        text(&token["id"]),
-        role.to_owned(),
-        whom,
-        text(&spec["region"]),
-        left,
-        expires,
-        text(&token["state"]),
-    ]
+    let left = token.uses_left.map_or_else(|| "-".to_owned(), |left| left.to_string());
+    let region = spec.map_or("-", |spec| &spec.region).to_owned();
+    vec![token.id.clone(), role, whom, region, left, expires, token.state.to_string()]
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use clap::Parser as _;
+    use driftless_model::{decode, encode};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::cli::args::{Cli, CliCommand};
@@ -343,7 +339,9 @@ mod tests {
     fn request(arguments: &str) -> Result<Value, CliError> {
         let line = format!("driftless token create {arguments}");
         match Cli::try_parse_from(line.split(' ')).unwrap().command {
-            CliCommand::Token(Token::Create(create)) => create.request("acme"),
+            CliCommand::Token(Token::Create(create)) => {
+                create.request("acme").map(|request| encode(&request))
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -373,16 +371,32 @@ mod tests {
     }
 
     #[test]
+    fn overwriting_a_readable_file_makes_it_private() {
+        use std::os::unix::fs::PermissionsExt as _;
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("store-17.token");
+        std::fs::write(&path, "an older and longer token").unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
+        write_private(&path, "secret").unwrap();
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "secret");
+    }
+
+    #[test]
     fn token_rows_show_their_purpose() {
         let token = json!({"id": "ab", "state": "Usable", "usesLeft": 2, "spec": {
             "purpose": {"edge": {"namespace": "acme", "site": {"new": "store-*"}, "labels": {}}},
             "region": "eu", "expires": 1_060,
         }});
-        assert_eq!(line(&token, 1_000), ["ab", "edge", "acme/store-* (new)", "eu", "2", "in 60s", "Usable"]);
+        assert_eq!(
+            line(&decode(&token), 1_000),
+            ["ab", "edge", "acme/store-* (new)", "eu", "2", "in 60s", "Usable"]
+        );
         let access = json!({"user": "ci", "roles": ["viewer", "operator@acme"], "expires": 1_060});
         let token = json!({"id": "ab", "state": "Usable", "access": access});
         assert_eq!(
-            line(&token, 1_000),
+            line(&decode(&token), 1_000),
             ["ab", "viewer,operator@acme", "user/ci", "-", "-", "in 60s", "Usable"]
         );
     }

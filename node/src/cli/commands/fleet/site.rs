@@ -4,8 +4,7 @@ use std::io::{BufRead as _, IsTerminal as _, Read as _};
 
 use clap::Subcommand;
 use driftless_core::name::Kind;
-use driftless_model::request::RequestPath;
-use serde_json::json;
+use driftless_model::v1::authority::{DecommissionRequest, DecommissionedSite, RevokeKeysRequest};
 
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::CliResourceType;
@@ -74,40 +73,49 @@ impl SiteCommand {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         match self {
             Self::Replace { name, uses, ttl, reason } => {
+                // A revocation cannot be undone, so the token's arguments are checked before it.
+                let token = Create::of_site(name.clone(), uses, ttl);
+                token.request(&session.namespace)?;
                 // A token creates its site, so a misspelt name would create a new one.
                 let site = CliResourceType::of_kind(Kind::Site).path(Some(&session.namespace), Some(&name));
                 session.get(&site).await?;
-                let request =
-                    json!({"site": name, "namespace": session.namespace, "reason": reason, "ifAny": true});
+                let request = RevokeKeysRequest {
+                    site: Some(name),
+                    namespace: Some(session.namespace.clone()),
+                    reason,
+                    if_any: true,
+                    ..Default::default()
+                };
                 let revoked = revoke(session, &request).await?;
                 for line in revoked {
                     crate::cli::output::note::note(&line);
                 }
-                Create::of_site(name, uses, ttl).run(session).await
+                token.run(session).await
             }
             Self::Decommission { names, online, yes, dry_run, reason } => {
-                let request = json!({
-                    "sites": names, "namespace": session.namespace, "online": online, "reason": reason,
-                });
-                let path = RequestPath::new("/v1/decommission");
+                let request = DecommissionRequest {
+                    sites: names.clone(),
+                    namespace: Some(session.namespace.clone()),
+                    online,
+                    reason,
+                    dry_run,
+                };
                 if dry_run {
-                    let mut trial = request.clone();
-                    trial["dryRun"] = json!(true);
-                    let answer = session.post(&path, &trial).await?;
-                    let rows = answer["decommissioned"].as_array().into_iter().flatten();
-                    let mut sites = rows.filter_map(|row| row["site"].as_str());
-                    return sites
-                        .try_for_each(|site| print::out(&format!("{site} decommissioned (dry run)\n")));
+                    let response = session.call(&request).await?;
+                    return response
+                        .decommissioned
+                        .iter()
+                        .try_for_each(|row| print::out(&format!("{} decommissioned (dry run)\n", row.site)));
                 }
                 if !yes && std::io::stdin().is_terminal() {
                     confirm(
                         &names.iter().map(|name| format!("{}/{name}", session.namespace)).collect::<Vec<_>>(),
                     )?;
                 }
-                let answer = session.post(&path, &request).await?;
-                for row in answer["decommissioned"].as_array().into_iter().flatten() {
-                    let site = row["site"].as_str().unwrap_or("?");
-                    let events = &row["events"];
+                for DecommissionedSite { site, events, .. } in
+                    session.call(&request).await?.body.decommissioned
+                {
+                    let events = events.unwrap_or_default();
                     print::out(&format!(
                         "{site} decommissioned; {events} events of it are dropped everywhere\n"
                     ))?;

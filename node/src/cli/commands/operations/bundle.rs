@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use driftless_model::decode;
 use driftless_model::request::RequestPath;
-use serde_json::Value;
+use driftless_model::v1::bundle::{BundleEventGap, BundleImportReport};
 
 use super::bundle_file::{self, Contents};
 use crate::cli::arguments::Global;
@@ -81,7 +82,7 @@ impl Bundle {
 
 async fn import(session: &CliSession, file: &str) -> Result<u8, CliError> {
     let query = RequestPath::new("/v1/bundle");
-    let answer = match file {
+    let response = match file {
         "-" => session.client.upload(query.as_str(), tokio::io::stdin()).await?,
         path => {
             let opened = tokio::fs::File::open(path).await;
@@ -89,72 +90,62 @@ async fn import(session: &CliSession, file: &str) -> Result<u8, CliError> {
             session.client.upload(query.as_str(), opened).await?
         }
     };
-    let count = |name: &str| answer[name].as_u64().unwrap_or_default();
+    let report: BundleImportReport = decode(&response);
     print::out(&format!(
         "{} events taken, {} were here already; made by {} at {}\n",
-        count("accepted"),
-        count("duplicates"),
-        answer["maker"].as_str().unwrap_or_default(),
-        answer["made"].as_str().unwrap_or_default()
+        report.accepted,
+        report.duplicates,
+        report.maker.as_deref().unwrap_or_default(),
+        report.made.as_deref().unwrap_or_default()
     ))?;
-    if count("void") > 0 {
+    if report.void > 0 {
         crate::cli::output::note::note(&format!(
             "{} of them are without effect: see `driftless audit`.",
-            count("void")
+            report.void
         ));
     }
-    if count("refused") > 0 {
+    if report.refused > 0 {
         crate::cli::output::note::note(&format!(
             "No node can take {} of the events; the log says why.",
-            count("refused")
+            report.refused
         ));
     }
-    let outside: Vec<&str> =
-        answer["outside"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    if !outside.is_empty() {
+    if !report.outside.is_empty() {
         crate::cli::output::note::note(&format!(
             "Left out, because they are outside this node's interest: {}.",
-            outside.join(", ")
+            report.outside.join(", ")
         ));
     }
-    if answer["provisional"] == true {
+    if report.provisional {
         crate::cli::output::note::note(
             "The changes are stored but not applied: the bundle lacks this site's own state, such as its holds and \
              overrides. Export one for this site with `driftless bundle export --site NAME` at a hub.",
         );
         return Ok(1);
     }
-    if count("missingCount") == 0 {
+    if report.missing_count == 0 {
         return Ok(0);
     }
-    crate::cli::output::note::note(&missing(&answer));
+    crate::cli::output::note::note(&missing(&report));
     Ok(1)
 }
 
 /// Lists the missing events, and tells the user how to get them.
-fn missing(answer: &Value) -> String {
-    let rows: Vec<&Value> = answer["missing"].as_array().into_iter().flatten().collect();
+fn missing(report: &BundleImportReport) -> String {
     let mut text = "This node lacks events that the maker holds:".to_owned();
-    for row in &rows {
-        let from = row["from"].as_u64().unwrap_or_default();
-        let to = row["to"].as_u64().unwrap_or_default();
-        let author = row["author"].as_str().unwrap_or_default();
+    for BundleEventGap { scope, author, from, to, is_before, .. } in &report.missing {
         let events = if from == to { format!("event {from}") } else { format!("events {from} to {to}") };
         text.push_str(&format!(
-            "\n  {}: {events} of {} ({})",
-            row["scope"].as_str().unwrap_or_default(),
+            "\n  {scope}: {events} of {} ({})",
             author.get(..12).unwrap_or(author),
-            match row["isBefore"].as_bool() {
-                Some(true) => "the bundle begins after them",
-                _ => "they could not be taken",
-            }
+            if *is_before { "the bundle begins after them" } else { "they could not be taken" }
         ));
     }
-    let others = answer["missingCount"].as_u64().unwrap_or_default().saturating_sub(rows.len() as u64);
+    let others = report.missing_count.saturating_sub(report.missing.len() as u64);
     if others > 0 {
         text.push_str(&format!("\n  and {others} more stretches"));
     }
-    let export = match answer["madeByHub"].as_bool() {
+    let export = match report.made_by_hub {
         Some(true) => "`driftless bundle export --site NAME --full` at the hub",
         _ => "`driftless bundle export --full` at the site",
     };

@@ -3,8 +3,9 @@
 use clap::{Args, Subcommand};
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::{human_duration, parse_duration};
-use driftless_model::request::RequestPath;
-use serde_json::{Value, json};
+use driftless_model::v1::peers::{
+    ALL_PEERS, CutPeerRequest, HealPeerRequest, PeerList, PeerListRequest, PeerReplication,
+};
 
 use crate::cli::client::context::CliSession;
 use crate::cli::failure::CliError;
@@ -74,9 +75,12 @@ impl Peers {
     async fn show(&self, session: &CliSession) -> Result<(), CliError> {
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
-        let response = session.get(&RequestPath::new("/v1/peers")).await?;
+        let response = session.call(&PeerListRequest).await?;
         if !output.wants_table() {
-            return print::out_as(&output, &render_objects(&[response], true, &output, self.no_headers)?);
+            return print::out_as(
+                &output,
+                &render_objects(&[response.json], true, &output, self.no_headers)?,
+            );
         }
         let lines = lines(&response, now_ms(), output == OutputFormat::Wide);
         let now = now_ms();
@@ -84,15 +88,12 @@ impl Peers {
             1 => crate::cli::output::note::note("No peers were seen since the node started."),
             _ => print::out(&align(if self.no_headers { &lines[1..] } else { &lines }))?,
         }
-        for cut in response["cuts"].as_array().into_iter().flatten() {
-            let until = match cut["until"].as_u64() {
+        for cut in &response.cuts {
+            let until = match cut.until {
                 Some(until) => format!("for another {}", human_duration(until.saturating_sub(now))),
                 None => "until `driftless peers heal`".to_owned(),
             };
-            crate::cli::output::note::note(&format!(
-                "Cut here by an operator: {}, {until}.",
-                cut["peer"].as_str().unwrap_or_default()
-            ));
+            crate::cli::output::note::note(&format!("Cut here by an operator: {}, {until}.", cut.peer));
         }
         Ok(())
     }
@@ -104,63 +105,56 @@ async fn cut(session: &CliSession, name: Option<String>, duration: Option<String
     {
         return Err(CliError::Usage(format!("--for: {text:?} is not a duration such as 10m")));
     }
-    let peer = name.unwrap_or_else(|| "all".to_owned());
-    let mut body = json!({"peer": peer});
-    if let Some(duration) = &duration {
-        body["for"] = json!(duration);
-    }
-    session.post(&RequestPath::new("/v1/peers/cut"), &body).await?;
+    let peer = name.unwrap_or_else(|| ALL_PEERS.to_owned());
+    session.call(&CutPeerRequest { peer: peer.clone(), duration: duration.clone() }).await?;
     let until = duration.map_or_else(String::new, |duration| format!(" for {duration}"));
     print::out(&format!("{} cut{until}\n", peer_label(&peer)))
 }
 
 async fn heal(session: &CliSession, name: Option<String>) -> Result<(), CliError> {
-    let peer = name.unwrap_or_else(|| "all".to_owned());
-    let response = session.post(&RequestPath::new("/v1/peers/heal"), &json!({"peer": peer})).await?;
-    match response["wasCut"].as_bool() {
-        Some(false) if peer == "all" => print::out("no peer was cut here; the node reconnects immediately\n"),
+    let peer = name.unwrap_or_else(|| ALL_PEERS.to_owned());
+    match session.call(&HealPeerRequest { peer: peer.clone() }).await?.was_cut {
+        Some(false) if peer == ALL_PEERS => {
+            print::out("no peer was cut here; the node reconnects immediately\n")
+        }
         Some(false) => print::out(&format!("{} was not cut here\n", peer_label(&peer))),
         _ => print::out(&format!("{} healed\n", peer_label(&peer))),
     }
 }
 
 fn peer_label(peer: &str) -> String {
-    if peer == "all" { "all peers".to_owned() } else { format!("peer {peer}") }
+    if peer == ALL_PEERS { "all peers".to_owned() } else { format!("peer {peer}") }
 }
 
-fn lines(response: &Value, now: u64, wide: bool) -> Vec<Vec<String>> {
+fn lines(list: &PeerList, now: u64, wide: bool) -> Vec<Vec<String>> {
     let header = ["NAME", "KIND", "REGION", "STATE", "SINCE", "LAST-HEARD", "LAG", "LAST-ACKED"];
     let more: &[&str] = if wide { &["LAG-BYTES", "LAG-SECONDS", "IN-FLIGHT", "REASON"] } else { &["REASON"] };
     let mut lines = vec![header.iter().chain(more).map(|name| (*name).to_owned()).collect::<Vec<_>>()];
-    let mut peers: Vec<&Value> = response["peers"].as_array().into_iter().flatten().collect();
-    peers.sort_by_key(|peer| (peer["kind"].as_str(), peer["name"].as_str()));
+    let mut peers: Vec<&PeerReplication> = list.peers.iter().collect();
+    peers.sort_by_key(|peer| (peer.link.kind.as_str(), peer.link.name.as_str()));
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let ago = |then: Option<u64>| {
+        or_dash(then.filter(|then| *then > 0).map(|then| human_duration(now.saturating_sub(then))))
+    };
     for peer in peers {
-        let text = |key: &str| peer[key].as_str().unwrap_or("-").to_owned();
-        let ago = |key: &str| match peer[key].as_u64() {
-            Some(then) if then > 0 => human_duration(now.saturating_sub(then)),
-            _ => "-".to_owned(),
-        };
-        let number = |key: &str| match &peer[key] {
-            Value::Number(number) => number.to_string(),
-            _ => "-".to_owned(),
-        };
+        let link = &peer.link;
         let mut line = vec![
-            text("name"),
-            text("kind"),
-            text("region"),
-            text("state"),
-            ago("since"),
-            ago("lastHeard"),
-            number("lagEvents"),
-            ago("lastAcked"),
+            link.name.clone(),
+            link.kind.to_string(),
+            or_dash(link.region.clone()),
+            link.state.to_string(),
+            ago(Some(link.since)),
+            ago(peer.last_heard),
+            link.lag_events.to_string(),
+            ago(link.last_acked),
         ];
         if wide {
-            let more = if peer["lagMore"] == true { "+" } else { "" };
-            line.push(format!("{}{more}", number("lagBytes")));
-            line.push(peer["lagSeconds"].as_f64().map_or_else(|| "-".to_owned(), |lag| format!("{lag:.1}")));
-            line.push(number("inFlightBytes"));
+            let more = if peer.lag_more { "+" } else { "" };
+            line.push(or_dash(peer.lag_bytes.map(|bytes| bytes.to_string())) + more);
+            line.push(or_dash(peer.lag_seconds.map(|seconds| format!("{seconds:.1}"))));
+            line.push(link.in_flight_bytes.to_string());
         }
-        line.push(text("reason"));
+        line.push(or_dash(link.reason.clone()));
         lines.push(line);
     }
     lines

@@ -6,9 +6,13 @@ use clap::Args;
 use driftless_core::capability::Capabilities;
 use driftless_core::name::Kind;
 use driftless_fleet::hubs::capabilities::NodeVersion;
+use driftless_model::encode;
+use driftless_model::meta::ObjectMeta;
 use driftless_model::request::RequestPath;
+use driftless_model::resources::member::EnrolledKeySpec;
+use driftless_model::resources::revocation::RevocationSpec;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cli::arguments::Global;
 use crate::cli::client::context::CliSession;
@@ -48,6 +52,18 @@ struct BuildVersion {
     git_commit: String,
 }
 
+/// The output of `version -o json`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct VersionReport {
+    client_version: BuildVersion,
+    /// The node's whole `version.Info`; `None` with `--client`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    server_version: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nodes: Option<Vec<NodeRow>>,
+}
+
 /// One hub or edge in the output of `version --nodes`.
 #[derive(Serialize)]
 struct NodeRow {
@@ -70,11 +86,12 @@ impl VersionCommand {
             git_commit: env!("DRIFTLESS_COMMIT").to_owned(),
         };
         show(client.lines("Client"))?;
-        let mut answer = json!({"clientVersion": client});
+        let mut report = VersionReport { client_version: client, server_version: None, nodes: None };
         if !self.client {
             let session = CliSession::open(global)?;
-            answer["serverVersion"] = session.get(&RequestPath::new("/version")).await?;
-            let server = BuildVersion::deserialize(&answer["serverVersion"]);
+            let info = session.get(&RequestPath::new("/version")).await?;
+            let server = BuildVersion::deserialize(&info);
+            report.server_version = Some(info);
             show(
                 server
                     .map_err(|error| CliError::unexpected_response("the version", error.to_string()))?
@@ -83,13 +100,13 @@ impl VersionCommand {
             if self.nodes {
                 let nodes = nodes(&session, global.namespace.as_deref()).await?;
                 show(table(&nodes))?;
-                answer["nodes"] = json!(nodes);
+                report.nodes = Some(nodes);
             }
         }
         if output.wants_table() {
             Ok(())
         } else {
-            print::out_as(&output, &render_objects(&[answer], true, &output, false)?)
+            print::out_as(&output, &render_objects(&[encode(&report)], true, &output, false)?)
         }
     }
 }
@@ -109,14 +126,15 @@ async fn nodes(session: &CliSession, namespace: Option<&str>) -> Result<Vec<Node
     };
     // A revoked node's status is not deleted, so use enrolments and revocations to decide which nodes to list.
     let revocations = items(session, Kind::Revocation, None).await?;
-    let revoked: BTreeSet<&str> = revocations.iter().filter_map(|it| it["spec"]["key"].as_str()).collect();
-    let is_enrolled = |node: &&Value| !node["spec"]["key"].as_str().is_some_and(|key| revoked.contains(key));
+    let revoked: BTreeSet<String> = revocations.iter().map(|it| RevocationSpec::of(it).key).collect();
+    let is_enrolled = |node: &&Value| !revoked.contains(&EnrolledKeySpec::of(node).key);
     let hubs = items(session, Kind::Hub, None).await?;
     let hubs: BTreeSet<_> = hubs.iter().filter(is_enrolled).map(identity).collect();
     let members = items(session, Kind::Member, namespace).await?;
     let members = members.iter().filter(is_enrolled).map(identity);
-    let sites: BTreeSet<_> =
-        members.filter_map(|(namespace, name)| Some((namespace, name.split_once('.')?.0))).collect();
+    let sites: BTreeSet<_> = members
+        .filter_map(|(namespace, name)| Some((namespace, name.split_once('.')?.0.to_owned())))
+        .collect();
 
     let mut rows = vec![];
     for status in &items(session, Kind::HubStatus, None).await? {
@@ -127,7 +145,8 @@ async fn nodes(session: &CliSession, namespace: Option<&str>) -> Result<Vec<Node
     for status in &items(session, Kind::SiteStatus, namespace).await? {
         if let Some((namespace, site)) = sites.get(&identity(status)) {
             rows.extend(
-                NodeVersion::of_site(site, &status["status"]).map(|node| row("edge", *namespace, node)),
+                NodeVersion::of_site(site, &status["status"])
+                    .map(|node| row("edge", Some(namespace.as_str()), node)),
             );
         }
     }
@@ -140,9 +159,9 @@ async fn items(session: &CliSession, kind: Kind, namespace: Option<&str>) -> Res
 }
 
 /// Returns the namespace and the name of a resource.
-fn identity(resource: &Value) -> (Option<&str>, &str) {
-    let metadata = &resource["metadata"];
-    (metadata["namespace"].as_str(), metadata["name"].as_str().unwrap_or_default())
+fn identity(resource: &Value) -> (String, String) {
+    let ObjectMeta { namespace, name, .. } = ObjectMeta::of(resource);
+    (namespace, name)
 }
 
 fn table(nodes: &[NodeRow]) -> String {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use driftless_core::capability::Capability;
-use driftless_model::request::RequestPath;
+use driftless_model::v1::digest::{DigestReadBack, DigestRequest};
+use driftless_model::v1::status::{FleetRole, NodeStatus, NodeStatusRequest};
 use serde_json::Value;
 
 use crate::cli::arguments::Global;
@@ -49,12 +50,13 @@ pub(super) enum VerifyDepth {
 }
 
 impl VerifyDepth {
-    fn query(self) -> RequestPath {
-        match self {
-            Self::Digests => RequestPath::new("/v1/digest"),
-            Self::Cached => RequestPath::new("/v1/digest").with("held", "known"),
-            Self::Read => RequestPath::new("/v1/digest").with("held", "read"),
-        }
+    fn request(self) -> DigestRequest {
+        let read_back = match self {
+            Self::Digests => DigestReadBack::Never,
+            Self::Cached => DigestReadBack::Changed,
+            Self::Read => DigestReadBack::All,
+        };
+        DigestRequest { read_back, ..Default::default() }
     }
 }
 
@@ -80,21 +82,14 @@ impl ComparedNode {
         let Some(session) = &self.session else {
             return Err(CliError::Refused("no credentials".to_owned()));
         };
-        let status = session.get(&RequestPath::new("/v1/status")).await?;
-        let digest = session.get(&depth.query()).await?;
-        let scopes = digest["scopes"]
-            .as_object()
-            .ok_or_else(|| CliError::unexpected_response("digest", "it has no scopes"))?;
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let scopes: BTreeMap<String, String> =
-            scopes.iter().map(|(scope, digest)| (scope.clone(), text(digest))).collect();
-        let rows = |name: &str| digest[name].as_object().into_iter().flatten();
-        let held = rows("held").map(|(scope, hash)| (scope.clone(), text(hash))).collect();
-        let missing = rows("missing").filter_map(|(scope, count)| Some((scope.clone(), count.as_u64()?)));
-        let missing = missing.collect();
-        let site = match status["role"].as_str() {
-            Some("hub") => None,
-            Some("edge") => Some(site_of(&status, &scopes)?),
+        let status = session.call(&NodeStatusRequest).await?;
+        let digest = session.call(&depth.request()).await?.body;
+        let scopes =
+            digest.scopes.ok_or_else(|| CliError::unexpected_response("digest", "it has no scopes"))?;
+        let (stored, missing) = (digest.set_hashes.unwrap_or_default(), digest.missing.unwrap_or_default());
+        let site = match status.role {
+            FleetRole::Hub => None,
+            FleetRole::Edge => Some(site_of(&status, &scopes)?),
             _ => {
                 return Err(CliError::unexpected_response(
                     "status",
@@ -102,21 +97,17 @@ impl ComparedNode {
                 ));
             }
         };
-        let mut capabilities = digest["capabilities"].as_array().into_iter().flatten();
-        let knows_quotas = capabilities.any(|name| name == Capability::ContentQuotas.name());
-        Ok(NodeDigests { site, knows_quotas, scopes, stored: held, missing })
+        let knows_quotas = digest.capabilities.iter().any(|name| name == Capability::ContentQuotas.name());
+        Ok(NodeDigests { site, knows_quotas, scopes, stored, missing })
     }
 }
 
 /// Returns an edge's namespace and site. An edge holds the scope of only its own site.
-fn site_of(status: &Value, scopes: &BTreeMap<String, String>) -> Result<(String, String), CliError> {
+fn site_of(status: &NodeStatus, scopes: &BTreeMap<String, String>) -> Result<(String, String), CliError> {
     let own = scopes.keys().find_map(|scope| scope.strip_prefix("sites/")?.split_once('/'));
     let (namespace, site) = match own {
         Some(own) => own,
-        None => {
-            let name = status["node"].as_str().unwrap_or_default();
-            ("default", name.split('.').next().unwrap_or_default())
-        }
+        None => ("default", status.node.split('.').next().unwrap_or_default()),
     };
     if site.is_empty() {
         Err(CliError::unexpected_response("status", "it does not say which site's edge it is"))
