@@ -20,6 +20,7 @@ fn crates_import_downwards_only() {
         ("sync/src/proto", &["tokio", "quinn"]),
         ("sync/src/sim", &["tokio", "quinn"]),
         ("node", &["driftless_bench", "driftless_tests"]),
+        ("node/agent", &["driftless_api", "driftless_daemon", "axum", "hyper"]),
         ("bench", &["driftless_tests"]),
         ("tests", &["driftless_bench"]),
     ];
@@ -47,6 +48,7 @@ fn manifests_depend_downwards_only() {
         ("core/Cargo.toml", &["driftless-sync", "driftless.workspace", "tokio", "quinn"][..]),
         ("sync/Cargo.toml", &["driftless.workspace", "driftless-bench"]),
         ("node/Cargo.toml", &["driftless-bench", "driftless-tests"]),
+        ("node/agent/Cargo.toml", &["driftless-api", "driftless-daemon", "axum", "hyper"]),
         ("bench/Cargo.toml", &["driftless-tests"]),
         ("tests/Cargo.toml", &["driftless-bench"]),
     ] {

@@ -33,6 +33,7 @@ use backend::BackendNode;
 
 pub use access::{RoutePermission, RouteRule};
 pub use backend::{Backend, NodeOperation};
+pub use driftless_control::cluster_channel::{ClusterChannel, ClusterReports};
 pub use driftless_control::error::{ResourceName, StatusCause, StatusError};
 pub use driftless_control::impact::concerns_many;
 pub use driftless_control::kinds::{SERVED, ServedKind};
@@ -50,7 +51,6 @@ pub use kubernetes::discovery::COMMIT;
 pub use kubernetes::openapi::schemas;
 pub use v1::access::CredentialOperation;
 pub use v1::bundle::{IDENTITY_PREFIX, KEPT_RECORDS, RECORD_PREFIX, check_maker};
-pub use v1::cluster::{ClusterChannel, ClusterReports};
 pub use v1::entries::messages as entries;
 
 #[doc(hidden)]

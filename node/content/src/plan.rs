@@ -40,6 +40,19 @@ pub struct PlanInputs {
     pub keys: BTreeMap<String, Arc<TrustedSigningKeys>>,
 }
 
+/// The content that a node should store, and the restrictions on fetching it.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct DesiredContent {
+    /// The known releases, and the versions that the node needs.
+    pub wishes: PlanInputs,
+    /// The releases that may start to count as running: see [`Planner::plan_admitting`].
+    pub admitted: Vec<Arc<ReleaseContent>>,
+    /// Kinds of need whose downloads must wait for a window, each with the reason.
+    pub delays: BTreeMap<ReleaseNeed, String>,
+    /// The namespaces whose catalog a hub cannot read: see [`Planner::set_unreadable`].
+    pub unreadable: BTreeSet<String>,
+}
+
 /// Reason why a node stores a release, highest priority first. Every reason except `Spare` pins it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum ReleaseNeed {

@@ -32,6 +32,7 @@
 
 pub mod as_of;
 pub mod authorization;
+pub mod cluster_channel;
 mod compat;
 pub mod documents;
 pub mod error;

@@ -1,48 +1,39 @@
-//! Edge tasks: applying the desired configuration, and reporting the state of the site.
+//! Edges: the embeddable [`Edge`], and the wiring of the edge agent to a running node.
 //!
 //! [`ConfigApplier`] watches the replica and resolves the site's desired configuration after each relevant change. It
 //! renders the configuration as files, runs the operator's command, and then records the configuration as active.
 //!
 //! [`Inventory`] reports the host, and the machines that an operator's command prints.
 //!
-//! Both write only documents of their own site, and only when something changed; there are no heartbeats.
-//!
-//! This module does the I/O with files, clocks and processes, while [`driftless_fleet::desired`] computes the desired
-//! configuration.
+//! Both write only documents of their own site, and only when something changed; there are no heartbeats. The internal
+//! crate `driftless-agent` implements them, and this module is their supported API.
 
-mod apply;
-mod checkpoints;
-mod command;
-pub mod heap;
-mod inventory;
 mod library;
-mod status;
 
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use driftless_api::{Backend, Stopping};
-use driftless_fleet::node_replica::NodeReplica;
+use driftless_agent::{AgentNode, ApplierTask, InventoryTask};
+use driftless_api::{Backend, BackendFuture, ReplicaCommand, ReplicaQuery, Stopping};
+use driftless_core::name::Scope;
 use driftless_sync::proto::Interest;
 use tokio::sync::watch;
 
 use crate::{EdgeOptions, Runtime};
 
 pub use crate::Active;
-pub use apply::ConfigApplier;
-pub(crate) use apply::active::adopt_from_older_release;
-pub use apply::check::HealthCheck;
+pub(crate) use driftless_agent::adopt_from_older_release;
 #[doc(hidden)]
-pub use apply::files as render;
-pub use apply::hook::{HOOK_TIMEOUT, Hook, HookError};
-pub use command::CommandError;
+pub use driftless_agent::files as render;
+pub use driftless_agent::heap;
+pub use driftless_agent::{
+    CommandError, EdgeCondition, HOOK_TIMEOUT, HealthCheck, Hook, HookError, MachinesError,
+};
 pub use driftless_identity::principal::SiteIdentity;
-pub use inventory::Inventory;
-pub use inventory::machines::MachinesError;
 pub use library::{Edge, EdgeBuilder, EdgeError};
-pub use status::EdgeCondition;
 
 #[doc(hidden)]
 pub use crate::compat::edge::*;
@@ -72,14 +63,50 @@ impl From<&EdgeOptions> for EdgeConfig {
     }
 }
 
+/// Task that makes an edge's desired configuration active.
+#[derive(Debug)]
+pub struct ConfigApplier {
+    pub(crate) task: ApplierTask,
+}
+
+impl ConfigApplier {
+    /// Sets the application's health check command.
+    pub fn check_with(&mut self, check: Option<HealthCheck>) {
+        self.task.check_with(check);
+    }
+
+    /// Publishes the configuration that was active when the node last ran. Call it before the API starts serving;
+    /// otherwise [`Self::run`] does it.
+    pub async fn restore(&self, backend: &dyn Backend) -> Result<(), Stopping> {
+        self.task.restore(&AgentBackend(backend)).await
+    }
+
+    /// Runs until the node stops, and sends the scopes that the site needs to `interest` whenever they change.
+    pub async fn run(self, backend: Arc<dyn Backend>, interest: watch::Sender<BTreeSet<Scope>>) {
+        self.task.run(shared_with_agent(backend), interest).await;
+    }
+}
+
+/// The edge's background task that periodically reports the site's machines.
+#[derive(Debug)]
+pub struct Inventory {
+    task: InventoryTask,
+}
+
+impl Inventory {
+    /// Runs until the node stops.
+    pub async fn run(self, backend: Arc<dyn Backend>) {
+        self.task.run(shared_with_agent(backend)).await;
+    }
+}
+
 /// Creates an edge's applier and inventory tasks, which run alongside its daemon, and a watch on its active
 /// configuration.
 pub fn tasks(place: SiteIdentity, config: EdgeConfig) -> (ConfigApplier, Inventory, Active) {
-    let (mut inventory, conditions) =
-        Inventory::new(place.clone(), config.inventory_command, config.inventory_every);
-    let (applier, active) = ConfigApplier::new(place, config.render, config.on_change, conditions);
-    inventory.cluster = applier.line.heard.subscribe();
-    (applier, inventory, active)
+    let EdgeConfig { render, on_change, inventory_command, inventory_every } = config;
+    let (applier, inventory, active) =
+        driftless_agent::tasks(place, render, on_change, inventory_command, inventory_every);
+    (ConfigApplier { task: applier }, Inventory { task: inventory }, active)
 }
 
 /// Runs both tasks until the node stops, and forwards the scopes that the site needs to the sync engine as its
@@ -99,23 +126,27 @@ pub async fn run(runtime: Runtime, applier: ConfigApplier, inventory: Inventory)
     tokio::join!(applier.run(Arc::clone(&backend), interest), inventory.run(backend), forward_interest);
 }
 
-/// Reads the replica on the writer thread.
-async fn read<T: Send + 'static>(
-    backend: &dyn Backend,
-    query: impl FnOnce(&NodeReplica) -> T + Send + 'static,
-) -> Result<T, Stopping> {
-    let (sender, receiver) = tokio::sync::oneshot::channel();
-    // The receiver is gone if the calling task was cancelled.
-    backend.read(Box::new(|held| drop(sender.send(query(held))))).await?;
-    receiver.await.map_err(|_| Stopping)
+fn shared_with_agent(backend: Arc<dyn Backend>) -> Arc<dyn AgentNode> {
+    Arc::new(AgentBackend(backend))
 }
 
-/// Writes to the replica on the writer thread. The writes are durable when this returns.
-async fn write<T: Send + 'static>(
-    backend: &dyn Backend,
-    command: impl FnOnce(&mut NodeReplica) -> T + Send + 'static,
-) -> Result<T, Stopping> {
-    let (sender, receiver) = tokio::sync::oneshot::channel();
-    backend.write(Box::new(|held| drop(sender.send(command(held))))).await?;
-    receiver.await.map_err(|_| Stopping)
+/// The part of a [`Backend`], borrowed or shared, that the agent uses.
+struct AgentBackend<B>(B);
+
+impl<B: Deref<Target = dyn Backend> + Send + Sync> AgentNode for AgentBackend<B> {
+    fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>> {
+        self.0.read(query)
+    }
+
+    fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
+        self.0.write(command)
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.0.now_ms()
+    }
+
+    fn positions(&self) -> watch::Receiver<u64> {
+        self.0.positions()
+    }
 }

@@ -19,7 +19,7 @@
 //! | `maintenance` | scrubs, compacts and prunes the store, manages free disk space, and fetches and evicts release content |
 //! | `status` | reports the state of the node and its peers |
 //! | `backend` | implements the API's backend |
-//! | [`edge`] | applies a site's configuration, and reports its machines |
+//! | [`edge`] | runs the edge agent (`driftless-agent`) on a node, and embeds an edge in another program |
 //!
 //! Startup proceeds in dependency order: lock and open the store, load the identity and the replica, open sockets,
 //! write the node's own documents, and start tasks. The `ready` line comes last.

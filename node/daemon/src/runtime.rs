@@ -11,7 +11,6 @@ use driftless_core::owner::{DirectReader, Handle};
 use driftless_identity::caller::ServingNode;
 use driftless_identity::{NodeIdentity, NodeRole};
 use driftless_store::{Error, Store};
-use serde_json::Value;
 use tokio::sync::watch;
 
 use super::credentials::Credentials;
@@ -25,8 +24,7 @@ use crate::enrolment::renewal::Renewals;
 use crate::enrolment::time::NodeTime;
 use crate::links::endpoint::AcceptConfigs;
 
-/// Watch on an edge's active configuration; `None` until there is one.
-pub type Active = watch::Receiver<Option<Arc<Value>>>;
+pub use driftless_agent::Active;
 
 /// Handle of a running node for its tasks. Clones are cheap.
 #[derive(Clone)]

@@ -268,11 +268,11 @@ pub async fn start_edge_with(options: EdgeOptions, extras: ExtraOptions) -> Resu
     };
     let kind = PeerKind::Site { namespace: namespace.clone(), site: site.clone(), node };
     let (mut applier, inventory, active) = edge::tasks(place, edge::EdgeConfig::from(&options));
-    applier.wait_for_earlier_runs(&options.data_dir);
+    applier.task.wait_for_earlier_runs(&options.data_dir);
     applier.check_with(extras.check);
     let keeping = ContentSetup::open(&options.data_dir, extras.content)?;
-    applier.keep_content_with(keeping.wanted.clone(), &keeping.content);
-    let ending = applier.ending();
+    applier.task.keep_content_with(keeping.wanted.clone(), &keeping.content);
+    let ending = applier.task.ending();
     let start = StartParameters {
         identity,
         kind,
@@ -282,7 +282,7 @@ pub async fn start_edge_with(options: EdgeOptions, extras: ExtraOptions) -> Resu
         advertise: None,
         site: Some((namespace, site)),
         active: Some(active),
-        cluster: Some(Arc::clone(&applier.line)),
+        cluster: Some(applier.task.cluster_channel()),
         keeping,
         ping_every: options.ping_every,
         scrub_within: options.scrub_within,

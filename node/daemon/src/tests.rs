@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod causes;
-pub(crate) mod encodings;
+mod encodings;
 mod entries;
 mod metrics;
 mod older_releases;

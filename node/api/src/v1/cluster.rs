@@ -12,13 +12,13 @@ use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, Uri};
 use driftless_control::authorization::check_reading_site;
+use driftless_control::cluster_channel::{ClusterChannel, ClusterReports};
 use driftless_control::error::StatusError;
 use driftless_control::error::named;
 use driftless_core::name::{Document, Kind};
-use driftless_fleet::site_reports::cluster::{ClusterReport, Drifted};
+use driftless_fleet::site_reports::cluster::ClusterReport;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::http::request;
@@ -28,28 +28,6 @@ use crate::{Api, Caller};
 
 /// Maximum number of drift restorations queued for the edge's applier. The oldest are dropped.
 const RESTORED_MAX: usize = 1_024;
-
-/// State that an edge's API and applier share about the site's cluster.
-#[derive(Debug, Default)]
-pub struct ClusterChannel {
-    /// Desired cluster state, as JSON.
-    pub goal: watch::Sender<Option<Arc<Value>>>,
-    /// Latest reports from the `driftless cluster` process. An unchanged report notifies no receiver.
-    pub heard: watch::Sender<ClusterReports>,
-}
-
-/// What the `driftless cluster` process has reported since the edge started.
-#[derive(Debug, Default)]
-pub struct ClusterReports {
-    /// Whether this node manages a cluster.
-    pub is_used: bool,
-    /// The last report, without its `restored` list.
-    pub report: Option<Arc<ClusterReport>>,
-    /// Time at which the last report arrived.
-    pub at: Option<Instant>,
-    /// Drift restorations that the applier has not consumed yet.
-    pub restored: Vec<Drifted>,
-}
 
 #[derive(Deserialize)]
 struct DesiredClusterQuery {

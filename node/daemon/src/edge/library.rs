@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use driftless_agent::{read, validate_machine, write};
 use driftless_api::{Backend, ChangeName, GROUP_VERSION, NodeOperation, StatusError, Stopping};
 use driftless_core::name::{Document, Kind, NameError};
 use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
@@ -20,8 +21,7 @@ use driftless_store::Store;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
-use super::inventory::machines;
-use super::{Active, Hook, read, write};
+use super::{Active, AgentBackend, Hook};
 use crate::{Daemon, DaemonError, EdgeOptions, ExtraOptions, start_edge_with};
 
 /// An edge node that runs inside the calling program.
@@ -163,7 +163,7 @@ impl EdgeBuilder {
         self
     }
 
-    /// Sets a directory for the active configuration as files: see [`crate::edge::apply::files`].
+    /// Sets a directory for the active configuration as files: see [`driftless_agent::files`].
     pub fn render(mut self, dir: impl Into<PathBuf>) -> Self {
         self.options.render = Some(dir.into());
         self
@@ -265,7 +265,8 @@ impl Edge {
             "spec": {"values": values, "reason": reason, "permanent": true},
         });
         let reason = reason.to_owned();
-        let written = write(&*self.backend, move |held| {
+        let node = AgentBackend(&*self.backend);
+        let written = write(&node, move |held| {
             if let Some(why) = catch_up::write_block_reason(held)? {
                 return Err(EdgeError::NotYet(why));
             }
@@ -290,11 +291,11 @@ impl Edge {
     ///
     /// The report is durable when this returns.
     pub async fn report(&self, machine: Value) -> Result<(), EdgeError> {
-        let (name, resource) = machines::machine(&self.place, machine).map_err(EdgeError::Machine)?;
+        let (name, resource) = validate_machine(&self.place, machine).map_err(EdgeError::Machine)?;
         let document = Document::new(Kind::Machine, &self.place.namespace, &name)?;
         let change = ChangeRequest::Put(resource);
         let report = DocumentWrite::new(document, change, &self.place.by(), self.backend.now_ms());
-        write(&*self.backend, move |held| held.write(report)).await??;
+        write(&AgentBackend(&*self.backend), move |held| held.write(report)).await??;
         Ok(())
     }
 
@@ -302,7 +303,7 @@ impl Edge {
     /// `namespace`, `node` and `api`.
     pub async fn status(&self) -> Result<Value, EdgeError> {
         let document = Document::new(Kind::SiteStatus, &self.place.namespace, &self.place.site)?;
-        let view = read(&*self.backend, move |held| held.get(&document)).await??;
+        let view = read(&AgentBackend(&*self.backend), move |held| held.get(&document)).await??;
         let mut status = view.map_or(Value::Null, |view| view.resource["status"].clone());
         if status.is_null() {
             status = json!({});

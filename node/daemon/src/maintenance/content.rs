@@ -7,7 +7,7 @@ pub(crate) mod catalog;
 mod fetch;
 pub(crate) mod releasing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use driftless_content::blobs::{BlobError, BlobStore};
 use driftless_content::oci::{Descriptor, Platforms};
 use driftless_content::on_disk;
 use driftless_content::plan::{
-    Obstacle, PlanInputs, Planner, ReleaseBlob, ReleaseContentStatus, ReleaseNeed, Trust,
+    DesiredContent, Obstacle, Planner, ReleaseBlob, ReleaseContentStatus, ReleaseNeed, Trust,
 };
 use driftless_content::release::{AppVersion, ReleaseContent};
 use driftless_fleet::clock::now_ms;
@@ -32,18 +32,6 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(5);
 /// Time budget for scrubbing per round; no further blob is started after it.
 const SCRUB_STEP: Duration = Duration::from_secs(1);
-
-/// The content that a node should store, and the restrictions on fetching it.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct DesiredContent {
-    pub(crate) wishes: PlanInputs,
-    /// The releases that may start to count as running: see [`Planner::plan_admitting`].
-    pub(crate) admitted: Vec<Arc<ReleaseContent>>,
-    /// Kinds of need whose downloads must wait for a window, each with the reason.
-    pub(crate) delays: BTreeMap<ReleaseNeed, String>,
-    /// The namespaces whose catalog a hub cannot read: see [`Planner::set_unreadable`].
-    pub(crate) unreadable: BTreeSet<String>,
-}
 
 /// Runs the content management loop until the node stops. Evicts nothing until the desired content is known.
 pub(crate) async fn run(

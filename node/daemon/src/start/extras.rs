@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use driftless_content::ContentStore;
 use driftless_content::blobs::{BlobLimits, BlobStore};
-use driftless_content::plan::Planner;
+use driftless_content::plan::{DesiredContent, Planner};
 use tokio::sync::watch;
 
 use super::DaemonError;
 use crate::edge::HealthCheck;
-use crate::maintenance::content::DesiredContent;
 
 /// Directory of the blobs within the data directory.
 const CONTENT_DIR: &str = "content";

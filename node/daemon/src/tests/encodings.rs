@@ -16,7 +16,7 @@ use crate::authority::offline;
 use crate::credentials::{access_tokens, people};
 use crate::start::fixed_settings::StartRecord;
 
-pub(crate) const TABLE: EncodingTable =
+const TABLE: EncodingTable =
     EncodingTable { path: "node/daemon/src/encodings.txt", text: include_str!("../encodings.txt") };
 /// An access token record that never expires, because expired tokens are not listed.
 const ACCESS: &str = r#"{"user":"ci","roles":["operator@acme"],"minted":7,"expires":18446744073709551615,"by":"user/mia","at":"hubs"}"#;

@@ -23,7 +23,11 @@ async fn hub(dir: &std::path::Path) -> (Daemon, PathBuf) {
 }
 
 async fn put(hub: &Daemon, kind: Kind, name: &'static str, resource: Value) {
-    write(hub.runtime(), move |held| drop(rig::put(held, kind, "default", name, resource))).await.unwrap();
+    write(&AgentBackend(hub.runtime() as &dyn Backend), move |held| {
+        drop(rig::put(held, kind, "default", name, resource))
+    })
+    .await
+    .unwrap();
 }
 
 async fn runs(edge: &Edge, replicas: u64) {

@@ -1,0 +1,347 @@
+//! The applier's handling of content: it requests what the site needs, delays a configuration until its releases are
+//! downloaded, and reports progress.
+//!
+//! A version can be deleted and pushed again, so content is identified by its digests. A release counts as running only
+//! after it has passed its app's checks, even if the site already runs other content under that version.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use driftless_content::Digest;
+use driftless_content::oci::Platforms;
+use driftless_content::plan::{
+    DesiredContent, Obstacle, PlanInputs, ReleaseContentStatus, ReleaseNeed, Trust,
+};
+use driftless_content::release::{AppVersion, ReleaseContent};
+use driftless_content::signatures::TrustedSigningKeys;
+use driftless_core::name::Kind;
+use driftless_core::replica::LabelSelector;
+use driftless_core::store::StoreError;
+use driftless_fleet::desired::SurveyDetails;
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_fleet::site_reports::PREFETCHING;
+use driftless_fleet::window::{FETCH_WINDOW, WINDOW, Windows};
+use driftless_format::time::parse_rfc3339;
+use driftless_identity::principal::SiteIdentity;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use super::active::SiteConfig;
+use super::target::ApplyObstacle;
+use crate::inventory::host::architecture;
+
+/// Granularity of download progress reports, in percent, because each report is an event.
+const STEP_PERCENT: u64 = 10;
+/// Maximum number of releases listed in a report.
+const RELEASES_REPORTED_MAX: usize = 64;
+/// Maximum wait for the first content plan after a start. Without it, each start would report all content as missing.
+const FIRST_PLAN: Duration = Duration::from_secs(2);
+
+/// A site's content requirements, as read from the replica.
+#[derive(Debug, Default)]
+pub(super) struct ContentNeeds {
+    releases: Vec<Arc<ReleaseContent>>,
+    /// `spec.digest` of each of these releases, by name. A configuration refers to a release by this digest.
+    digests: BTreeMap<String, Digest>,
+    /// Time at which the site's hold ends, if it has one.
+    held_until_ms: Option<u64>,
+    /// The site's apps as they will be after the next waves of rollouts.
+    next: Value,
+    platforms: Platforms,
+    /// Apps that may be activated only once their content is present. This includes all apps with signing keys.
+    waiting_apps: BTreeSet<String>,
+    keys: BTreeMap<String, Arc<TrustedSigningKeys>>,
+    fetch_windows: Option<Result<Windows, String>>,
+    windows: Option<Result<Windows, String>>,
+}
+
+/// Channels between the applier and the task that fetches content.
+#[derive(Debug)]
+pub(crate) struct ContentChannel {
+    pub(crate) wanted: watch::Sender<Option<Arc<DesiredContent>>>,
+    pub(crate) holdings: watch::Receiver<Option<Arc<Vec<ReleaseContentStatus>>>>,
+}
+
+impl ContentNeeds {
+    /// Reads the site's content requirements. `deciding` lists the site and then its profiles, highest priority first.
+    pub(super) fn of(
+        held: &NodeReplica,
+        place: &SiteIdentity,
+        background: &SurveyDetails,
+        deciding: &[&Value],
+    ) -> Result<Self, StoreError> {
+        let (mut releases, mut digests) = (vec![], BTreeMap::new());
+        for resource in background.inputs.releases().filter(|resource| ReleaseContent::has_content(resource))
+        {
+            let Some(release) = ReleaseContent::read(resource) else { continue };
+            digests.extend(digest_in(&resource["spec"]).map(|digest| (release.name.clone(), digest)));
+            releases.push(Arc::new(release));
+        }
+        let keys: BTreeMap<_, _> =
+            background.inputs.signing_keys().map(|(app, keys)| (app.to_owned(), Arc::new(keys))).collect();
+        let waiting_apps =
+            background.inputs.waiting_apps().map(str::to_owned).chain(keys.keys().cloned()).collect();
+        let own = [format!("linux/{}", architecture())].into();
+        if releases.is_empty() {
+            return Ok(Self { waiting_apps, keys, platforms: own, ..Self::default() });
+        }
+        let mut platforms: Platforms = own;
+        // An edge stores only the machines of its own site.
+        for machine in held.list(Kind::Machine, Some(&place.namespace), &LabelSelector::new())? {
+            let spec = &machine.resource["spec"];
+            let os = spec["os"].as_str().unwrap_or("linux");
+            platforms.extend(spec["arch"].as_str().map(|architecture| format!("{os}/{architecture}")));
+        }
+        let hold = deciding.first().map(|site| &site["spec"]["hold"]).filter(|hold| hold.is_object());
+        Ok(Self {
+            releases,
+            digests,
+            held_until_ms: hold
+                .map(|hold| hold["until"].as_str().and_then(parse_rfc3339).unwrap_or(u64::MAX)),
+            next: background.next.as_ref().map(|next| next.apps.clone()).unwrap_or_default(),
+            platforms,
+            waiting_apps,
+            keys,
+            fetch_windows: Windows::of(deciding, FETCH_WINDOW),
+            windows: Windows::of(deciding, WINDOW),
+        })
+    }
+
+    /// Returns whether any release has content, in which case the platforms of the site's machines matter.
+    pub(super) fn has_content(&self) -> bool {
+        !self.releases.is_empty()
+    }
+
+    /// Returns whether a fetch or maintenance window restricts when the node may fetch.
+    pub(super) fn has_windows(&self) -> bool {
+        self.fetch_windows.is_some() || self.windows.is_some()
+    }
+
+    /// Returns whether a hold or a closed maintenance window forbids changes.
+    fn is_frozen(&self, now_ms: u64) -> bool {
+        let is_open =
+            |windows: &Result<Windows, String>| windows.as_ref().is_ok_and(|all| all.is_open(now_ms));
+        self.held_until_ms.is_some_and(|until_ms| now_ms < until_ms)
+            || !self.windows.as_ref().is_none_or(is_open)
+    }
+
+    /// Returns whether a release is fully downloaded, and signed if its app requires that.
+    fn is_verified(&self, holding: &ReleaseContentStatus) -> bool {
+        // The last content plan may predate the current signing keys.
+        let is_trusted = self.keys.get(&holding.release.version.app).is_none_or(|keys| {
+            holding.need == ReleaseNeed::Runs || holding.trust == Trust::SignedBy(Arc::clone(keys))
+        });
+        holding.is_complete() && is_trusted
+    }
+
+    /// Returns why `release`, whose app waits for its content, still delays a configuration, if it does.
+    fn delay(&self, release: &ReleaseContent, holdings: &[ReleaseContentStatus]) -> Option<ApplyObstacle> {
+        let AppVersion { app, version, .. } = &release.version;
+        let what = format!("the content of {app} {version}");
+        let is_artifact = |digest: &Digest| {
+            release
+                .artifacts
+                .iter()
+                .any(|found| found.descriptor.digest == *digest && found.subject.is_none())
+        };
+        if self.keys.contains_key(app) && !self.digests.get(&release.name).is_some_and(is_artifact) {
+            let why = "spec.digest is none of its artifacts, so no signature covers it";
+            return Some(ApplyObstacle("InvalidContent", format!("{what}: {why}")));
+        }
+        let holding = holdings
+            .iter()
+            .find(|holding| holding.need <= ReleaseNeed::Next && holding.release.is_same_as(release));
+        let Some(holding) = holding else {
+            return Some(ApplyObstacle(PREFETCHING, format!("0 % of {what}")));
+        };
+        let share = format!("{} % of {what}", stepped(holding.percent()));
+        Some(match &holding.obstacle {
+            _ if self.is_verified(holding) => return None,
+            None | Some(Obstacle::Unneeded) => ApplyObstacle(PREFETCHING, share),
+            Some(Obstacle::Waits(why)) => ApplyObstacle(PREFETCHING, format!("{share}: {why}")),
+            Some(Obstacle::NoRoom(why)) => ApplyObstacle("NoRoomForContent", format!("{share}: {why}")),
+            Some(Obstacle::Invalid(why)) => ApplyObstacle("InvalidContent", format!("{what}: {why}")),
+        })
+    }
+}
+
+impl ContentChannel {
+    /// Sends the site's current content requirements to the content task.
+    ///
+    /// Content that is running is fetched at once. A desired release must be present before the maintenance window
+    /// opens, so only a fetch window delays it. All other content waits for the fetch window, or for the maintenance
+    /// window if there is none.
+    pub(super) async fn send_needs(
+        &mut self,
+        place: &SiteIdentity,
+        needs: &ContentNeeds,
+        [active, goal, desired]: [Option<&SiteConfig>; 3],
+        now_ms: u64,
+    ) {
+        let of = |config: Option<&SiteConfig>| {
+            versions(place, config.map_or(&Value::Null, |config| &config.value()["apps"]))
+        };
+        let wishes = PlanInputs {
+            releases: needs.releases.clone(),
+            runs: &of(active) | &of(goal),
+            desired: of(desired),
+            next: versions(place, &needs.next),
+            platforms: needs.platforms.clone(),
+            keys: needs.keys.clone(),
+        };
+        let ahead = needs.fetch_windows.as_ref().or(needs.windows.as_ref());
+        let windows = [
+            (ReleaseNeed::Desired, needs.fetch_windows.as_ref()),
+            (ReleaseNeed::Next, ahead),
+            (ReleaseNeed::Pinned, ahead),
+        ];
+        let delays = windows.into_iter().filter_map(|(need, windows)| match windows? {
+            Ok(windows) if windows.is_open(now_ms) => None,
+            Ok(windows) => Some((need, format!("the transfer waits for the window {}", windows.text()))),
+            Err(why) => Some((need, why.clone())),
+        });
+        let mut admitted = needs.releases.clone();
+        admitted.retain(|release| {
+            wishes.runs.contains(&release.version) && self.admits(needs, active, release, now_ms)
+        });
+        let now = Some(Arc::new(DesiredContent {
+            wishes,
+            admitted,
+            delays: delays.collect(),
+            ..DesiredContent::default()
+        }));
+        let is_first = self.wanted.borrow().is_none();
+        self.wanted.send_if_modified(|last| std::mem::replace(last, now) != *last);
+        if is_first && needs.has_content() {
+            // After the timeout, the site reports what it knows so far.
+            let _ = tokio::time::timeout(FIRST_PLAN, self.holdings.wait_for(Option::is_some)).await;
+        }
+    }
+
+    /// Returns whether a release of a version that the site runs may count as the running content.
+    fn admits(
+        &self,
+        needs: &ContentNeeds,
+        active: Option<&SiteConfig>,
+        release: &ReleaseContent,
+        now_ms: u64,
+    ) -> bool {
+        let AppVersion { app, version, .. } = &release.version;
+        let digest = needs.digests.get(&release.name).copied();
+        let entry =
+            active.map(|active| &active.value()["apps"][app]).filter(|entry| entry["version"] == **version);
+        if entry.is_some_and(|entry| digest_in(entry) != digest) {
+            return false;
+        }
+        // Admission is sticky, because the planner may not have seen it yet when signing keys or a hold arrive.
+        let last = self.wanted.borrow().clone();
+        if last.is_some_and(|last| last.admitted.iter().any(|admitted| admitted.is_same_as(release))) {
+            return true;
+        }
+        let (is_waiting, is_frozen) = (needs.waiting_apps.contains(app), needs.is_frozen(now_ms));
+        let Some(holdings) = self.holdings.borrow().clone() else { return !is_waiting && !is_frozen };
+        // New artifacts under the same `spec.digest` change no configuration, so only this check can delay them.
+        let is_replaced = |holding: &ReleaseContentStatus| {
+            let runs = &holding.release;
+            (holding.need == ReleaseNeed::Runs
+                && runs.version == release.version
+                && !runs.is_same_as(release))
+                && (entry.is_none()
+                    || runs.artifacts.iter().any(|found| Some(found.descriptor.digest) == digest))
+        };
+        let is_ready = |holding: &ReleaseContentStatus| {
+            holding.release.is_same_as(release) && needs.is_verified(holding)
+        };
+        !(is_frozen && holdings.iter().any(is_replaced)) && (!is_waiting || holdings.iter().any(is_ready))
+    }
+
+    /// Returns why a configuration or desired cluster state must wait: a changed app requires content or signatures
+    /// that are not yet present.
+    pub(super) fn delay(
+        &self,
+        needs: &ContentNeeds,
+        active: Option<&SiteConfig>,
+        desired: &SiteConfig,
+    ) -> Option<ApplyObstacle> {
+        let holdings = self.holdings.borrow().clone().unwrap_or_default();
+        needs.waiting_apps.iter().find_map(|app| {
+            let entry = &desired.value()["apps"][app];
+            let version = entry["version"].as_str()?;
+            // A configuration carries the digest of its release, and a desired cluster state the digests of its
+            // sources.
+            let is_unchanged = |active: &SiteConfig| {
+                ["version", "digest", "sources"]
+                    .iter()
+                    .all(|field| active.value()["apps"][app][field] == entry[field])
+            };
+            if active.is_some_and(is_unchanged) {
+                return None;
+            }
+            let is_it = |release: &&Arc<ReleaseContent>| {
+                release.version.app == *app && release.version.version == version
+            };
+            let mut releases = needs.releases.iter().filter(is_it).peekable();
+            if releases.peek().is_none() {
+                let why = format!("0 % of the content of {app} {version}: no hub holds it");
+                return Some(ApplyObstacle(PREFETCHING, why));
+            }
+            releases.find_map(|release| needs.delay(release, &holdings))
+        })
+    }
+
+    /// Returns the state and the size of the content that the site needs, or `None` if it needs none.
+    pub(super) fn report(&self) -> Option<Value> {
+        let holdings = self.holdings.borrow().clone()?;
+        let needed: Vec<&ReleaseContentStatus> =
+            holdings.iter().filter(|holding| holding.need < ReleaseNeed::Before).collect();
+        let (complete, incomplete): (Vec<&ReleaseContentStatus>, Vec<_>) =
+            needed.iter().partition(|found| found.is_complete());
+        let fails = |found: &&&ReleaseContentStatus| {
+            matches!(found.obstacle, Some(Obstacle::NoRoom(_) | Obstacle::Invalid(_)))
+        };
+        let worst = incomplete.iter().find(fails).or(incomplete.first()).or(needed.first())?;
+        // A replaced release and its successor share a name, which is complete only if both are.
+        let names = complete.iter().map(|holding| &holding.release.name);
+        let names = names.filter(|name| incomplete.iter().all(|other| other.release.name != **name));
+        let names = names.take(RELEASES_REPORTED_MAX);
+        let sizes = needed
+            .iter()
+            .flat_map(|holding| &holding.blobs)
+            .map(|blob| (blob.descriptor.digest, blob.size()));
+        let bytes =
+            sizes.collect::<BTreeSet<_>>().into_iter().fold(0, |sum, (_, size)| size.saturating_add(sum));
+        let (state, why) = worst.state();
+        let mut report =
+            json!({"state": state, "bytes": bytes.min(1 << 53), "complete": names.collect::<BTreeSet<_>>()});
+        if !worst.is_complete() {
+            report["release"] = json!(worst.release.name);
+            report["percent"] = json!(stepped(worst.percent()));
+        }
+        if !why.is_empty() {
+            report["message"] = json!(why.chars().take(crate::status::MESSAGE_CHARS_MAX).collect::<String>());
+        }
+        Some(report)
+    }
+}
+
+/// Returns the versions in the `apps` of a configuration.
+fn versions(place: &SiteIdentity, apps: &Value) -> BTreeSet<AppVersion> {
+    let version = |(app, run): (&String, &Value)| {
+        Some(AppVersion {
+            namespace: place.namespace.clone(),
+            app: app.clone(),
+            version: run["version"].as_str()?.to_owned(),
+        })
+    };
+    apps.as_object().into_iter().flatten().filter_map(version).collect()
+}
+
+/// Returns the field `digest` of a release's spec, or of an app in a configuration.
+fn digest_in(object: &Value) -> Option<Digest> {
+    object["digest"].as_str()?.parse().ok()
+}
+
+fn stepped(percent: u64) -> u64 {
+    percent / STEP_PERCENT * STEP_PERCENT
+}

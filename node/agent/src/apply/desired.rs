@@ -1,0 +1,295 @@
+//! The site's desired configuration as last resolved, and whether the edge may apply it now.
+
+pub(super) mod catch_up;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use driftless_core::name::Scope;
+use driftless_core::resolve::Resolution;
+use driftless_core::store::StoreError;
+use driftless_fleet::desired::goal::DesiredClusterState;
+use driftless_fleet::desired::{SiteSurvey, survey_in};
+use driftless_fleet::drift::Modes;
+use driftless_fleet::inputs::RelevantObjects;
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_fleet::override_expiry::Expiries;
+use driftless_fleet::rollout::RolloutAdmission;
+use driftless_fleet::site_reports::OUTSIDE_WINDOW;
+use driftless_fleet::window::{WINDOW, Windows};
+use driftless_format::time::parse_rfc3339;
+use driftless_identity::principal::SiteIdentity;
+use serde_json::{Map, Value, json};
+
+use super::active::SiteConfig;
+use super::content::{ContentChannel, ContentNeeds};
+use super::target::ApplyObstacle;
+use crate::status::EdgeCondition;
+
+/// Maximum sleep before rechecking the expiry of a hold or an override, because the wall clock may be adjusted.
+const RECHECK_MAX: Duration = Duration::from_secs(60);
+
+/// Result of resolving an edge's site: its desired configuration, and what may delay it.
+#[derive(Debug, Default)]
+pub(crate) struct DesiredState {
+    outcome: ResolveOutcome,
+    hold: Option<Hold>,
+    /// Expiry times of the overrides that select the site.
+    expiries: Expiries,
+    windows: Option<Result<Windows, String>>,
+    pub(super) admission: RolloutAdmission,
+    pub(super) modes: Modes,
+    pub(super) content: ContentNeeds,
+    /// Desired cluster state, if the node manages a cluster.
+    pub(super) goal: Option<SiteConfig>,
+}
+
+#[derive(Debug, Default)]
+enum ResolveOutcome {
+    /// The site has not been resolved yet, or this node has not received its `Site` document.
+    #[default]
+    NoSite,
+    /// No profile selects the site, with an explanation.
+    NoProfile(String),
+    /// Resolution failed, with a reason and a message.
+    Failed(&'static str, String),
+    /// The site has a desired configuration.
+    Desired(SiteConfig),
+}
+
+/// The site's `spec.hold`, which freezes its configuration.
+#[derive(Debug, Clone, PartialEq)]
+struct Hold {
+    /// End of the hold; `None` if it is missing or invalid, which means no end.
+    until_ms: Option<u64>,
+    reason: String,
+}
+
+/// Resolves the site's desired configuration from the last complete state. Also returns the scopes that the node needs
+/// to replicate, unless the store failed.
+pub(crate) fn resolve_site(
+    held: &NodeReplica,
+    place: &SiteIdentity,
+    relevant: &mut RelevantObjects,
+    has_cluster: bool,
+) -> (DesiredState, Option<BTreeSet<Scope>>) {
+    match read(held, place, relevant, has_cluster) {
+        Ok((wanted, interest)) => (wanted, Some(interest)),
+        Err(error) => {
+            let outcome = ResolveOutcome::Failed("StoreFailed", error.to_string());
+            (DesiredState { outcome, ..DesiredState::default() }, None)
+        }
+    }
+}
+
+fn read(
+    held: &NodeReplica,
+    place: &SiteIdentity,
+    relevant: &mut RelevantObjects,
+    has_cluster: bool,
+) -> Result<(DesiredState, BTreeSet<Scope>), StoreError> {
+    let complete = &held.complete();
+    let (SiteSurvey { site, interest }, background) =
+        survey_in(complete, &place.namespace, &place.site, relevant)?;
+    let expiries = Expiries::of_site_in(complete, place, relevant.documents())?;
+    let Some(((facts, resolution), background)) = site.zip(background) else {
+        return Ok((DesiredState::default(), interest));
+    };
+    let inputs = &background.inputs;
+    let spec = &facts.resource["spec"];
+    let profiles = inputs.profiles(resolution.profiles.iter().rev().map(|profile| &*profile.name));
+    let deciding: Vec<&Value> =
+        [&facts.resource].into_iter().chain(&profiles).map(|resource| &**resource).collect();
+    let goal = has_cluster
+        .then(|| DesiredClusterState::of_view(complete, place, &resolution, &background))
+        .flatten();
+    // Honour a provisional hold too: it only keeps the site on a complete state, and operators can already see it.
+    let latest = held.get(&facts.document)?.and_then(|site| read_hold(&site.resource["spec"]["hold"]));
+    let holds = read_hold(&spec["hold"]).into_iter().chain(latest);
+    let hold = holds.max_by_key(|hold| hold.until_ms.unwrap_or(u64::MAX));
+    let wanted = DesiredState {
+        goal: goal.map(|goal| Arc::new(json!(goal)).into()),
+        windows: Windows::of(&deciding, WINDOW),
+        content: ContentNeeds::of(held, place, &background, &deciding)?,
+        admission: RolloutAdmission::of(inputs, &facts, &resolution),
+        modes: Modes::of(&profiles),
+        outcome: classify(place, &resolution, background.cluster.objects, spec["allowEmpty"] == true),
+        hold,
+        expiries,
+    };
+    Ok((wanted, interest))
+}
+
+fn classify(
+    place: &SiteIdentity,
+    resolution: &Resolution,
+    objects: Map<String, Value>,
+    allow_empty: bool,
+) -> ResolveOutcome {
+    if let Some(failure) = &resolution.failed {
+        return ResolveOutcome::Failed("ResolutionFailed", failure.to_string());
+    }
+    match resolution.conditions.iter().find(|condition| condition.type_ == "NoProfile") {
+        Some(condition) if !allow_empty => ResolveOutcome::NoProfile(condition.message.clone()),
+        _ if objects.is_empty() => ResolveOutcome::Desired(SiteConfig::new(place, resolution)),
+        _ => ResolveOutcome::Desired(
+            SiteConfig::new(place, resolution).with("objects", &Value::Object(objects)),
+        ),
+    }
+}
+
+fn read_hold(hold: &Value) -> Option<Hold> {
+    let hold = hold.as_object()?;
+    let text = |key: &str| hold.get(key).and_then(Value::as_str);
+    Some(Hold {
+        until_ms: text("until").and_then(parse_rfc3339),
+        reason: text("reason").unwrap_or_default().to_owned(),
+    })
+}
+
+impl DesiredState {
+    /// Returns the desired configuration, even during a hold.
+    pub(crate) fn desired(&self) -> Option<&SiteConfig> {
+        match &self.outcome {
+            ResolveOutcome::Desired(config) => Some(config),
+            ResolveOutcome::NoSite | ResolveOutcome::NoProfile(_) | ResolveOutcome::Failed(..) => None,
+        }
+    }
+
+    /// Returns why a desired configuration must wait: a hold, missing content, or a closed maintenance window.
+    ///
+    /// A site's first configuration and the undo of a rollout ignore maintenance windows.
+    pub(super) fn delay(
+        &self,
+        active: Option<&SiteConfig>,
+        desired: Option<&SiteConfig>,
+        keeper: Option<&ContentChannel>,
+        now_ms: u64,
+    ) -> Option<ApplyObstacle> {
+        if self.active_hold(now_ms).is_some() {
+            return Some(ApplyObstacle("Held", "a hold freezes the configuration".to_owned()));
+        }
+        let desired = desired?;
+        if let Some(missing) = keeper.and_then(|keeper| keeper.delay(&self.content, active, desired)) {
+            return Some(missing);
+        }
+        let active = active?;
+        if active.hash() == desired.hash() || self.admission.undoes(active.value(), desired.value()) {
+            return None;
+        }
+        match self.windows.as_ref()? {
+            Ok(windows) if windows.is_open(now_ms) => None,
+            Ok(windows) => Some(ApplyObstacle(
+                OUTSIDE_WINDOW,
+                format!("the change waits for the window {}", windows.text()),
+            )),
+            Err(why) => Some(ApplyObstacle("InvalidWindow", why.clone())),
+        }
+    }
+
+    /// Returns whether the site has no maintenance window, or an open one.
+    pub(super) fn is_window_open(&self, now_ms: u64) -> bool {
+        self.windows
+            .as_ref()
+            .is_none_or(|windows| windows.as_ref().is_ok_and(|windows| windows.is_open(now_ms)))
+    }
+
+    /// Returns the expiry times of overrides that no hub has recorded as expired, by override name.
+    pub(crate) fn ends(&self) -> BTreeMap<String, String> {
+        // At the maximum time, every override has expired.
+        self.expired(u64::MAX)
+    }
+
+    /// Returns the time until a hold or an override next expires, when the site must be resolved again even without a
+    /// change in the replica.
+    pub(crate) fn next_recheck(&self, now_ms: u64) -> Option<Duration> {
+        let hold = self.active_hold(now_ms).and_then(|hold| hold.until_ms);
+        let hold =
+            hold.map(|until_ms| Duration::from_millis(until_ms.saturating_sub(now_ms)).min(RECHECK_MAX));
+        let expiry = self.expiries.next_ms(now_ms);
+        let expiry = expiry.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms)).min(RECHECK_MAX));
+        hold.into_iter().chain(expiry).min()
+    }
+
+    /// Returns the overrides that have expired at `now_ms`, by name, with their expiry times.
+    pub(crate) fn expired(&self, now_ms: u64) -> BTreeMap<String, String> {
+        let passed = self.expiries.passed(now_ms);
+        passed.map(|(document, at)| (document.name().to_owned(), at.to_owned())).collect()
+    }
+
+    fn active_hold(&self, now_ms: u64) -> Option<&Hold> {
+        self.hold.as_ref().filter(|hold| hold.until_ms.is_none_or(|until_ms| now_ms < until_ms))
+    }
+
+    /// Returns the site's conditions.
+    ///
+    /// `failure` is the reason and message of the last failed attempt. `active` is the active configuration, and
+    /// whether the application still has it. `delay` says why the desired configuration is waiting, and `lack` why the
+    /// cluster has not applied it.
+    pub(super) fn conditions(
+        &self,
+        active: Option<(&SiteConfig, bool)>,
+        failure: Option<(&'static str, &str)>,
+        [delay, lack]: [Option<&ApplyObstacle>; 2],
+        now_ms: u64,
+    ) -> Vec<EdgeCondition> {
+        let hold = self.active_hold(now_ms);
+        let mut conditions = match (self.applied(active, failure, delay), lack) {
+            (applied, Some(ApplyObstacle(reason, why))) if applied.status == "True" => {
+                vec![EdgeCondition::new("Applied", "False", *reason, why)]
+            }
+            (applied, _) => vec![applied],
+        };
+        match &self.outcome {
+            ResolveOutcome::NoProfile(message) => {
+                conditions.push(EdgeCondition::new("NoProfile", "True", "NothingMatched", message.as_str()));
+            }
+            ResolveOutcome::Failed(reason, message) => {
+                conditions.push(EdgeCondition::new("ResolutionFailed", "True", *reason, message.as_str()));
+            }
+            ResolveOutcome::NoSite | ResolveOutcome::Desired(_) => {}
+        }
+        conditions
+            .extend(hold.map(|hold| EdgeCondition::new("Held", "True", "OnHold", hold.reason.as_str())));
+        conditions
+    }
+
+    fn applied(
+        &self,
+        active: Option<(&SiteConfig, bool)>,
+        failure: Option<(&'static str, &str)>,
+        delay: Option<&ApplyObstacle>,
+    ) -> EdgeCondition {
+        let applied = |status, reason, message: &str| EdgeCondition::new("Applied", status, reason, message);
+        let keeps =
+            if active.is_some() { "the site keeps what it runs" } else { "the site runs nothing yet" };
+        if let Some((reason, message)) = failure {
+            return applied("False", reason, message);
+        }
+        match (&self.outcome, active) {
+            (ResolveOutcome::Desired(desired), Some((active, is_activated)))
+                if desired.hash() == active.hash() =>
+            {
+                if is_activated {
+                    applied("True", "Applied", "the site runs what it should")
+                } else {
+                    applied("False", "Pending", "the application takes up its configuration again")
+                }
+            }
+            (ResolveOutcome::Desired(_), _) => match delay {
+                Some(ApplyObstacle(reason, why)) => applied("False", reason, &format!("{why}; {keeps}")),
+                None => applied("False", "Pending", keeps),
+            },
+            (ResolveOutcome::NoSite, _) => {
+                applied("Unknown", "NoSite", &format!("the node does not hold its site yet; {keeps}"))
+            }
+            (ResolveOutcome::NoProfile(_), _) => {
+                applied("False", "NoProfile", &format!("no profile selects the site; {keeps}"))
+            }
+            (ResolveOutcome::Failed(reason, message), _) => {
+                applied("False", reason, &format!("{message}; {keeps}"))
+            }
+        }
+    }
+}
