@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::replica::{Replica, ReplicaView};
-use driftless_core::resolve::{Inputs, Resolution, ResolvedCluster, resolve, resolve_with_cluster};
+use driftless_core::resolve::{Inputs, Resolution, ResolvedCluster, resolve, resolve_with_cluster, short};
 use driftless_core::store::StoreError;
+use driftless_model::v1::active::ActiveProfile;
 use driftless_sync::proto::RequiredScopes;
 use serde_json::Value;
 
@@ -119,6 +120,16 @@ pub fn survey_in(
         SiteSurvey { site: Some((facts, resolution)), interest },
         Some(SurveyDetails { inputs: collected, next, cluster }),
     ))
+}
+
+/// Returns the profiles of a resolution as a configuration lists them, lowest priority first.
+pub fn profile_revisions(resolution: &Resolution) -> Vec<ActiveProfile> {
+    let profiles = resolution.profiles.iter().map(|profile| ActiveProfile {
+        name: profile.name.clone(),
+        revision: short(&profile.revision).to_owned(),
+        ..ActiveProfile::default()
+    });
+    profiles.collect()
 }
 
 fn wanted_apps<'i>(inputs: &Inputs<'i>, resolution: &Resolution) -> BTreeSet<&'i str> {

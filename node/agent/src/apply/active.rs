@@ -3,15 +3,20 @@
 //! It is not derived from the current replica, so it survives a restart without a network, the removal of a profile,
 //! and a failed resolution.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use driftless_core::event::watermark::Watermark;
-use driftless_core::resolve::{Resolution, short};
+use driftless_core::resolve::Resolution;
 use driftless_core::store::StoreError;
+use driftless_fleet::desired::profile_revisions;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
 use driftless_identity::principal::SiteIdentity;
-use serde_json::{Value, json};
+use driftless_model::v1::active::{ActiveConfig, ActiveProfile};
+use driftless_model::{decode, encode};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
 
 /// Name of the node-local record with the active configuration.
 const KEY: &str = "active";
@@ -24,34 +29,57 @@ const ACTIVATING: &str = "taking-up";
 /// whatever their names' length.
 const PROFILES_REPORTED_MAX: usize = 256;
 
-/// Resolved configuration of a site, active or desired.
+/// Resolved configuration of a site, active or desired: an [`ActiveConfig`], or a desired cluster state.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct SiteConfig(Arc<Value>);
+pub(crate) struct SiteConfig {
+    /// The form that is stored and served. A record of another release is kept as it was read.
+    json: Arc<Value>,
+    outline: Arc<ConfigOutline>,
+}
+
+/// The fields that the applier decides on. It omits values and objects, so that they are in memory only once.
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ConfigOutline {
+    config_hash: String,
+    applied_at: Option<String>,
+    profiles: Vec<ActiveProfile>,
+    apps: BTreeMap<String, SelectedRelease>,
+}
+
+/// What identifies the content of an app.
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct SelectedRelease {
+    pub(crate) version: String,
+    /// The digest of the release; only in a configuration.
+    pub(crate) digest: Option<String>,
+    /// The digests of the release's artifacts; only in a desired cluster state. They are only compared.
+    sources: Value,
+}
 
 impl SiteConfig {
-    /// Builds the configuration from a resolution.
-    pub(crate) fn new(place: &SiteIdentity, resolution: &Resolution) -> Self {
-        let profiles = resolution.profiles.iter();
-        let profiles: Vec<Value> = profiles
-            .map(|profile| json!({"name": profile.name, "revision": short(&profile.revision)}))
-            .collect();
-        Self(Arc::new(json!({
-            "site": place.site,
-            "namespace": place.namespace,
-            "configHash": resolution.config_hash,
-            "values": resolution.values,
-            "apps": resolution.apps,
-            "profiles": profiles,
+    /// Builds the configuration from a resolution, and the objects that it resolved for the site's cluster.
+    pub(crate) fn new(place: &SiteIdentity, resolution: &Resolution, objects: Map<String, Value>) -> Self {
+        Self::from(Arc::new(encode(&ActiveConfig {
+            site: place.site.clone(),
+            namespace: place.namespace.clone(),
+            config_hash: resolution.config_hash.clone(),
+            values: resolution.values.clone(),
+            apps: decode(&resolution.apps),
+            profiles: profile_revisions(resolution),
+            objects,
+            ..ActiveConfig::default()
         })))
     }
 
     /// Returns the configuration with another value in one field.
     pub(crate) fn with(&self, field: &str, new: &Value) -> Self {
-        let mut value = Arc::clone(&self.0);
+        let mut value = Arc::clone(&self.json);
         if value[field] != *new {
             Arc::make_mut(&mut value)[field] = new.clone();
         }
-        Self(value)
+        Self::from(value)
     }
 
     /// Returns the configuration with the time at which it was applied.
@@ -60,19 +88,23 @@ impl SiteConfig {
     }
 
     pub(crate) fn hash(&self) -> &str {
-        self.0["configHash"].as_str().unwrap_or_default()
+        &self.outline.config_hash
+    }
+
+    pub(crate) fn apps(&self) -> &BTreeMap<String, SelectedRelease> {
+        &self.outline.apps
     }
 
     pub(crate) fn value(&self) -> &Arc<Value> {
-        &self.0
+        &self.json
     }
 
     /// Returns the fields that the site's status reports.
     pub(crate) fn summary(&self) -> Value {
-        let profiles = self.0["profiles"].as_array().map_or(&[][..], Vec::as_slice);
+        let ConfigOutline { config_hash, applied_at, profiles, .. } = &*self.outline;
         json!({
-            "configHash": self.0["configHash"],
-            "appliedAt": self.0["appliedAt"],
+            "configHash": config_hash,
+            "appliedAt": applied_at,
             "profiles": profiles[profiles.len().saturating_sub(PROFILES_REPORTED_MAX)..],
         })
     }
@@ -80,18 +112,14 @@ impl SiteConfig {
     /// Returns `other` with this configuration's `appliedAt`, if the two have the same hash but different profiles or
     /// revisions.
     pub(crate) fn with_profiles_of(&self, other: &Self) -> Option<Self> {
-        if self.hash() != other.hash() || self.0["profiles"] == other.0["profiles"] {
-            return None;
-        }
-        let mut value = Value::clone(&other.0);
-        value["appliedAt"] = self.0["appliedAt"].clone();
-        Some(Self(Arc::new(value)))
+        let differs = self.hash() == other.hash() && self.outline.profiles != other.outline.profiles;
+        differs.then(|| other.with("appliedAt", &encode(&self.outline.applied_at)))
     }
 }
 
 impl From<Arc<Value>> for SiteConfig {
-    fn from(value: Arc<Value>) -> Self {
-        Self(value)
+    fn from(json: Arc<Value>) -> Self {
+        Self { outline: Arc::new(decode(&json)), json }
     }
 }
 
@@ -99,7 +127,7 @@ impl From<Arc<Value>> for SiteConfig {
 pub(crate) fn load(held: &NodeReplica) -> Result<Option<SiteConfig>, StoreError> {
     let Some(bytes) = held.local(KEY)? else { return Ok(None) };
     match serde_json::from_slice(&bytes) {
-        Ok(value) => Ok(Some(SiteConfig(Arc::new(value)))),
+        Ok(value) => Ok(Some(Arc::<Value>::new(value).into())),
         Err(error) => Err(StoreError::Damaged {
             key: None,
             reason: format!("the record of the active configuration cannot be read: {error}"),
@@ -109,7 +137,7 @@ pub(crate) fn load(held: &NodeReplica) -> Result<Option<SiteConfig>, StoreError>
 
 /// Stores the active configuration and clears the activation marker. Both are durable when this returns.
 pub(crate) fn store(held: &mut NodeReplica, config: &SiteConfig) -> Result<(), StoreError> {
-    let record = config.0.to_string().into_bytes();
+    let record = config.json.to_string().into_bytes();
     held.set_locals(vec![(CHECKSUM, Some(checksum(&record))), (KEY, Some(record)), (ACTIVATING, None)])
 }
 

@@ -66,7 +66,7 @@ impl ApplyTarget for ClusterTarget {
         _: &'a [ConfigDrift],
     ) -> BackendFuture<'a, ApplyOutcome> {
         let last = self.line.goal.send_replace(Some(Arc::clone(goal.value())));
-        if last.is_none_or(|last| last["configHash"] != goal.hash()) {
+        if last.is_none_or(|last| SiteConfig::from(last).hash() != goal.hash()) {
             self.spent_until = Instant::now();
         }
         Box::pin(std::future::ready(ApplyOutcome { hook: None, result: Ok(()) }))

@@ -24,10 +24,11 @@ use driftless_fleet::site_reports::PREFETCHING;
 use driftless_fleet::window::{FETCH_WINDOW, WINDOW, Windows};
 use driftless_format::time::parse_rfc3339;
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::decode;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::active::SiteConfig;
+use super::active::{SelectedRelease, SiteConfig};
 use super::target::ApplyObstacle;
 use crate::inventory::host::architecture;
 
@@ -47,7 +48,7 @@ pub(super) struct ContentNeeds {
     /// Time at which the site's hold ends, if it has one.
     held_until_ms: Option<u64>,
     /// The site's apps as they will be after the next waves of rollouts.
-    next: Value,
+    next: BTreeMap<String, SelectedRelease>,
     platforms: Platforms,
     /// Apps that may be activated only once their content is present. This includes all apps with signing keys.
     waiting_apps: BTreeSet<String>,
@@ -75,7 +76,8 @@ impl ContentNeeds {
         for resource in background.inputs.releases().filter(|resource| ReleaseContent::has_content(resource))
         {
             let Some(release) = ReleaseContent::read(resource) else { continue };
-            digests.extend(digest_in(&resource["spec"]).map(|digest| (release.name.clone(), digest)));
+            digests
+                .extend(digest_of(&decode(&resource["spec"])).map(|digest| (release.name.clone(), digest)));
             releases.push(Arc::new(release));
         }
         let keys: BTreeMap<_, _> =
@@ -99,7 +101,7 @@ impl ContentNeeds {
             digests,
             held_until_ms: hold
                 .map(|hold| hold["until"].as_str().and_then(parse_rfc3339).unwrap_or(u64::MAX)),
-            next: background.next.as_ref().map(|next| next.apps.clone()).unwrap_or_default(),
+            next: background.next.as_ref().map(|next| decode(&next.apps)).unwrap_or_default(),
             platforms,
             waiting_apps,
             keys,
@@ -180,7 +182,7 @@ impl ContentChannel {
         now_ms: u64,
     ) {
         let of = |config: Option<&SiteConfig>| {
-            versions(place, config.map_or(&Value::Null, |config| &config.value()["apps"]))
+            config.map(|config| versions(place, config.apps())).unwrap_or_default()
         };
         let wishes = PlanInputs {
             releases: needs.releases.clone(),
@@ -230,8 +232,8 @@ impl ContentChannel {
         let AppVersion { app, version, .. } = &release.version;
         let digest = needs.digests.get(&release.name).copied();
         let entry =
-            active.map(|active| &active.value()["apps"][app]).filter(|entry| entry["version"] == **version);
-        if entry.is_some_and(|entry| digest_in(entry) != digest) {
+            active.and_then(|active| active.apps().get(app)).filter(|entry| entry.version == *version);
+        if entry.is_some_and(|entry| digest_of(entry) != digest) {
             return false;
         }
         // Admission is sticky, because the planner may not have seen it yet when signing keys or a hold arrive.
@@ -266,16 +268,9 @@ impl ContentChannel {
     ) -> Option<ApplyObstacle> {
         let holdings = self.holdings.borrow().clone().unwrap_or_default();
         needs.waiting_apps.iter().find_map(|app| {
-            let entry = &desired.value()["apps"][app];
-            let version = entry["version"].as_str()?;
-            // A configuration carries the digest of its release, and a desired cluster state the digests of its
-            // sources.
-            let is_unchanged = |active: &SiteConfig| {
-                ["version", "digest", "sources"]
-                    .iter()
-                    .all(|field| active.value()["apps"][app][field] == entry[field])
-            };
-            if active.is_some_and(is_unchanged) {
+            let entry = desired.apps().get(app)?;
+            let version = entry.version.as_str();
+            if active.is_some_and(|active| active.apps().get(app) == Some(entry)) {
                 return None;
             }
             let is_it = |release: &&Arc<ReleaseContent>| {
@@ -326,20 +321,18 @@ impl ContentChannel {
 }
 
 /// Returns the versions in the `apps` of a configuration.
-fn versions(place: &SiteIdentity, apps: &Value) -> BTreeSet<AppVersion> {
-    let version = |(app, run): (&String, &Value)| {
-        Some(AppVersion {
-            namespace: place.namespace.clone(),
-            app: app.clone(),
-            version: run["version"].as_str()?.to_owned(),
-        })
+fn versions(place: &SiteIdentity, apps: &BTreeMap<String, SelectedRelease>) -> BTreeSet<AppVersion> {
+    let version = |(app, release): (&String, &SelectedRelease)| AppVersion {
+        namespace: place.namespace.clone(),
+        app: app.clone(),
+        version: release.version.clone(),
     };
-    apps.as_object().into_iter().flatten().filter_map(version).collect()
+    apps.iter().map(version).collect()
 }
 
-/// Returns the field `digest` of a release's spec, or of an app in a configuration.
-fn digest_in(object: &Value) -> Option<Digest> {
-    object["digest"].as_str()?.parse().ok()
+/// Parses the digest of a release's spec, or of an app in a configuration.
+fn digest_of(release: &SelectedRelease) -> Option<Digest> {
+    release.digest.as_ref()?.parse().ok()
 }
 
 fn stepped(percent: u64) -> u64 {

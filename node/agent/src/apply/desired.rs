@@ -132,10 +132,7 @@ fn classify(
     }
     match resolution.conditions.iter().find(|condition| condition.type_ == "NoProfile") {
         Some(condition) if !allow_empty => ResolveOutcome::NoProfile(condition.message.clone()),
-        _ if objects.is_empty() => ResolveOutcome::Desired(SiteConfig::new(place, resolution)),
-        _ => ResolveOutcome::Desired(
-            SiteConfig::new(place, resolution).with("objects", &Value::Object(objects)),
-        ),
+        _ => ResolveOutcome::Desired(SiteConfig::new(place, resolution, objects)),
     }
 }
 

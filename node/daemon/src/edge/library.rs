@@ -17,6 +17,7 @@ use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::site_reports::{FIELDS, reports};
 use driftless_identity::NodeRole;
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::v1::active::ActiveConfig;
 use driftless_store::Store;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
@@ -233,6 +234,12 @@ impl Edge {
     /// restart, the last active configuration is available immediately.
     pub fn config(&self) -> Active {
         self.active.clone()
+    }
+
+    /// Returns a copy of the active configuration as its type, or `None` until one has been applied.
+    pub fn active_config(&self) -> Option<ActiveConfig> {
+        let active = self.active.borrow().clone()?;
+        Some(driftless_model::decode(&active))
     }
 
     /// Returns the embedded store in which applications at this site keep their own data.

@@ -9,15 +9,17 @@ use driftless_core::authority::Enrolment;
 use driftless_core::json::canonical::canonical_json;
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::replica::{Replica, ReplicaView};
+use driftless_core::resolve::Resolution;
 use driftless_core::resolve::path::ValuePath;
-use driftless_core::resolve::{Resolution, short};
 use driftless_core::schema::names::check_dns_label;
 use driftless_core::schema::objects::ObjectKey;
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::v1::active::ActiveApp;
+use driftless_model::{decode, encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::SurveyDetails;
+use super::{SurveyDetails, profile_revisions};
 use crate::drift::MODES;
 use crate::window::setting;
 
@@ -145,11 +147,7 @@ impl DesiredClusterState {
             apps,
             objects: background.cluster.objects.clone(),
             closed,
-            profiles: resolution
-                .profiles
-                .iter()
-                .map(|profile| json!({"name": profile.name, "revision": short(&profile.revision)}))
-                .collect(),
+            profiles: profile_revisions(resolution).iter().map(encode).collect(),
             rules: rules(&profiles),
             known: HubEventCounts::of(replica, &scopes),
             ..Self::default()
@@ -173,14 +171,32 @@ pub fn check_permit(text: &str) -> Result<(), String> {
     })
 }
 
+/// The fields of an App's spec that say how it is installed in a cluster.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct AppClusterSettings {
+    values_path: Option<String>,
+    namespace: Option<String>,
+    needs: BTreeSet<String>,
+}
+
+/// The fields of a Release's spec that identify it. They are borrowed, because every release is compared with every app.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ReleaseSpecIdentity<'a> {
+    app: &'a str,
+    version: &'a str,
+    digest: Option<&'a str>,
+}
+
 impl App {
     fn of(document: &Document, resolution: &Resolution, background: &SurveyDetails) -> Self {
         let name = document.name();
-        let spec = background.inputs.spec(document).unwrap_or(&Value::Null);
-        let run = &resolution.apps[name];
+        let spec: AppClusterSettings = background.inputs.spec(document).map(decode).unwrap_or_default();
+        let run: ActiveApp = decode(&resolution.apps[name]);
         let is_run = |release: &&Arc<Value>| {
-            let spec = &release["spec"];
-            spec["app"] == name && spec["version"] == run["version"] && spec["digest"] == run["digest"]
+            let spec: ReleaseSpecIdentity<'_> = decode(&release["spec"]);
+            spec.app == name && spec.version == run.version && spec.digest == run.digest.as_deref()
         };
         // Prefer a release with content: the edge verifies only those, so one without content must not be used in its
         // place.
@@ -200,16 +216,16 @@ impl App {
                 _ => None,
             }
         });
-        let values = match spec["valuesPath"].as_str().unwrap_or(name) {
+        let values = match spec.values_path.as_deref().unwrap_or(name) {
             "." => Some(&resolution.values),
             path => {
                 ValuePath::parse(path).ok().and_then(|path| resolution.values.pointer(&path.to_pointer()))
             }
         };
         Self {
-            version: run["version"].as_str().unwrap_or_default().to_owned(),
-            namespace: spec["namespace"].as_str().unwrap_or("default").to_owned(),
-            needs: BTreeSet::deserialize(&spec["needs"]).unwrap_or_default(),
+            version: run.version.clone(),
+            namespace: spec.namespace.unwrap_or_else(|| "default".to_owned()),
+            needs: spec.needs,
             values: values.cloned().unwrap_or_else(|| json!({})),
             sources: sources.collect(),
             is_added: background.cluster.added_apps.contains(name),

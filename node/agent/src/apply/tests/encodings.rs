@@ -31,7 +31,9 @@ fn the_active_configuration_keeps_its_encoding() {
         denied: vec![],
         failed: None,
     };
-    let config = SiteConfig::new(&SiteIdentity { namespace, site, node }, &resolution).applied_at(NOON_MS);
+    let config =
+        SiteConfig::new(&SiteIdentity { namespace, site, node }, &resolution, serde_json::Map::new())
+            .applied_at(NOON_MS);
     active::store(&mut held, &config).unwrap();
     active::mark_activating(&mut held, &config).unwrap();
     let names = held.local_names("").unwrap().into_iter();
