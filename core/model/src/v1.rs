@@ -8,3 +8,4 @@ pub mod digest;
 pub mod peers;
 pub mod status;
 pub mod tokens;
+pub mod active;
