@@ -1,1 +1,3 @@
 //! The spec and status of each kind.
+
+pub mod rollout;

@@ -69,7 +69,7 @@ pub async fn with_sites<T: Send + 'static>(
         let sites = every.iter().filter_map(|(name, site)| {
             let outcome = &site.outcome;
             let subject = site.facts.subject();
-            let has_activated = site.facts.taken_up().contains_key(rollout.status_field("id"));
+            let has_activated = site.facts.taken_up().contains_key(&rollout.status().id);
             let is_affected = match moving.kind() {
                 // A site that fails to resolve has no app list, and this app may be the cause of the failure.
                 Kind::App if outcome.failed.is_some() => {

@@ -13,13 +13,12 @@ mod verdict;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use driftless_core::document::Effect;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
 use driftless_fleet::hub_answers::{Deliveries, HubName, HubUnavailable};
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
 use driftless_sync::proto::{PeerDelivery, PeerKind};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::Control;
 use crate::error::StatusError;
@@ -28,7 +27,12 @@ use crate::read_model::resolved_sites::every_site;
 use crate::read_model::site_status::resolved;
 use crate::selection::ChangeSelection;
 use crate::threads::blocking;
-use verdict::{PropagationState, SiteTraceInputs, TraceVerdict};
+use driftless_model::encode;
+use driftless_model::v1::progress::PropagationCounts;
+use driftless_model::v1::trace::{
+    ChangeTrace, PropagationState, TraceReasonCount, TraceVoidReason, TracedEffect, TracedHub, TracedSite,
+};
+use verdict::{SiteTraceInputs, TraceVerdict};
 
 pub use subject::ChangeName;
 pub use subject::node_of;
@@ -40,10 +44,7 @@ const SITES_SHOWN_MAX: usize = 256;
 impl Control {
     /// Traces a change at this node, at each other hub, and at one or all of the concerned sites.
     ///
-    /// `namespace` is that of `site`, and defaults to the change's. The result is `{event, kind, namespace, name, by,
-    /// reason, time, author, effect, hubs, sites, counts, reasons,
-    /// leftOut}`. Each hub and site has `state`, `reason` and `message`, plus `since`, `behindEvents` and `behindBytes` where known. `reasons`
-    /// counts all sites by state and reason.
+    /// `namespace` is that of `site`, and defaults to the change's. The result is a [`ChangeTrace`] as JSON.
     ///
     /// It queries every other hub once, waiting at most three seconds for each.
     pub async fn trace(
@@ -54,7 +55,7 @@ impl Control {
     ) -> Result<Value, StatusError> {
         let subject = find(self, change).await?;
         let only = site.map(|site| self.requested_site(&subject, namespace, site));
-        self.trace_subject(&subject, only).await
+        self.trace_subject(&subject, only).await.map(|trace| encode(&trace))
     }
 
     /// Returns the namespace and name of the requested site. The namespace defaults to that of the change.
@@ -74,7 +75,7 @@ impl Control {
         &self,
         subject: &TracedChange,
         only: Option<(String, String)>,
-    ) -> Result<Value, StatusError> {
+    ) -> Result<ChangeTrace, StatusError> {
         let scope = subject.place.scope.clone();
         let deliveries = self.node().deliveries(subject.place.clone(), only.clone()).await?;
         let hops = self.hops(&deliveries, &scope);
@@ -119,7 +120,7 @@ impl Control {
             (document.clone(), self.site_verdict(&site, &deliveries, &scope))
         });
         let sites = self.with_outcomes(subject, judged.collect(), only.is_some()).await?;
-        Ok(self.trace_json(subject, &deliveries, &hops, sites))
+        Ok(self.change_trace(subject, &deliveries, &hops, sites))
     }
 
     /// Returns the state of the change at each other hub.
@@ -229,30 +230,34 @@ impl Control {
         Ok(traced.collect())
     }
 
-    fn trace_json(
+    fn change_trace(
         &self,
         subject: &TracedChange,
         deliveries: &Deliveries,
         hops: &[(HubName, TraceVerdict)],
         mut sites: Vec<SiteTrace>,
-    ) -> Value {
+    ) -> ChangeTrace {
         let now_ms = self.now_ms();
         let count = |is: &dyn Fn(&SiteTrace) -> bool| sites.iter().filter(|site| is(site)).count();
-        let counts = json!({
-            "interested": count(&|site| site.verdict.state != PropagationState::OutsideInterest),
-            "durable": count(&|site| site.is_durable),
-            "applied": count(&|site| site.is_durable && site.runs),
-            "unknown": count(&|site| site.verdict.state == PropagationState::Unknown),
-        });
-        let mut reasons: BTreeMap<(PropagationState, &str), usize> = BTreeMap::new();
+        let counts = PropagationCounts {
+            interested: count(&|site| site.verdict.state != PropagationState::OutsideInterest),
+            durable: count(&|site| site.is_durable),
+            applied: count(&|site| site.is_durable && site.runs),
+            unknown_sites: count(&|site| site.verdict.state == PropagationState::Unknown),
+            ..Default::default()
+        };
+        let mut reasons: BTreeMap<(&PropagationState, &str), usize> = BTreeMap::new();
         for TraceVerdict { state, reason, .. } in sites.iter().map(|site| &site.verdict) {
-            *reasons.entry((*state, reason)).or_default() += 1;
+            *reasons.entry((state, reason)).or_default() += 1;
         }
-        let reasons = reasons
-            .into_iter()
-            .map(|((state, reason), sites)| json!({"state": state.name(), "reason": reason, "sites": sites}));
-        let reasons: Value = reasons.collect();
-        sites.sort_by(|a, b| (a.verdict.state, &a.document).cmp(&(b.verdict.state, &b.document)));
+        let reasons = reasons.into_iter().map(|((state, reason), sites)| TraceReasonCount {
+            state: state.clone(),
+            reason: reason.to_owned(),
+            sites,
+            ..Default::default()
+        });
+        let reasons = reasons.collect();
+        sites.sort_by(|a, b| (&a.verdict.state, &a.document).cmp(&(&b.verdict.state, &b.document)));
         let left_out = sites.len().saturating_sub(SITES_SHOWN_MAX);
         sites.truncate(SITES_SHOWN_MAX);
         let own = if deliveries.holds {
@@ -260,24 +265,24 @@ impl Control {
         } else {
             TraceVerdict::new(PropagationState::Unknown, "NotHeld", "this node does not hold it")
         };
-        let hub = |name: &str, region: &str, verdict: &TraceVerdict| {
-            let mut json = verdict.to_json(now_ms);
-            json["name"] = name.into();
-            json["region"] = region.into();
-            json
+        let hub = |name: &str, region: &str, verdict: &TraceVerdict| TracedHub {
+            name: name.to_owned(),
+            region: region.to_owned(),
+            status: verdict.hop_status(now_ms),
         };
         let local = self.local();
         let here = hub(&local.node, &local.region, &own);
         let there = hops.iter().map(|(name, verdict)| hub(&name.name, &name.region, verdict));
-        let mut json = subject_json(subject);
-        json["node"] = local.node.clone().into();
-        json["asOf"] = rfc3339(now_ms).into();
-        json["hubs"] = std::iter::once(here).chain(there).collect();
-        json["sites"] = sites.iter().map(|site| site.to_json(now_ms)).collect();
-        json["counts"] = counts;
-        json["reasons"] = reasons;
-        json["leftOut"] = left_out.into();
-        json
+        ChangeTrace {
+            node: local.node.clone(),
+            as_of: rfc3339(now_ms),
+            hubs: std::iter::once(here).chain(there).collect(),
+            sites: sites.into_iter().map(|site| site.into_traced(now_ms)).collect(),
+            counts,
+            reasons,
+            left_out,
+            ..event_metadata(subject)
+        }
     }
 }
 
@@ -294,13 +299,14 @@ struct SiteTrace {
 }
 
 impl SiteTrace {
-    fn to_json(&self, now_ms: u64) -> Value {
-        let mut json = self.verdict.to_json(now_ms);
-        json["namespace"] = self.document.namespace().into();
-        json["site"] = self.document.name().into();
-        json["region"] = self.region.clone().into();
-        json["hub"] = self.hub.as_ref().map(|hub| hub.name.clone()).into();
-        json
+    fn into_traced(self, now_ms: u64) -> TracedSite {
+        TracedSite {
+            namespace: self.document.namespace().to_owned(),
+            site: self.document.name().to_owned(),
+            region: self.region,
+            hub: self.hub.map(|hub| hub.name),
+            status: self.verdict.hop_status(now_ms),
+        }
     }
 }
 
@@ -336,28 +342,28 @@ fn document_of_site(namespace: &str, site: &str) -> Vec<Document> {
     Document::new(Kind::Site, namespace, site).into_iter().collect()
 }
 
-/// Renders the traced event's own metadata as JSON.
-pub(crate) fn subject_json(subject: &TracedChange) -> Value {
+/// Returns a trace with only the fields that describe the event itself.
+fn event_metadata(subject: &TracedChange) -> ChangeTrace {
     let header = subject.event.header();
     let document = subject.document();
-    let effect = if subject.void.is_some() { Effect::Void } else { Effect::Effective };
-    let mut json = json!({
-        "event": subject.event.id().to_string(),
-        "kind": document.kind().name(),
-        "namespace": document.namespace(),
-        "name": document.name(),
-        "scope": subject.place.scope.to_string(),
-        "by": header.by,
-        "reason": header.reason,
-        "time": rfc3339(header.time_ms),
-        "author": subject.author,
-        "effect": format!("{effect:?}"),
+    let void = subject.void.as_ref().map(|why| TraceVoidReason {
+        reason: why.reason.to_owned(),
+        message: why.message.clone(),
+        ..Default::default()
     });
-    if let Some(why) = &subject.void {
-        json["void"] = json!({"reason": why.reason, "message": why.message});
+    ChangeTrace {
+        event: subject.event.id().to_string(),
+        kind: document.kind().name().to_owned(),
+        namespace: document.namespace().to_owned(),
+        name: document.name().to_owned(),
+        by: header.by.clone(),
+        reason: header.reason.clone(),
+        time: rfc3339(header.time_ms),
+        scope: subject.place.scope.to_string(),
+        author: subject.author.clone(),
+        effect: if void.is_some() { TracedEffect::Void } else { TracedEffect::Effective },
+        void,
+        needs_version: subject.needs_version,
+        ..Default::default()
     }
-    if let Some(version) = subject.needs_version {
-        json["needsVersion"] = version.into();
-    }
-    json
 }

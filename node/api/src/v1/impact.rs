@@ -13,33 +13,15 @@ use driftless_control::threads::blocking;
 use driftless_control::write::planned_resources;
 use driftless_control::write::site_limits::MaxSites;
 use driftless_core::name::{Document, Kind};
-use serde::Deserialize;
+use driftless_model::meta::ObjectMeta;
+use driftless_model::v1::impact::{ChangeImpactRequest, PlannedDeletion};
+use driftless_model::{decode, encode};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum number of resources per request.
 const RESOURCES_MAX: usize = 20_000;
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Question {
-    /// Default namespace of the resources.
-    namespace: Option<String>,
-    /// Planned resources, in full.
-    #[serde(default)]
-    apply: Vec<Value>,
-    /// Planned deletions: kind, namespace and name.
-    #[serde(default)]
-    delete: Vec<Value>,
-    /// Maximum number of changed sites, above which the request is rejected.
-    max_sites: Option<String>,
-    /// Number of changed sites that is permitted despite a lower namespace limit.
-    permit_sites: Option<String>,
-    /// Whether the client only wants to know if the changes would be allowed. The namespace limits then apply too.
-    #[serde(default)]
-    check: bool,
-}
 
 /// Answers with the blast radius.
 pub(crate) async fn serve(
@@ -49,7 +31,7 @@ pub(crate) async fn serve(
     body: Body,
 ) -> Result<Json<Value>, StatusError> {
     let (body, _permit) = request::large_json(&api, &headers, body).await?;
-    let planned_changes: Question = serde_json::from_value(body).map_err(|error| {
+    let planned_changes: ChangeImpactRequest = serde_json::from_value(body).map_err(|error| {
         StatusError::bad_request(format!("expected {{apply, delete, namespace}}: {error}"))
     })?;
     if planned_changes.apply.len() + planned_changes.delete.len() > RESOURCES_MAX {
@@ -106,24 +88,24 @@ pub(crate) async fn serve(
         tally = blocking(move || change.tally(&api, tally)).await?;
     }
     max_sites.map_or(Ok(()), |max| max.check(tally.changed(), sites, &tally.first()))?;
-    Ok(Json(tally.to_json(sites)))
+    Ok(Json(encode(&tally.impact(sites))))
 }
 
 /// Returns the document that a resource or a `{kind, namespace, name}` reference identifies.
 fn document_of(namespace: &str, resource: &Value) -> Result<Document, StatusError> {
-    let text = |pointers: &[&str]| {
-        let found = pointers.iter().find_map(|pointer| resource.pointer(pointer)?.as_str());
-        found.filter(|text| !text.is_empty())
-    };
+    let (metadata, reference) = (ObjectMeta::of(resource), decode::<PlannedDeletion>(resource));
     let refused = |error: &dyn std::fmt::Display| {
         StatusError::bad_request(format!("the effect of the change cannot be computed: {error}"))
     };
-    let kind: Kind = text(&["/kind"]).unwrap_or_default().parse().map_err(|error| refused(&error))?;
+    let kind: Kind = reference.kind.parse().map_err(|error| refused(&error))?;
     let namespace = if kind.is_fleet_wide() {
         ""
     } else {
-        text(&["/metadata/namespace", "/namespace"]).unwrap_or(namespace)
+        [&metadata.namespace, &reference.namespace]
+            .into_iter()
+            .find(|given| !given.is_empty())
+            .map_or(namespace, String::as_str)
     };
-    let name = text(&["/metadata/name", "/name"]).unwrap_or_default();
+    let name = if metadata.name.is_empty() { &reference.name } else { &metadata.name };
     Document::new(kind, namespace, name).map_err(|error| refused(&error))
 }

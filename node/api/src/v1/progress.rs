@@ -27,9 +27,12 @@ use driftless_core::name::{Kind, Scope, ScopeKind};
 use driftless_core::store::StoreError;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
+use driftless_model::encode;
+use driftless_model::v1::progress::{
+    ChangeProgress, ChangeProgressQuery, PropagationCounts, RecentProgress, RecentProgressRequest,
+};
 use driftless_sync::proto::{EventBits, EventLocator};
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
 use crate::http::metric::{Metric, MetricKind};
 use crate::http::request;
@@ -40,11 +43,11 @@ const LIMIT_DEFAULT: usize = 10;
 /// Time for which the progress of recent changes is cached, in milliseconds.
 const CACHE_TTL_MS: u64 = 1_000;
 /// The last count of the newest changes, with the time at which it was made.
-pub(crate) type CachedProgress = Option<(u64, Arc<Vec<ChangeProgress>>)>;
+pub(crate) type CachedProgress = Option<(u64, Arc<Vec<CountedChange>>)>;
 
 /// Propagation progress of one change.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ChangeProgress {
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct CountedChange {
     event: Arc<Event>,
     /// Site counts by region. The empty name is the total over all regions.
     regions: BTreeMap<String, PropagationCounts>,
@@ -52,32 +55,16 @@ pub(crate) struct ChangeProgress {
     silent: Vec<String>,
 }
 
-/// Numbers of sites at each stage of a change's propagation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct PropagationCounts {
-    interested: usize,
-    durable: usize,
-    applied: usize,
-    unknown: usize,
-}
-
-#[derive(Deserialize)]
-struct RecentQuery {
-    limit: Option<usize>,
-}
-
-/// `GET /v1/progress`: `{changes: […]}`, newest first.
+/// `GET /v1/progress`.
 pub(crate) async fn recent(State(api): State<Api>, uri: Uri) -> Result<Json<Value>, StatusError> {
-    let query: RecentQuery = request::query(&uri)?;
-    let changes = api.progress(query.limit.unwrap_or(LIMIT_DEFAULT)).await?;
-    Ok(Json(json!({"node": api.local().node, "asOf": rfc3339(api.now_ms()), "changes": changes})))
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-#[derive(Default)]
-struct ProgressQuery {
-    label_selector: String,
+    let query: RecentProgressRequest = request::query(&uri)?;
+    let changes = api.change_progress(query.limit.unwrap_or(LIMIT_DEFAULT)).await?;
+    Ok(Json(encode(&RecentProgress {
+        node: api.local().node.clone(),
+        as_of: rfc3339(api.now_ms()),
+        changes,
+        ..Default::default()
+    })))
 }
 
 /// `GET /v1/progress/{event}`.
@@ -113,26 +100,27 @@ pub(crate) async fn of_namespaced(
 }
 
 async fn one(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> Result<Json<Value>, StatusError> {
-    let query: ProgressQuery = request::query(uri)?;
-    let selector = ListLabelSelector::parse(&query.label_selector);
+    let query: ChangeProgressQuery = request::query(uri)?;
+    let selector = ListLabelSelector::parse(query.label_selector.as_deref().unwrap_or_default());
     let selector = selector.map_err(|error| StatusError::bad_request(error.to_string()))?;
     let event = find_readable(api, caller, change).await?.event;
     let progress = count(api, vec![event], &selector).await?;
-    Ok(Json(progress.first().map_or(Value::Null, |progress| progress.to_json(api.now_ms()))))
+    Ok(Json(progress.first().map_or(Value::Null, |progress| encode(&progress.at(api.now_ms())))))
 }
 
 impl Api {
     /// Returns the progress of up to `limit` recent changes (at most [`RECENT_MAX`]), newest first.
     ///
-    /// Each has `event`, `kind`, `namespace`, `name`, `by`, `reason`, `time` and `ageMs`. The fields `interested`,
-    /// `durable`, `applied` and `unknown` count sites, and `regions` has these counts by region. `silent` lists the
-    /// hubs that did not respond.
-    ///
     /// It queries every other hub once, unless the result is cached from the last second.
-    pub async fn progress(&self, limit: usize) -> Result<Vec<Value>, StatusError> {
+    pub async fn change_progress(&self, limit: usize) -> Result<Vec<ChangeProgress>, StatusError> {
         let now_ms = self.now_ms();
         let progress = self.recent_progress(limit).await?;
-        Ok(progress.iter().take(limit).map(|progress| progress.to_json(now_ms)).collect())
+        Ok(progress.iter().take(limit).map(|progress| progress.at(now_ms)).collect())
+    }
+
+    /// Returns the result of [`Api::change_progress`] as JSON.
+    pub async fn progress(&self, limit: usize) -> Result<Vec<Value>, StatusError> {
+        Ok(self.change_progress(limit).await?.iter().map(encode).collect())
     }
 
     /// Returns the progress of the newest changes that a caller may read, in the format of [`Api::progress`].
@@ -144,10 +132,10 @@ impl Api {
         let events = self.recent_changes().await?.into_iter().map(|entry| entry.event);
         let readable =
             events.filter(|event| caller.may_read_document(self.local(), &event.header().document).is_ok());
-        activity::shared_count(self, readable.take(limit).collect()).await
+        Ok(activity::shared_count(self, readable.take(limit).collect()).await?.iter().map(encode).collect())
     }
 
-    async fn recent_progress(&self, limit: usize) -> Result<Arc<Vec<ChangeProgress>>, StatusError> {
+    async fn recent_progress(&self, limit: usize) -> Result<Arc<Vec<CountedChange>>, StatusError> {
         let now_ms = self.now_ms();
         let entries = self.recent_changes().await?;
         let wanted = entries.len().min(limit);
@@ -195,7 +183,8 @@ impl Api {
             }
         }
         if let Some(newest) = progress.first() {
-            for (stage, count) in [("interested", newest.all().interested), ("unknown", newest.all().unknown)]
+            for (stage, count) in
+                [("interested", newest.all().interested), ("unknown", newest.all().unknown_sites)]
             {
                 sites.push((vec![("stage", stage.to_owned())], count as f64));
             }
@@ -240,7 +229,7 @@ async fn count(
     api: &Api,
     events: Vec<Arc<Event>>,
     selector: &ListLabelSelector,
-) -> Result<Vec<ChangeProgress>, StatusError> {
+) -> Result<Vec<CountedChange>, StatusError> {
     let place = |event: &Arc<Event>| {
         let header = event.header();
         EventLocator { scope: header.document.scope(), chain: header.chain, seq: header.author_seq }
@@ -287,12 +276,12 @@ async fn count(
                     count.interested += 1;
                     count.durable += usize::from(is_stored);
                     count.applied += usize::from(is_stored && runs);
-                    count.unknown += usize::from(!is_known);
+                    count.unknown_sites += usize::from(!is_known);
                 }
             }
         }
     }
-    let progress = |(event, regions)| ChangeProgress { event, regions, silent: silent.clone() };
+    let progress = |(event, regions)| CountedChange { event, regions, silent: silent.clone() };
     Ok(events.into_iter().zip(counts).map(progress).collect())
 }
 
@@ -330,46 +319,29 @@ fn age_ms(event: &Event, now_ms: u64) -> u64 {
     now_ms.saturating_sub(event.header().time_ms)
 }
 
-impl ChangeProgress {
+impl CountedChange {
     fn all(&self) -> PropagationCounts {
-        self.regions.get("").copied().unwrap_or_default()
+        self.regions.get("").cloned().unwrap_or_default()
     }
 
-    fn to_json(&self, now_ms: u64) -> Value {
+    /// Returns the progress with the age that the change has at `now_ms`.
+    fn at(&self, now_ms: u64) -> ChangeProgress {
         let header = self.event.header();
         let document = &header.document;
-        let regions: Map<String, Value> = self
-            .regions
-            .iter()
-            .filter(|(region, _)| !region.is_empty())
-            .map(|(region, count)| (region.clone(), count.to_json()))
-            .collect();
-        let mut json = self.all().to_json();
-        for (key, value) in [
-            ("event", json!(self.event.id().to_string())),
-            ("kind", json!(document.kind().name())),
-            ("namespace", json!(document.namespace())),
-            ("name", json!(document.name())),
-            ("by", json!(header.by)),
-            ("reason", json!(header.reason)),
-            ("time", json!(rfc3339(header.time_ms))),
-            ("ageMs", json!(age_ms(&self.event, now_ms))),
-            ("regions", Value::Object(regions)),
-            ("silent", json!(self.silent)),
-        ] {
-            json[key] = value;
+        let mut regions = self.regions.clone();
+        let counts = regions.remove("").unwrap_or_default();
+        ChangeProgress {
+            event: self.event.id().to_string(),
+            kind: document.kind().name().to_owned(),
+            namespace: document.namespace().to_owned(),
+            name: document.name().to_owned(),
+            by: header.by.clone(),
+            reason: header.reason.clone(),
+            time: rfc3339(header.time_ms),
+            age_ms: age_ms(&self.event, now_ms),
+            regions,
+            silent: self.silent.clone(),
+            counts,
         }
-        json
-    }
-}
-
-impl PropagationCounts {
-    fn to_json(self) -> Value {
-        json!({
-            "interested": self.interested,
-            "durable": self.durable,
-            "applied": self.applied,
-            "unknown": self.unknown,
-        })
     }
 }

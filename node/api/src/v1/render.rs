@@ -16,8 +16,10 @@ use driftless_fleet::clock::TOLERANCE_MS;
 use driftless_fleet::inputs::SiteFacts;
 use driftless_format::config::{ConfigFormat, ConfigOutputOptions, write};
 use driftless_format::time::parse_rfc3339;
+use driftless_model::v1::render::RenderedConfiguration;
+use driftless_model::{decode, encode};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::resolve::{SiteResolutionInputs, complete_site_inputs, past_site_inputs};
 use crate::http::request;
@@ -67,9 +69,9 @@ pub(crate) async fn render(
     };
     let text =
         write(&config, query.format, &shape).map_err(|error| StatusError::bad_request(error.to_string()))?;
-    let hash = config["configHash"].as_str().unwrap_or_default();
+    let hash = decode::<RenderedConfiguration>(&config).config_hash;
     let etag = HeaderValue::from_str(&format!("\"{hash}\"")).map_err(StatusError::internal)?;
-    if request::matches_if_none_match(&headers, hash) {
+    if request::matches_if_none_match(&headers, &hash) {
         return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, etag)]).into_response());
     }
     let media_type = HeaderValue::from_static(media_type(query.format));
@@ -88,12 +90,13 @@ fn desired_config(site: &SiteFacts, resolution: &Resolution) -> Result<Value, St
             "no published profile selects the site, so it keeps what it runs; with allowEmpty in its spec, it would run an empty configuration",
         ));
     }
-    Ok(json!({
-        "site": site.document.name(),
-        "namespace": site.document.namespace(),
-        "configHash": resolution.config_hash,
-        "values": resolution.values,
-        "apps": resolution.apps,
+    Ok(encode(&RenderedConfiguration {
+        site: site.document.name().to_owned(),
+        namespace: site.document.namespace().to_owned(),
+        config_hash: resolution.config_hash.clone(),
+        values: resolution.values.clone(),
+        apps: resolution.apps.clone(),
+        ..Default::default()
     }))
 }
 

@@ -14,28 +14,19 @@ use driftless_control::error::{StatusError, named};
 use driftless_control::threads::blocking;
 use driftless_control::write::planned_resources;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
-use driftless_core::resolve::resolve_with_cluster;
+use driftless_core::resolve::{Resolution, resolve_with_cluster, short};
 use driftless_fleet::inputs::{NamespaceInputs, PastDocuments, SiteFacts};
 use driftless_fleet::node_replica::NodeReplica;
-use serde::Deserialize;
-use serde_json::Value;
+use driftless_model::meta::{Condition, ObjectMeta, Resource};
+use driftless_model::v1::resolve::{ResolvedProfileRevision, SiteResolution, SiteResolutionRequest};
+use driftless_model::{decode, encode};
+use serde_json::{Map, Value};
 
 use crate::http::request;
 use crate::{Api, Caller};
 
 /// Maximum number of planned resources.
 const WITH_MAX: usize = 256;
-
-#[derive(Deserialize)]
-struct ResolveRequest {
-    site: String,
-    namespace: Option<String>,
-    /// Planned resources.
-    #[serde(default)]
-    with: Vec<Value>,
-    /// Past time to resolve at. Defaults to now.
-    at: Option<String>,
-}
 
 /// Everything needed to resolve one site, now or at a past time.
 pub(crate) struct SiteResolutionInputs {
@@ -53,7 +44,7 @@ pub(crate) async fn resolve(
     body: Body,
 ) -> Result<Json<Value>, StatusError> {
     let body = request::json(&headers, body).await?;
-    let resolve_request: ResolveRequest = serde_json::from_value(body)
+    let resolve_request: SiteResolutionRequest = serde_json::from_value(body)
         .map_err(|error| StatusError::bad_request(format!("expected {{site, namespace, with}}: {error}")))?;
     let at_ms = as_of::moment_of(&api, resolve_request.at.as_deref()).await?;
     let (name, namespace) = (&resolve_request.site, resolve_request.namespace.as_deref());
@@ -78,13 +69,37 @@ pub(crate) async fn resolve(
     let desired = api.desired_with(desired, others).await?;
     blocking(move || {
         let (resolution, cluster) = resolve_with_cluster(&desired.inputs(&site));
-        let mut answer = resolution.to_json();
-        if !cluster.objects.is_empty() {
-            answer["objects"] = Value::Object(cluster.objects);
-        }
-        Json(answer)
+        Json(encode(&site_resolution(resolution, cluster.objects)))
     })
     .await
+}
+
+fn site_resolution(resolution: Resolution, objects: Map<String, Value>) -> SiteResolution {
+    let profiles = resolution.profiles.into_iter().map(|profile| ResolvedProfileRevision {
+        name: profile.name,
+        priority: profile.priority,
+        revision: short(&profile.revision).to_owned(),
+        ..Default::default()
+    });
+    let conditions = resolution.conditions.into_iter().map(|condition| Condition {
+        r#type: condition.type_,
+        status: condition.status.as_str().into(),
+        reason: condition.reason,
+        message: condition.message,
+        ..Default::default()
+    });
+    SiteResolution {
+        site: resolution.site,
+        config_hash: resolution.config_hash,
+        values: resolution.values,
+        apps: resolution.apps,
+        objects,
+        profiles: profiles.collect(),
+        overrides: resolution.overrides,
+        variables: resolution.variables,
+        conditions: conditions.collect(),
+        ..Default::default()
+    }
 }
 
 /// Collects the resolution inputs of one site, now or at a past time, after checking that the caller may read it.
@@ -188,15 +203,15 @@ pub(super) async fn past_site_inputs(
 async fn not_there_then(api: &Api, site: Document) -> Result<StatusError, StatusError> {
     let requested = site.clone();
     let now = api.read(move |held| held.get(&requested)).await?.map_err(StatusError::internal)?;
-    let made = now.as_ref().and_then(|view| view.resource.pointer("/metadata/creationTimestamp")?.as_str());
+    let made = now.as_ref().and_then(|view| ObjectMeta::of(&view.resource).creation_timestamp);
     let made = made.map_or_else(String::new, |made| format!("; it was created at {made}"));
     Ok(StatusError::absent(format!("there was no site {:?} then{made}", site.name())))
 }
 
 /// Returns the document of a planned resource.
 fn document_of(site: &SiteFacts, resource: &Value) -> Result<Document, StatusError> {
-    let text = |pointer: &str| resource.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-    let namespace = match text("/metadata/namespace") {
+    let Resource { kind, metadata, .. }: Resource = decode(resource);
+    let namespace = match metadata.namespace.as_str() {
         "" => site.document.namespace(),
         namespace => namespace,
     };
@@ -206,8 +221,7 @@ fn document_of(site: &SiteFacts, resource: &Value) -> Result<Document, StatusErr
             site.document.namespace()
         )));
     }
-    let kind: Kind =
-        text("/kind").parse().map_err(|error| StatusError::bad_request(format!("with: {error}")))?;
-    Document::new(kind, namespace, text("/metadata/name"))
+    let kind: Kind = kind.parse().map_err(|error| StatusError::bad_request(format!("with: {error}")))?;
+    Document::new(kind, namespace, &metadata.name)
         .map_err(|error| StatusError::bad_request(format!("with: {error}")))
 }

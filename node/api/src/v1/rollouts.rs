@@ -12,22 +12,14 @@ use driftless_control::rollouts::{linked_hubs, read, waits, with_sites};
 use driftless_control::write::site_limits::SITES_NAMED_MAX;
 use driftless_core::name::Kind;
 use driftless_fleet::rollout::{Rollout, RolloutPhase, RolloutSite, SiteRolloutProgress};
-use serde_json::{Value, json};
+use driftless_model::resources::rollout::RolloutResource;
+use driftless_model::v1::rollouts::{
+    OpenRollout, RolloutProgress, RolloutSiteCounts, RolloutSiteFailure, RolloutWaitReason,
+};
+use driftless_model::{decode, encode};
+use serde_json::Value;
 
 use crate::{Api, Caller};
-
-/// Rollout states of a site. Each affected site is in exactly one.
-const STATES: [&str; 9] = [
-    "updated",
-    "updating",
-    "failed",
-    "offline",
-    "held",
-    "outsideWindow",
-    "prefetching",
-    "older",
-    "notAdmitted",
-];
 
 /// `GET /v1/rollouts/{namespace}/{name}`.
 pub(crate) async fn of_one(
@@ -41,28 +33,42 @@ pub(crate) async fn of_one(
     let obstacle = api.read(move |held| own.obstacle(held)).await?.map_err(StatusError::internal)?;
     let wait =
         obstacle.or_else(|| waits(&api).get(&document).filter(|_| rollout.running().is_some()).cloned());
-    let mut answer = with_sites(&api, &rollout, |rollout, sites, _| counted(rollout, sites)).await?;
-    answer["waiting"] = json!(
-        wait.map(|wait| json!({"reason": wait.reason, "message": wait.message, "leftMs": wait.left_ms}))
-    );
-    answer["notes"] = json!(notes(&api, &rollout).await?);
-    Ok(api.warn_of_damage(&caller, Some(&namespace), Some(Kind::Site), Json(answer)))
+    let mut progress = with_sites(&api, &rollout, |rollout, sites, _| counted(rollout, sites)).await?;
+    progress.waiting = wait.map(|wait| RolloutWaitReason {
+        reason: wait.reason.to_owned(),
+        message: wait.message,
+        left_ms: wait.left_ms,
+        ..Default::default()
+    });
+    progress.notes = notes(&api, &rollout).await?;
+    Ok(api.warn_of_damage(&caller, Some(&namespace), Some(Kind::Site), Json(encode(&progress))))
 }
 
-/// Returns the namespace, name, phase and wave of each unfinished rollout.
+/// Returns the result of [`unfinished`] as JSON.
 pub(crate) async fn open(api: &Api) -> Result<Vec<Value>, StatusError> {
+    Ok(unfinished(api).await?.iter().map(encode).collect())
+}
+
+/// Returns the unfinished rollouts of all namespaces.
+pub(crate) async fn unfinished(api: &Api) -> Result<Vec<OpenRollout>, StatusError> {
     let names = api.read(|held| held.names(Kind::Rollout, None, &BTreeMap::new())).await?;
     let open = api.undamaged_views(names).await?.into_iter().filter_map(|view| {
-        let status = &view.resource["status"];
-        let phase = RolloutPhase::OPEN.into_iter().find(|phase| status["phase"] == json!(phase))?;
-        Some(json!({"namespace": view.document.namespace(), "name": view.document.name(), "phase": phase, "wave": status["wave"]}))
+        let status =
+            decode::<RolloutResource>(&view.resource).status.filter(|status| status.phase.is_open())?;
+        Some(OpenRollout {
+            namespace: view.document.namespace().to_owned(),
+            name: view.document.name().to_owned(),
+            phase: status.phase,
+            wave: status.wave,
+            ..Default::default()
+        })
     });
     Ok(open.collect())
 }
 
-fn counted(rollout: &Rollout, sites: &[RolloutSite<'_>]) -> Value {
+fn counted(rollout: &Rollout, sites: &[RolloutSite<'_>]) -> RolloutProgress {
     let phase = rollout.phase();
-    let mut counts = BTreeMap::from(STATES.map(|state| (state, 0)));
+    let mut counts = RolloutSiteCounts::default();
     let mut failures = vec![];
     let mut admitted = 0;
     for site in sites.iter().filter(|site| site.is_affected) {
@@ -72,48 +78,54 @@ fn counted(rollout: &Rollout, sites: &[RolloutSite<'_>]) -> Value {
             _ => site.has_taken_up,
         };
         admitted += usize::from(is_admitted);
-        let state = match &site.progress {
-            SiteRolloutProgress::Older => "older",
-            _ if !is_admitted => "notAdmitted",
-            SiteRolloutProgress::Healthy if site.has_taken_up || phase.is_over() => "updated",
-            _ if !site.is_online => "offline",
-            SiteRolloutProgress::Healthy | SiteRolloutProgress::Updating => "updating",
-            SiteRolloutProgress::Held => "held",
-            SiteRolloutProgress::OutsideWindow => "outsideWindow",
-            SiteRolloutProgress::Prefetching => "prefetching",
+        counts.total += 1;
+        let count = match &site.progress {
+            SiteRolloutProgress::Older => &mut counts.older,
+            _ if !is_admitted => &mut counts.not_admitted,
+            SiteRolloutProgress::Healthy if site.has_taken_up || phase.is_over() => &mut counts.updated,
+            _ if !site.is_online => &mut counts.offline,
+            SiteRolloutProgress::Healthy | SiteRolloutProgress::Updating => &mut counts.updating,
+            SiteRolloutProgress::Held => &mut counts.held,
+            SiteRolloutProgress::OutsideWindow => &mut counts.outside_window,
+            SiteRolloutProgress::Prefetching => &mut counts.prefetching,
             SiteRolloutProgress::Failed(why) => {
                 if failures.len() < SITES_NAMED_MAX {
-                    failures.push(json!({"site": site.subject.name(), "message": why}));
+                    failures.push(RolloutSiteFailure {
+                        site: site.subject.name().to_owned(),
+                        message: why.clone(),
+                        ..Default::default()
+                    });
                 }
-                "failed"
+                &mut counts.failed
             }
         };
-        *counts.entry(state).or_default() += 1;
+        *count += 1;
     }
-    counts.insert("total", counts.values().sum::<usize>());
-    json!({
-        "name": rollout.view.document.name(),
-        "subject": rollout.view.resource["spec"]["subject"],
-        "from": rollout.status_field("from"),
-        "to": rollout.status_field("to"),
-        "phase": phase,
-        "coordinator": rollout.programme.coordinator,
-        "wave": rollout.wave().unwrap_or(rollout.status_field("wave")),
-        "waves": rollout.programme.wave_names().collect::<Vec<_>>(),
-        "sites": counts,
-        "maxFailed": rollout.programme.failures_max(admitted),
-        "failures": failures,
-    })
+    let status = rollout.status();
+    RolloutProgress {
+        name: rollout.view.document.name().to_owned(),
+        subject: rollout.stored_spec().subject,
+        from: status.from.clone(),
+        to: status.to.clone(),
+        phase: phase.into(),
+        coordinator: rollout.programme.coordinator.clone(),
+        wave: rollout.wave().or(status.wave.as_deref()).unwrap_or_default().to_owned(),
+        waves: rollout.programme.wave_names().map(str::to_owned).collect(),
+        sites: counts,
+        max_failed: rollout.programme.failures_max(admitted),
+        failures,
+        ..Default::default()
+    }
 }
 
 /// Returns operator-facing notes on a rollout, such as its failure reason or an unreachable coordinator.
 async fn notes(api: &Api, rollout: &Rollout) -> Result<Vec<String>, StatusError> {
-    let mut notes: Vec<String> = Some(rollout.status_field("failure"))
-        .filter(|why| !why.is_empty())
-        .map(str::to_owned)
-        .into_iter()
-        .collect();
-    if rollout.view.resource["status"]["coordinatedApart"] == true {
+    let status = rollout.status();
+    let mut notes = vec![];
+    if !status.failure.is_empty() {
+        notes.push(status.failure.clone());
+    }
+    if status.coordinated_apart {
         notes.push(
             "two hubs coordinated this rollout while they were apart; the budgets held for each".to_owned(),
         );

@@ -12,27 +12,14 @@ use driftless_control::read_model::resolved_sites::every_site;
 use driftless_control::threads::blocking;
 use driftless_core::resolve::path::ValuePath;
 use driftless_core::resolve::resolve;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::v1::spread::{SitesWithValue, ValueSpread, ValueSpreadRequest};
+use serde_json::Value;
 
 use crate::http::request;
 use crate::{Api, Caller};
 
-#[derive(Deserialize)]
-struct SpreadQuery {
-    path: String,
-    namespace: Option<String>,
-}
-
-/// One value, with the sites that should run it and those that do.
-#[derive(Default)]
-struct ValueGroup<'a> {
-    value: Option<&'a Value>,
-    desired: Vec<&'a str>,
-    running: Vec<&'a str>,
-}
-
-/// Returns `{values: [{value, desired, running}], unknown}`. `value` is absent for sites that lack the path.
+/// Serves a [`ValueSpread`].
 ///
 /// Sites report only the hash of what they run, and this node knows the values only for hashes that are currently
 /// desired at some site. Other sites are listed as `unknown`.
@@ -41,7 +28,7 @@ pub(crate) async fn values(
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Json<Value>, StatusError> {
-    let query: SpreadQuery = request::query(&uri)?;
+    let query: ValueSpreadRequest = request::query(&uri)?;
     let namespace = query.namespace.unwrap_or_else(|| api.local().namespace.clone());
     check_reading_in(&caller, Some(&namespace))?;
     let path =
@@ -60,13 +47,13 @@ pub(crate) async fn values(
             let mut resolution = resolve(&inputs.inputs(&site.facts));
             (resolution.config_hash, resolution.values.pointer_mut(&pointer).map(Value::take))
         };
-        grouped(&sites, &samples.into_values().map(value_of).collect())
+        encode(&grouped(&sites, &samples.into_values().map(value_of).collect()))
     });
     answer.await.map(Json)
 }
 
-fn grouped(sites: &[&ResolvedSite], by_hash: &BTreeMap<String, Option<Value>>) -> Value {
-    let mut groups: BTreeMap<Option<String>, ValueGroup<'_>> = BTreeMap::new();
+fn grouped(sites: &[&ResolvedSite], by_hash: &BTreeMap<String, Option<Value>>) -> ValueSpread {
+    let mut groups: BTreeMap<Option<String>, SitesWithValue> = BTreeMap::new();
     let mut unknown = vec![];
     for site in sites {
         let name = site.facts.document.name();
@@ -74,18 +61,14 @@ fn grouped(sites: &[&ResolvedSite], by_hash: &BTreeMap<String, Option<Value>>) -
             [(Some(&*site.outcome.config_hash), false), (active_hash(&site.facts), true)]
         {
             let Some(value) = hash.and_then(|hash| by_hash.get(hash)) else {
-                unknown.extend(is_running.then_some(name));
+                unknown.extend(is_running.then(|| name.to_owned()));
                 continue;
             };
-            let group = groups.entry(value.as_ref().map(Value::to_string)).or_default();
-            group.value = value.as_ref();
-            if is_running { &mut group.running } else { &mut group.desired }.push(name);
+            let group = groups
+                .entry(value.as_ref().map(Value::to_string))
+                .or_insert_with(|| SitesWithValue { value: value.clone(), ..Default::default() });
+            if is_running { &mut group.running } else { &mut group.desired }.push(name.to_owned());
         }
     }
-    let row = |ValueGroup { value, desired, running }| {
-        let mut row = json!({"desired": desired, "running": running});
-        value.into_iter().for_each(|value: &Value| row["value"] = value.clone());
-        row
-    };
-    json!({"values": groups.into_values().map(row).collect::<Value>(), "unknown": unknown})
+    ValueSpread { values: groups.into_values().collect(), unknown_sites: unknown, ..Default::default() }
 }

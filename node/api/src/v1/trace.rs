@@ -13,16 +13,11 @@ use driftless_control::documents::readable;
 use driftless_control::error::StatusError;
 use driftless_control::trace::{ChangeName, find_readable};
 use driftless_core::name::{Document, Kind};
-use serde::Deserialize;
+use driftless_model::encode;
+use driftless_model::v1::trace::ChangeTraceQuery;
 use serde_json::Value;
 
-type Answer = Result<Json<Value>, StatusError>;
-
-#[derive(Deserialize)]
-struct TraceQuery {
-    site: Option<String>,
-    namespace: Option<String>,
-}
+type TraceResult = Result<Json<Value>, StatusError>;
 
 /// `GET /v1/trace/{event}`.
 pub(crate) async fn of_event(
@@ -30,7 +25,7 @@ pub(crate) async fn of_event(
     Extension(caller): Extension<Caller>,
     Path(event): Path<String>,
     uri: Uri,
-) -> Answer {
+) -> TraceResult {
     serve_trace(&api, &caller, &ChangeName::Event(event), &uri).await
 }
 
@@ -40,7 +35,7 @@ pub(crate) async fn of_fleet_wide(
     Extension(caller): Extension<Caller>,
     Path((kind, name)): Path<(String, String)>,
     uri: Uri,
-) -> Answer {
+) -> TraceResult {
     let document = readable(&api, &caller, &kind, None, &name)?;
     serve_trace(&api, &caller, &ChangeName::Last(document), &uri).await
 }
@@ -51,13 +46,13 @@ pub(crate) async fn of_namespaced(
     Extension(caller): Extension<Caller>,
     Path((kind, namespace, name)): Path<(String, String, String)>,
     uri: Uri,
-) -> Answer {
+) -> TraceResult {
     let document = readable(&api, &caller, &kind, Some(&namespace), &name)?;
     serve_trace(&api, &caller, &ChangeName::Last(document), &uri).await
 }
 
-async fn serve_trace(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> Answer {
-    let query: TraceQuery = request::query(uri)?;
+async fn serve_trace(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> TraceResult {
+    let query: ChangeTraceQuery = request::query(uri)?;
     let subject = find_readable(api, caller, change).await?;
     let requested = query.site.map(|site| api.requested_site(&subject, query.namespace.as_deref(), &site));
     // A caller that belongs to another site sees only that site.
@@ -68,5 +63,5 @@ async fn serve_trace(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri)
             .map_err(|error| StatusError::bad_request(format!("site: {error}")))?;
         check_reading_site(api, caller, &site)?;
     }
-    api.trace_subject(&subject, only).await.map(Json)
+    api.trace_subject(&subject, only).await.map(|trace| Json(encode(&trace)))
 }

@@ -4,7 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::Document;
 use driftless_core::resolve::{Impact, MaskedPath, PathChange, ResolutionStatus};
-use serde_json::{Value, json};
+use driftless_model::v1::impact::{
+    ChangeImpact, ImpactMasking, ImpactedPath, ImpactedPaths, ImpactedSite, MaskingOverride, PathImpactKind,
+    SiteImpactEffect,
+};
+use serde_json::Value;
 
 use crate::write::site_limits::SITES_NAMED_MAX;
 
@@ -42,8 +46,8 @@ pub struct Tally {
     changed: usize,
     offline: usize,
     effects: BTreeMap<SiteEffect, usize>,
-    listed: Vec<Value>,
-    paths: BTreeMap<(String, &'static str), PathChangeGroup>,
+    listed: Vec<ImpactedSite>,
+    paths: BTreeMap<(String, PathImpactKind), PathChangeGroup>,
     masking: BTreeMap<String, OverrideMasking>,
 }
 
@@ -68,17 +72,6 @@ impl SiteEffect {
     const ALL: [Self; 6] =
         [Self::Changes, Self::Fails, Self::Recovers, Self::LosesProfiles, Self::Created, Self::Deleted];
 
-    fn name(self) -> &'static str {
-        match self {
-            Self::Changes => "Changes",
-            Self::Fails => "Fails",
-            Self::Recovers => "Recovers",
-            Self::LosesProfiles => "LosesProfiles",
-            Self::Created => "Created",
-            Self::Deleted => "Deleted",
-        }
-    }
-
     /// Returns the effect on a site that exists both before and after; `None` if there is none. A site that merely
     /// fails for a different reason keeps its active configuration, so that is no effect.
     pub(super) fn of(impact: &Impact) -> Option<Self> {
@@ -90,6 +83,19 @@ impl SiteEffect {
             (ResolutionStatus::Resolved, ResolutionStatus::Resolved) if impact.paths.is_empty() => None,
             (_, ResolutionStatus::NoProfile) => Some(Self::LosesProfiles),
             (_, ResolutionStatus::Resolved) => Some(Self::Changes),
+        }
+    }
+}
+
+impl From<SiteEffect> for SiteImpactEffect {
+    fn from(effect: SiteEffect) -> Self {
+        match effect {
+            SiteEffect::Changes => Self::Changes,
+            SiteEffect::Fails => Self::Fails,
+            SiteEffect::Recovers => Self::Recovers,
+            SiteEffect::LosesProfiles => Self::LosesProfiles,
+            SiteEffect::Created => Self::Created,
+            SiteEffect::Deleted => Self::Deleted,
         }
     }
 }
@@ -128,14 +134,15 @@ impl Tally {
             self.offline += usize::from(is_offline);
         }
         if self.listed.len() < SITES_LISTED_MAX {
-            self.listed.push(json!({
-                "namespace": site.namespace(),
-                "name": site.name(),
-                "effect": effect.name(),
-                "offline": is_offline,
-                "paths": paths,
-                "why": why,
-            }));
+            self.listed.push(ImpactedSite {
+                namespace: site.namespace().to_owned(),
+                name: site.name().to_owned(),
+                effect: effect.into(),
+                offline: is_offline,
+                paths,
+                why,
+                ..Default::default()
+            });
         }
     }
 
@@ -166,53 +173,47 @@ impl Tally {
 
     /// Returns the names of the first few changed sites.
     pub fn first(&self) -> Vec<String> {
-        let changing = self.listed.iter().filter(|site| site["effect"] != SiteEffect::Created.name());
-        let names = changing.filter_map(|site| site["name"].as_str().map(str::to_owned));
-        names.take(SITES_NAMED_MAX).collect()
+        let changing = self.listed.iter().filter(|site| site.effect != SiteImpactEffect::Created);
+        changing.map(|site| site.name.clone()).take(SITES_NAMED_MAX).collect()
     }
 
     fn add_path(&mut self, change: PathChange) {
         let PathChange { path, before, after } = change;
         let kind = match (&before, &after) {
-            (None, _) => "Added",
-            (_, None) => "Removed",
-            (Some(_), Some(_)) => "Changed",
+            (None, _) => PathImpactKind::Added,
+            (_, None) => PathImpactKind::Removed,
+            (Some(_), Some(_)) => PathImpactKind::Changed,
         };
         let group = PathChangeGroup { sites: 1, before, after, varies: false };
-        match self.paths.get_mut(&(path.clone(), kind)) {
+        match self.paths.get_mut(&(path.clone(), kind.clone())) {
             Some(known) => known.append(&group),
             None => drop(self.paths.insert((path, kind), group)),
         }
     }
 
-    /// Renders the impact response. `sites` is the total number of sites.
-    pub fn to_json(&self, sites: usize) -> Value {
-        let effects: BTreeMap<&str, usize> = SiteEffect::ALL
-            .into_iter()
-            .map(|effect| (effect.name(), self.effects.get(&effect).copied().unwrap_or_default()))
-            .collect();
-        let mut by_kind: BTreeMap<&str, usize> = ["Added", "Changed", "Removed"].map(|kind| (kind, 0)).into();
+    /// Returns the impact response. `sites` is the total number of sites.
+    pub fn impact(&self, sites: usize) -> ChangeImpact {
+        let effects = SiteEffect::ALL
+            .map(|effect| (effect.into(), self.effects.get(&effect).copied().unwrap_or_default()));
+        let kinds = [PathImpactKind::Added, PathImpactKind::Changed, PathImpactKind::Removed];
+        let mut kinds = BTreeMap::from(kinds.map(|kind| (kind, 0)));
         for (_, kind) in self.paths.keys() {
-            *by_kind.entry(kind).or_default() += 1;
+            *kinds.entry(kind.clone()).or_default() += 1;
         }
         let paths = most(&self.paths, PATHS_LISTED_MAX, |group| group.sites);
+        let paths = paths.into_iter().map(|((path, kind), group)| group.summary(path, kind)).collect();
         let masking = most(&self.masking, MASKING_LISTED_MAX, |mask| mask.sites);
-        json!({
-            "sites": sites,
-            "changed": self.changed,
-            "offline": self.offline,
-            "effects": effects,
-            "listed": self.listed,
-            "paths": {
-                "total": self.paths.len(),
-                "kinds": by_kind,
-                "listed": paths.into_iter().map(|((path, kind), group)| group.to_json(path, kind)).collect::<Vec<_>>(),
-            },
-            "masked": {
-                "total": self.masking.len(),
-                "listed": masking.into_iter().map(|(name, mask)| mask.to_json(name)).collect::<Vec<_>>(),
-            },
-        })
+        let masking = masking.into_iter().map(|(name, mask)| mask.summary(name)).collect();
+        ChangeImpact {
+            sites,
+            changed: self.changed,
+            offline: self.offline,
+            effects: effects.into(),
+            listed: self.listed.clone(),
+            paths: ImpactedPaths { total: self.paths.len(), kinds, listed: paths, ..Default::default() },
+            masked: ImpactMasking { total: self.masking.len(), listed: masking, ..Default::default() },
+            ..Default::default()
+        }
     }
 }
 
@@ -230,17 +231,19 @@ impl PathChangeGroup {
         self.varies |= later.varies || self.before != later.before || self.after != later.after;
     }
 
-    fn to_json(&self, path: &str, kind: &str) -> Value {
-        let mut shown = json!({"path": path, "change": kind, "sites": self.sites, "varies": self.varies});
+    fn summary(&self, path: &str, kind: &PathImpactKind) -> ImpactedPath {
         // A value is shown only if it is equal at all sites.
-        if !self.varies {
-            for (key, value) in [("before", &self.before), ("after", &self.after)] {
-                if let Some(value) = value {
-                    shown[key] = brief(value);
-                }
-            }
+        let [before, after] =
+            [&self.before, &self.after].map(|value| value.as_ref().filter(|_| !self.varies).map(brief));
+        ImpactedPath {
+            path: path.to_owned(),
+            change: kind.clone(),
+            sites: self.sites,
+            varies: self.varies,
+            before,
+            after,
+            ..Default::default()
         }
-        shown
     }
 }
 
@@ -267,8 +270,14 @@ impl OverrideMasking {
         }
     }
 
-    fn to_json(&self, name: &str) -> Value {
-        json!({"override": name, "masks": self.sites, "paths": self.paths, "truncated": self.left_out})
+    fn summary(&self, name: &str) -> MaskingOverride {
+        MaskingOverride {
+            name: name.to_owned(),
+            masks: self.sites,
+            paths: self.paths.iter().cloned().collect(),
+            truncated: self.left_out,
+            ..Default::default()
+        }
     }
 }
 
@@ -278,13 +287,15 @@ fn brief(value: &Value) -> Value {
     if text.chars().count() <= VALUE_CHARS_MAX {
         return value.clone();
     }
-    json!(format!("{}…", text.chars().take(VALUE_CHARS_MAX).collect::<String>()))
+    Value::String(format!("{}…", text.chars().take(VALUE_CHARS_MAX).collect::<String>()))
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use driftless_core::name::Kind;
+    use driftless_model::encode;
+    use serde_json::json;
 
     use super::*;
 
@@ -309,7 +320,7 @@ mod tests {
             let path = format!("p{}", number % (PATHS_LISTED_MAX + 1));
             tally.add(&site(number), number == 0, changes(&path, json!(1), json!(2)));
         }
-        let sum = tally.to_json(5_000);
+        let sum = encode(&tally.impact(5_000));
         assert_eq!(
             (&sum["sites"], &sum["changed"], &sum["offline"]),
             (&json!(5_000), &json!(1_005), &json!(1))
@@ -337,19 +348,19 @@ mod tests {
         let mut parts = count(0..900);
         parts.append(count(900..1_000));
         parts.append(count(1_000..3_000));
-        assert_eq!(parts.to_json(3_000), count(0..3_000).to_json(3_000));
+        assert_eq!(parts.impact(3_000), count(0..3_000).impact(3_000));
     }
 
     #[test]
     fn values_that_vary_between_sites_are_omitted() {
         let mut tally = Tally::default();
         tally.add(&site(1), false, changes("a", json!(1), json!(2)));
-        assert_eq!(tally.to_json(2)["paths"]["listed"][0]["after"], 2);
+        assert_eq!(encode(&tally.impact(2))["paths"]["listed"][0]["after"], 2);
         tally.add(&site(2), false, changes("a", json!(1), json!(3)));
-        let path = &tally.to_json(2)["paths"]["listed"][0];
+        let path = &encode(&tally.impact(2))["paths"]["listed"][0];
         assert_eq!((&path["varies"], path.get("after")), (&json!(true), None));
         tally.add(&site(3), false, changes("b", json!(1), json!("x".repeat(1_000))));
-        assert!(tally.to_json(3)["paths"]["listed"][1]["after"].as_str().unwrap().ends_with('…'));
+        assert!(encode(&tally.impact(3))["paths"]["listed"][1]["after"].as_str().unwrap().ends_with('…'));
     }
 
     #[test]
@@ -371,7 +382,7 @@ mod tests {
         tally.add(&site(3), false, standing(failed("A"), ResolutionStatus::Resolved));
         tally.add(&site(4), false, standing(ResolutionStatus::Resolved, ResolutionStatus::NoProfile));
         tally.note(&site(5), false, SiteEffect::Created, 0, None);
-        let sum = tally.to_json(4);
+        let sum = encode(&tally.impact(4));
         assert_eq!(
             sum["effects"],
             json!({"Changes": 0, "Fails": 1, "Recovers": 1, "LosesProfiles": 1, "Created": 1, "Deleted": 0})

@@ -104,7 +104,7 @@ impl RolloutTask {
         }
         let rollout = read(&self.control, document).await?;
         let Some(rollout) =
-            rollout.filter(|found| !found.phase().is_over() && !found.status_field("phase").is_empty())
+            rollout.filter(|found| !found.phase().is_over() && !found.status().phase.as_str().is_empty())
         else {
             self.open.remove(document);
             waits(&self.control).remove(document);

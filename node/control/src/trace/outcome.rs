@@ -8,10 +8,13 @@ use driftless_core::resolve::{
 };
 use driftless_fleet::inputs::NamespaceInputs;
 use driftless_format::time::parse_rfc3339;
+use driftless_model::decode;
+use driftless_model::meta::Condition;
+use driftless_model::v1::trace::PropagationState;
 use serde_json::Value;
 
 use super::subject::{OperationsEffect, TracedChange, is_configuration};
-use super::verdict::{PropagationState, TraceReason, TraceVerdict};
+use super::verdict::{TraceReason, TraceVerdict};
 use crate::read_model::resolved_site::ResolvedSite;
 
 /// JSON pointers of the value trees in a profile or an override.
@@ -49,11 +52,9 @@ pub(crate) fn outcome(
 /// Returns a verdict based only on whether the site runs its desired configuration. Large fleets use this instead of a
 /// full explanation.
 pub(crate) fn applied(site: &ResolvedSite) -> TraceVerdict {
-    let condition = site.applied();
-    let text = |key: &str| condition[key].as_str().unwrap_or_default().to_owned();
-    let state =
-        if condition["status"] == "True" { PropagationState::Applied } else { PropagationState::Durable };
-    TraceVerdict::new(state, &text("reason"), text("message"))
+    let condition: Condition = decode(&site.applied());
+    let state = if condition.is_true() { PropagationState::Applied } else { PropagationState::Durable };
+    TraceVerdict::new(state, &condition.reason, condition.message)
 }
 
 fn without_effect(subject: &TracedChange) -> Option<TraceReason> {
@@ -170,8 +171,8 @@ fn unresolved(site: &ResolvedSite) -> Option<TraceReason> {
         return Some(TraceReason::new("ResolutionFailed", format!("{reason}: {message}")));
     }
     let empty_is_allowed = site.facts.resource["spec"]["allowEmpty"] == true;
-    let found = site.outcome.conditions.iter().find(|condition| condition["type"] == "NoProfile")?;
-    let message = found["message"].as_str().unwrap_or_default();
+    let mut conditions = site.outcome.conditions.iter().map(decode::<Condition>);
+    let message = conditions.find(|condition| condition.r#type == "NoProfile")?.message;
     (!empty_is_allowed)
         .then(|| TraceReason::new("NoProfile", format!("{message}; the site keeps what it runs")))
 }

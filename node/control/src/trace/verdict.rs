@@ -3,8 +3,8 @@
 use driftless_core::name::Scope;
 use driftless_fleet::hub_answers::{HubName, HubUnavailable};
 use driftless_format::time::{human_duration, rfc3339};
+use driftless_model::v1::trace::{HopStatus, PropagationState};
 use driftless_sync::proto::{Delivery, PeerDelivery, PeerKind, Reason};
-use serde_json::{Value, json};
 
 /// Machine-readable reason code with a one-sentence explanation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,39 +16,6 @@ pub struct TraceReason {
 impl TraceReason {
     pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into() }
-    }
-}
-
-/// Propagation state of a change at one hub or site.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum PropagationState {
-    /// No reachable hub knows the state.
-    Unknown,
-    /// There is no session, and the peer lacked the change when the last one ended.
-    NotConnected,
-    /// The change is queued behind others, or until the peers have compared their version vectors.
-    Waiting,
-    /// The change was sent, but not acknowledged.
-    InFlight,
-    /// The peer has stored the change durably, but does not run it.
-    Durable,
-    /// The peer has stored the change, and the site runs its desired configuration.
-    Applied,
-    /// The peer does not replicate the change's scope.
-    OutsideInterest,
-}
-
-impl PropagationState {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Unknown => "Unknown",
-            Self::NotConnected => "NotConnected",
-            Self::Waiting => "Waiting",
-            Self::InFlight => "InFlight",
-            Self::Durable => "Durable",
-            Self::Applied => "Applied",
-            Self::OutsideInterest => "OutsideInterest",
-        }
     }
 }
 
@@ -78,16 +45,16 @@ impl TraceVerdict {
         self
     }
 
-    pub(crate) fn to_json(&self, now_ms: u64) -> Value {
-        let mut json = json!({"state": self.state.name(), "reason": self.reason, "message": self.message});
-        if let Some(ago_ms) = self.ago_ms {
-            json["since"] = rfc3339(now_ms.saturating_sub(ago_ms)).into();
+    pub(crate) fn hop_status(&self, now_ms: u64) -> HopStatus {
+        HopStatus {
+            state: self.state.clone(),
+            reason: self.reason.clone(),
+            message: self.message.clone(),
+            since: self.ago_ms.map(|ago_ms| rfc3339(now_ms.saturating_sub(ago_ms))),
+            behind_events: self.behind.map(|(events, _)| events),
+            behind_bytes: self.behind.map(|(_, bytes)| bytes),
+            ..Default::default()
         }
-        if let Some((events, bytes)) = self.behind {
-            json["behindEvents"] = events.into();
-            json["behindBytes"] = bytes.into();
-        }
-        json
     }
 }
 

@@ -84,7 +84,7 @@ fn check_subject_write(
 
 fn check_rollout_write(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
     let before = &rollout.view.resource["spec"];
-    if rollout.status_field("id").is_empty() {
+    if rollout.status().id.is_empty() {
         return None;
     }
     if let Some(field) = ["subject", "selector"].into_iter().find(|field| before[field] != spec[field]) {

@@ -10,6 +10,8 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, View};
 use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState, RolloutMoves};
 use driftless_core::store::StoreError;
+use driftless_model::decode;
+use driftless_model::resources::rollout::{RolloutResourceSpec, RolloutStatus, RolloutStatusPhase};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -27,6 +29,8 @@ pub struct Rollout {
     pub programme: RolloutSpec,
     /// The profile or app, if it exists.
     pub subject: Option<View>,
+    /// The decoded status of `view`.
+    status: RolloutStatus,
     moves: RolloutMoves,
     invalid: Option<String>,
 }
@@ -66,12 +70,12 @@ impl Rollout {
         let subject = spec.subject(view.document.namespace());
         let subject = subject.map(|subject| replica.get(&subject)).transpose()?.flatten();
         let moves = subject.as_ref().map(|subject| RolloutMoves::of(&subject.resource)).unwrap_or_default();
-        Ok(Self { view, programme: spec, subject, moves, invalid })
+        Ok(Self { status: status_of(&view.resource), view, programme: spec, subject, moves, invalid })
     }
 
     /// Returns the rollout's current step, as long as that can determine what sites run.
     pub fn moved(&self) -> Option<&RolloutMove> {
-        self.moves.counting().find(|found| found.id == self.status_field("id"))
+        self.moves.counting().find(|found| found.id == self.status.id)
     }
 
     /// Returns the current step if the coordinator may advance it.
@@ -85,13 +89,14 @@ impl Rollout {
     /// Returns the phase.
     pub fn phase(&self) -> RolloutPhase {
         let ended = self.moved().map(|moved| moved.state).filter(|state| *state > RolloutMoveState::Pause);
-        let has = |field| !self.status_field(field).is_empty();
         match ended.unwrap_or(self.programme.state) {
-            _ if has("undoneAt") || ended == Some(RolloutMoveState::Undo) => RolloutPhase::Undone,
-            _ if has("finishedAt") && self.moved().is_none() => RolloutPhase::Finished,
+            _ if !self.status.undone_at.is_empty() || ended == Some(RolloutMoveState::Undo) => {
+                RolloutPhase::Undone
+            }
+            _ if !self.status.finished_at.is_empty() && self.moved().is_none() => RolloutPhase::Finished,
             RolloutMoveState::Undo => RolloutPhase::Undone,
             RolloutMoveState::Abort => RolloutPhase::Aborted,
-            _ if !has("id") => RolloutPhase::Pending,
+            _ if self.status.id.is_empty() => RolloutPhase::Pending,
             _ if self.moved().is_none() => RolloutPhase::Superseded,
             _ if self.conflict().is_some() => RolloutPhase::Blocked,
             RolloutMoveState::Pause => RolloutPhase::Paused,
@@ -113,14 +118,24 @@ impl Rollout {
         self.programme.wave_names().take(self.moved()?.waves.len()).last()
     }
 
+    /// Returns the stored status, whose phase may lag behind [`Self::phase`].
+    pub fn status(&self) -> &RolloutStatus {
+        &self.status
+    }
+
+    /// Decodes the spec as it is stored, without the defaults that [`Self::programme`] has.
+    pub fn stored_spec(&self) -> RolloutResourceSpec {
+        decode(&self.view.resource["spec"])
+    }
+
     /// Returns a string field of the rollout's status, or an empty string if it is missing.
     pub fn status_field(&self, field: &str) -> &str {
-        self.status()[field].as_str().unwrap_or_default()
+        self.status_json()[field].as_str().unwrap_or_default()
     }
 
     /// Returns whether an undo would have an effect: no later change has replaced the target.
     pub(super) fn can_be_undone(&self) -> bool {
-        let is_base = self.moves.base(self.programme.slot()) == self.status_field("to");
+        let is_base = self.moves.base(self.programme.slot()) == self.status.to;
         self.moved().is_some() || (self.phase() == RolloutPhase::Finished && is_base)
     }
 
@@ -139,7 +154,7 @@ impl Rollout {
         (base != moved.from).then(|| RolloutWait::new("BaseMoved", message))
     }
 
-    fn status(&self) -> &Value {
+    fn status_json(&self) -> &Value {
         &self.view.resource["status"]
     }
 
@@ -158,6 +173,21 @@ impl RolloutPhase {
     }
 }
 
+impl From<RolloutPhase> for RolloutStatusPhase {
+    fn from(phase: RolloutPhase) -> Self {
+        match phase {
+            RolloutPhase::Pending => Self::Pending,
+            RolloutPhase::Running => Self::Running,
+            RolloutPhase::Paused => Self::Paused,
+            RolloutPhase::Blocked => Self::Blocked,
+            RolloutPhase::Finished => Self::Finished,
+            RolloutPhase::Aborted => Self::Aborted,
+            RolloutPhase::Undone => Self::Undone,
+            RolloutPhase::Superseded => Self::Superseded,
+        }
+    }
+}
+
 /// Returns the name of the `Rollout` that is in progress in `slot`. Steps whose `Rollout` was deleted are ignored.
 pub(super) fn active_rollout(
     replica: &Replica,
@@ -167,9 +197,13 @@ pub(super) fn active_rollout(
 ) -> Result<Option<String>, StoreError> {
     for moved in moves.under_way(slot) {
         let Ok(document) = Document::new(Kind::Rollout, namespace, &moved.rollout) else { continue };
-        if replica.get(&document)?.is_some_and(|rollout| rollout.resource["status"]["id"] == *moved.id) {
+        if replica.get(&document)?.is_some_and(|rollout| status_of(&rollout.resource).id == moved.id) {
             return Ok(Some(moved.rollout.clone()));
         }
     }
     Ok(None)
+}
+
+fn status_of(rollout: &Value) -> RolloutStatus {
+    decode(&rollout["status"])
 }

@@ -137,7 +137,7 @@ impl RolloutScenario {
                         && (site.region == region || partitioned_for.is_none());
                     if last_seen.1 && site.region == region {
                         outcome.returned +=
-                            usize::from(site.act(&moves, rollout.status_field("to"), now, &mut random));
+                            usize::from(site.act(&moves, &rollout.status().to, now, &mut random));
                     }
                     if last_seen.1 {
                         last_seen.0 = Arc::clone(&site.report);

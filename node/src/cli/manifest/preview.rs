@@ -5,7 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use driftless_core::name::Kind;
 use driftless_core::schema;
 use driftless_fleet::hubs::site_limit::{PERMIT, permit};
-use driftless_model::request::{Parameter, RequestPath};
+use driftless_model::encode;
+use driftless_model::meta::ObjectMeta;
+use driftless_model::request::{Decoded, Parameter};
+use driftless_model::v1::impact::{
+    ChangeImpact, ChangeImpactRequest, ImpactedPath, PlannedDeletion, SiteImpactEffect,
+};
 use serde_json::{Value, json};
 
 use crate::cli::client::context::CliSession;
@@ -22,7 +27,7 @@ const VALUE_CHARS_MAX: usize = 40;
 #[derive(Debug, Default)]
 pub(in crate::cli) struct PlannedChanges {
     apply: Vec<Value>,
-    delete: Vec<Value>,
+    delete: Vec<PlannedDeletion>,
 }
 
 impl PlannedChanges {
@@ -31,8 +36,8 @@ impl PlannedChanges {
     /// Invalid resources are skipped, so that the preview still covers the others. The node rejects them when the
     /// command sends them.
     pub(in crate::cli) fn change(&mut self, resource: CliResourceType, live: &Value, would_be: Value) {
-        let name = would_be["metadata"]["name"].as_str().unwrap_or_default();
-        let is_valid = || schema::validate_change(resource.kind, name, Some(live), &would_be).is_ok();
+        let name = ObjectMeta::of(&would_be).name;
+        let is_valid = || schema::validate_change(resource.kind, &name, Some(live), &would_be).is_ok();
         if concerns_sites(resource) && is_valid() {
             self.apply.push(impact_fields(&would_be));
         }
@@ -41,7 +46,11 @@ impl PlannedChanges {
     /// Adds the deletion of a resource.
     pub(in crate::cli) fn delete(&mut self, resource: CliResourceType, namespace: &str, name: &str) {
         if concerns_sites(resource) {
-            self.delete.push(json!({"kind": resource.kind, "namespace": namespace, "name": name}));
+            self.delete.push(PlannedDeletion {
+                kind: resource.kind.to_owned(),
+                namespace: namespace.to_owned(),
+                name: name.to_owned(),
+            });
         }
     }
 
@@ -50,14 +59,21 @@ impl PlannedChanges {
         &self,
         session: &CliSession,
         max_sites: Option<Parameter<'_>>,
-    ) -> Result<Value, CliError> {
-        session.post(&RequestPath::new("/v1/impact"), &self.request_body(session, max_sites)).await
+    ) -> Result<Decoded<ChangeImpact>, CliError> {
+        session.call(&self.request(session, max_sites)).await
     }
 
-    fn request_body(&self, session: &CliSession, max_sites: Option<Parameter<'_>>) -> Value {
-        let mut body = json!({"namespace": session.namespace, "apply": self.apply, "delete": self.delete});
-        max_sites.into_iter().for_each(|(name, value)| body[name] = json!(value));
-        body
+    fn request(&self, session: &CliSession, max_sites: Option<Parameter<'_>>) -> ChangeImpactRequest {
+        let parameter =
+            |wanted| max_sites.filter(|(name, _)| *name == wanted).map(|(_, value)| value.to_owned());
+        ChangeImpactRequest {
+            namespace: Some(session.namespace.clone()),
+            apply: self.apply.clone(),
+            delete: self.delete.iter().map(encode).collect(),
+            max_sites: parameter("maxSites"),
+            permit_sites: parameter("permitSites"),
+            check: false,
+        }
     }
 
     /// Fails if the changes together affect more sites than the limit allows. A single change is not checked here,
@@ -70,18 +86,18 @@ impl PlannedChanges {
         if self.apply.len() + self.delete.len() <= 1 {
             return Ok(());
         }
-        let all = self.apply.iter().map(|resource| &resource["metadata"]).chain(&self.delete);
-        let namespaces = all.map(|named| named["namespace"].as_str().unwrap_or(&session.namespace));
+        let applied = self.apply.iter().map(|resource| ObjectMeta::of(resource).namespace);
+        let namespaces = applied.chain(self.delete.iter().map(|deletion| deletion.namespace.clone()));
+        let namespaces =
+            namespaces.map(|given| if given.is_empty() { session.namespace.clone() } else { given });
         let mut is_limited = matches!(max_sites, Some(("maxSites", _)));
         for namespace in namespaces.collect::<BTreeSet<_>>() {
-            is_limited = is_limited || limit::of(session, namespace).await?.is_some();
+            is_limited = is_limited || limit::of(session, &namespace).await?.is_some();
         }
         if !is_limited {
             return Ok(());
         }
-        let mut body = self.request_body(session, max_sites);
-        body["check"] = json!(true);
-        session.post(&RequestPath::new("/v1/impact"), &body).await.map(drop)
+        session.call(&ChangeImpactRequest { check: true, ..self.request(session, max_sites) }).await.map(drop)
     }
 }
 
@@ -110,62 +126,49 @@ fn concerns_sites(resource: CliResourceType) -> bool {
 }
 
 /// Formats an impact response as human-readable text.
-pub(in crate::cli) fn text(impact: &Value) -> String {
-    let count = |value: &Value| value.as_u64().unwrap_or_default();
-    let list = |pointer: &str| impact.pointer(pointer).and_then(Value::as_array).cloned().unwrap_or_default();
-    let name = |site: &Value| site["name"].as_str().unwrap_or_default().to_owned();
-    let sites = list("/listed");
-    let with = |effect: &str| -> Vec<String> {
-        sites.iter().filter(|site| site["effect"] == effect).take(LISTED_MAX).map(name).collect()
-    };
-    let changed = count(&impact["changed"]);
-    let mut out = format!("{changed} of {} sites would run something else", count(&impact["sites"]));
-    match count(&impact["offline"]) {
-        0 => {}
-        offline => out.push_str(&format!(", {offline} of them offline")),
+pub(in crate::cli) fn text(impact: &ChangeImpact) -> String {
+    let mut out = format!("{} of {} sites would run something else", impact.changed, impact.sites);
+    if impact.offline > 0 {
+        out.push_str(&format!(", {} of them offline", impact.offline));
     }
     out.push('\n');
     for (effect, phrase) in [
-        ("Changes", "change"),
-        ("Fails", "would not resolve"),
-        ("Recovers", "would resolve again"),
-        ("LosesProfiles", "would match no profile"),
-        ("Created", "would be new"),
-        ("Deleted", "would be gone"),
+        (SiteImpactEffect::Changes, "change"),
+        (SiteImpactEffect::Fails, "would not resolve"),
+        (SiteImpactEffect::Recovers, "would resolve again"),
+        (SiteImpactEffect::LosesProfiles, "would match no profile"),
+        (SiteImpactEffect::Created, "would be new"),
+        (SiteImpactEffect::Deleted, "would be gone"),
     ] {
-        match count(&impact["effects"][effect]) {
-            0 => {}
-            found => out.push_str(&format!("  {found} {phrase}: {}\n", listed(&with(effect), found))),
-        }
+        let Some(count @ 1..) = impact.effects.get(&effect).copied() else { continue };
+        let sites = impact.listed.iter().filter(|site| site.effect == effect).take(LISTED_MAX);
+        let names: Vec<&str> = sites.map(|site| site.name.as_str()).collect();
+        out.push_str(&format!("  {count} {phrase}: {}\n", listed(&names, count)));
     }
-    for why in sites.iter().filter(|site| site["why"].is_string()).take(LISTED_MAX) {
-        out.push_str(&format!("  site {}: {}\n", name(why), why["why"].as_str().unwrap_or_default()));
+    let failures = impact.listed.iter().filter_map(|site| Some((&site.name, site.why.as_ref()?)));
+    for (name, why) in failures.take(LISTED_MAX) {
+        out.push_str(&format!("  site {name}: {why}\n"));
     }
-    let paths = list("/paths/listed");
-    for path in paths.iter().take(LISTED_MAX) {
+    for path in impact.paths.listed.iter().take(LISTED_MAX) {
         out.push_str(&format!("  {}\n", path_line(path)));
     }
-    let total = count(&impact["paths"]["total"]);
-    if total > LISTED_MAX as u64 {
-        out.push_str(&format!("  and {} more paths; -o json lists them\n", total - LISTED_MAX as u64));
+    if impact.paths.total > LISTED_MAX {
+        out.push_str(&format!("  and {} more paths; -o json lists them\n", impact.paths.total - LISTED_MAX));
     }
-    for mask in list("/masked/listed").iter().take(LISTED_MAX) {
-        let paths: Vec<&str> =
-            mask["paths"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-        let name = mask["override"].as_str().unwrap_or_default();
-        out.push_str(&format!("  override/{name} masks {}\n", paths.join(", ")));
+    for mask in impact.masked.listed.iter().take(LISTED_MAX) {
+        out.push_str(&format!("  override/{} masks {}\n", mask.name, mask.paths.join(", ")));
     }
     out
 }
 
-fn listed(names: &[String], total: u64) -> String {
-    match total.saturating_sub(names.len() as u64) {
+fn listed(names: &[&str], total: usize) -> String {
+    match total.saturating_sub(names.len()) {
         0 => names.join(", "),
         more => format!("{} and {more} more", names.join(", ")),
     }
 }
 
-fn path_line(path: &Value) -> String {
+fn path_line(path: &ImpactedPath) -> String {
     let brief = |value: &Value| {
         let text = value.to_string();
         if text.chars().count() > VALUE_CHARS_MAX {
@@ -174,17 +177,17 @@ fn path_line(path: &Value) -> String {
             text
         }
     };
-    let change = path["change"].as_str().unwrap_or_default().to_lowercase();
-    let sites = path["sites"].as_u64().unwrap_or_default();
-    let values = match (path.get("before"), path.get("after")) {
-        _ if path["varies"] == true => ", with other values from site to site".to_owned(),
+    let change = path.change.as_str().to_lowercase();
+    let sites = path.sites;
+    let values = match (&path.before, &path.after) {
+        _ if path.varies => ", with other values from site to site".to_owned(),
         (Some(before), Some(after)) => format!(": {} -> {}", brief(before), brief(after)),
         (None, Some(after)) => format!(": {}", brief(after)),
         (Some(before), None) => format!(": was {}", brief(before)),
         (None, None) => String::new(),
     };
     let word = if sites == 1 { "site" } else { "sites" };
-    format!("{change} {} at {sites} {word}{values}", path["path"].as_str().unwrap_or_default())
+    format!("{change} {} at {sites} {word}{values}", path.path)
 }
 
 #[cfg(test)]
@@ -215,7 +218,7 @@ mod tests {
               removed pos.z at 2 sites, with other values from site to site\n  \
               and 2 more paths; -o json lists them\n  \
               override/c.x masks pos.replicas\n";
-        assert_eq!(text(&impact), expected);
+        assert_eq!(text(&driftless_model::decode(&impact)), expected);
     }
 
     #[test]

@@ -13,8 +13,9 @@ use driftless_core::event::Event;
 use driftless_core::ids::EventId;
 use driftless_core::name::Kind;
 use driftless_fleet::inputs::is_archive_name;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::v1::progress::{ChangeProgress, NamespaceActivity, NamespaceActivityRequest};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{CACHE_TTL_MS, count};
@@ -30,20 +31,16 @@ const SHOWN_MAX: usize = 8;
 pub(crate) struct LastCount(tokio::sync::Mutex<Option<CachedActivity>>);
 
 /// Time of a progress count, the events that it covers, and the result for each.
-type CachedActivity = (Instant, Vec<EventId>, Vec<Value>);
-
-#[derive(Deserialize)]
-struct ActivityQuery {
-    namespace: Option<String>,
-}
+type CachedActivity = (Instant, Vec<EventId>, Vec<ChangeProgress>);
 
 pub(crate) async fn activity(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Json<Value>, StatusError> {
-    let namespace =
-        request::query::<ActivityQuery>(&uri)?.namespace.unwrap_or_else(|| api.local().namespace.clone());
+    let namespace = request::query::<NamespaceActivityRequest>(&uri)?
+        .namespace
+        .unwrap_or_else(|| api.local().namespace.clone());
     check_reading_in(&caller, Some(&namespace))?;
     let is_shown = |event: &Arc<Event>| {
         let document = &event.header().document;
@@ -53,13 +50,8 @@ pub(crate) async fn activity(
             && !is_of_rollout
             && caller.may_read_document(api.local(), document).is_ok()
     };
-    let open = rollouts::open(&api).await?;
-    let open: Vec<&Value> = open
-        .iter()
-        .filter(|open| open["namespace"] == *namespace)
-        .map(|open| &open["name"])
-        .take(SHOWN_MAX)
-        .collect();
+    let open = rollouts::unfinished(&api).await?.into_iter().filter(|open| open.namespace == namespace);
+    let rollouts = open.map(|open| open.name).take(SHOWN_MAX).collect();
     let events: Vec<Arc<Event>> = api
         .recent_changes()
         .await?
@@ -68,11 +60,15 @@ pub(crate) async fn activity(
         .filter(is_shown)
         .take(SHOWN_MAX)
         .collect();
-    Ok(Json(json!({"rollouts": open, "changes": shared_count(&api, events).await?})))
+    let changes = shared_count(&api, events).await?;
+    Ok(Json(encode(&NamespaceActivity { rollouts, changes, ..Default::default() })))
 }
 
 /// Returns the progress of these events. Requests for the same events within a second share one count.
-pub(super) async fn shared_count(api: &Api, events: Vec<Arc<Event>>) -> Result<Vec<Value>, StatusError> {
+pub(super) async fn shared_count(
+    api: &Api,
+    events: Vec<Arc<Event>>,
+) -> Result<Vec<ChangeProgress>, StatusError> {
     let mut last = api.0.activity.0.lock().await;
     let ids: Vec<EventId> = events.iter().map(|event| event.id()).collect();
     let changes = match &*last {
@@ -82,7 +78,8 @@ pub(super) async fn shared_count(api: &Api, events: Vec<Arc<Event>>) -> Result<V
         _ => {
             let begun = Instant::now();
             let counted = count(api, events, &ListLabelSelector::default()).await?;
-            let changes: Vec<Value> = counted.iter().map(|progress| progress.to_json(api.now_ms())).collect();
+            let changes: Vec<ChangeProgress> =
+                counted.iter().map(|progress| progress.at(api.now_ms())).collect();
             // An unresponsive hub makes counting slow. Date a slow result from its end, so that waiting requests reuse
             // it.
             let at = if begun.elapsed() > Duration::from_millis(CACHE_TTL_MS / 2) {

@@ -116,11 +116,11 @@ impl Rollout {
     pub(super) fn new_move(&self) -> RolloutMove {
         RolloutMove {
             rollout: self.view.document.name().to_owned(),
-            id: self.status_field("id").to_owned(),
+            id: self.status.id.clone(),
             number: self.moves.next_number(),
             slot: self.programme.slot().to_owned(),
-            from: self.status_field("from").to_owned(),
-            to: self.status_field("to").to_owned(),
+            from: self.status.from.clone(),
+            to: self.status.to.clone(),
             state: self.programme.state,
             selector: self.programme.selector.clone(),
             ..RolloutMove::default()
@@ -129,7 +129,7 @@ impl Rollout {
 
     fn unready(&self, replica: &Replica) -> Result<Option<RolloutWait>, StoreError> {
         let coordinator = &self.programme.coordinator;
-        let (reason, message) = if self.status().is_null() {
+        let (reason, message) = if self.status_json().is_null() {
             (
                 "Stored",
                 "a release without rollouts stored it; it begins after a change of its spec".to_owned(),

@@ -11,7 +11,7 @@ use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
 use super::begin::RolloutStartPlan;
-use super::{Rollout, RolloutPhase};
+use super::{Rollout, RolloutPhase, status_of};
 use crate::inputs::archive;
 use crate::rollout::coordinator::RolloutDecision;
 
@@ -62,12 +62,8 @@ impl RolloutWriter<'_> {
                 status = self.begin(&rollout, plan)?;
             }
             None => {
-                let (stale, kept): (Vec<RolloutMove>, _) = rollout
-                    .moves
-                    .all()
-                    .iter()
-                    .cloned()
-                    .partition(|found| found.id == rollout.status_field("id"));
+                let (stale, kept): (Vec<RolloutMove>, _) =
+                    rollout.moves.all().iter().cloned().partition(|found| found.id == rollout.status.id);
                 if !stale.is_empty() {
                     status["coordinatedApart"] = json!(true);
                     self.write_moves(&rollout, &kept, json!({}), "it is over")?;
@@ -231,19 +227,19 @@ impl RolloutWriter<'_> {
     /// Merges these fields into the rollout's status, along with the resulting phase and conditions.
     fn write_status(&mut self, document: &Document, mut status: Value) -> Result<(), WriteError> {
         let Some(mut rollout) = Rollout::read(self.replica, document)? else { return Ok(()) };
-        if !rollout.status().is_object() {
+        if !rollout.status_json().is_object() {
             return Ok(());
         }
-        let stored = rollout.status().clone();
+        let stored = rollout.status_json().clone();
         driftless_core::replica::merge_patch(
             &mut std::sync::Arc::make_mut(&mut rollout.view.resource)["status"],
             &status,
         );
+        rollout.status = status_of(&rollout.view.resource);
         let phase = rollout.phase();
         let is_finished = if phase == RolloutPhase::Finished { "True" } else { "False" };
         let conflict = rollout.conflict().filter(|_| phase == RolloutPhase::Blocked);
-        let message =
-            conflict.map_or_else(|| rollout.status_field("failure").to_owned(), |conflict| conflict.message);
+        let message = conflict.map_or_else(|| rollout.status.failure.clone(), |conflict| conflict.message);
         status["phase"] = json!(phase);
         status["conditions"] =
             json!([{"type": "Finished", "status": is_finished, "reason": phase, "message": message}]);

@@ -2,10 +2,11 @@
 
 use clap::Args;
 use driftless_core::name::Kind;
-use driftless_model::request::RequestPath;
+use driftless_model::request::Decoded;
+use driftless_model::v1::render::RenderedConfigurationRequest;
+use driftless_model::v1::spread::{SitesWithValue, ValueSpreadRequest};
 use serde_json::Value;
 
-use crate::cli::client::ClientRequest;
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::parse_of_kind;
 use crate::cli::failure::CliError;
@@ -45,19 +46,24 @@ impl ValuesArgs {
             Err(ValueError::NotAnAssignment { .. }) => (self.path, None),
             parsed => parsed.map(|(path, value)| (path, Some(value)))?,
         };
-        let query = RequestPath::new("/v1/spread").with("path", &path).with("namespace", &session.namespace);
-        let mut answer = session.get(&query).await?;
-        if let (Some(wanted), Some(values)) = (&wanted, answer["values"].as_array_mut()) {
-            values.retain(|row| row.get("value") == Some(wanted));
+        let request = ValueSpreadRequest { path, namespace: Some(session.namespace.clone()) };
+        let Decoded { body: mut spread, mut json } = session.call(&request).await?;
+        if wanted.is_some() {
+            // The JSON is filtered in step with the decoded rows, so that `-o json` prints the node's own fields.
+            let mut matches = spread.values.iter().map(|row| row.value == wanted);
+            if let Some(rows) = json["values"].as_array_mut() {
+                rows.retain(|_| matches.next() == Some(true));
+            }
+            spread.values.retain(|row| row.value == wanted);
         }
         if !output.wants_table() {
-            return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
+            return print::out_as(&output, &render_objects(&[json], true, &output, false)?);
         }
-        let unknown = names(&answer["unknown"]);
+        let unknown = spread.unknown_sites;
         if !unknown.is_empty() {
             note(&format!("The node does not know what {} sites run: {}", unknown.len(), some_of(&unknown)));
         }
-        let rows = answer["values"].as_array().map_or(&[][..], Vec::as_slice);
+        let rows = spread.values.as_slice();
         let lines = match (rows, wanted) {
             ([], _) => {
                 note("No sites found.");
@@ -70,20 +76,19 @@ impl ValuesArgs {
     }
 }
 
-fn by_value(rows: &[Value]) -> Vec<Vec<String>> {
-    let line = |row: &Value| {
-        let (desired, running) = (names(&row["desired"]), names(&row["running"]));
-        let value = row.get("value").map_or_else(|| "<none>".to_owned(), Value::to_string);
-        vec![value, desired.len().to_string(), running.len().to_string(), some_of(&desired)]
+fn by_value(rows: &[SitesWithValue]) -> Vec<Vec<String>> {
+    let line = |SitesWithValue { value, desired, running, .. }: &SitesWithValue| {
+        let value = value.as_ref().map_or_else(|| "<none>".to_owned(), Value::to_string);
+        vec![value, desired.len().to_string(), running.len().to_string(), some_of(desired)]
     };
     let header = ["VALUE", "DESIRED", "RUNNING", "SITES"].map(str::to_owned).to_vec();
     std::iter::once(header).chain(rows.iter().map(line)).collect()
 }
 
-fn by_site(row: &Value) -> Vec<Vec<String>> {
+fn by_site(row: &SitesWithValue) -> Vec<Vec<String>> {
     let mut sites = std::collections::BTreeMap::new();
-    for (column, list) in ["desired", "running"].into_iter().enumerate() {
-        names(&row[list]).into_iter().for_each(|site| sites.entry(site).or_insert(["-"; 2])[column] = "True");
+    for (column, names) in [&row.desired, &row.running].into_iter().enumerate() {
+        names.iter().for_each(|site| sites.entry(site.as_str()).or_insert(["-"; 2])[column] = "True");
     }
     let lines = sites.into_iter().map(|(site, [desired, running])| [site, desired, running]);
     std::iter::once(["SITE", "DESIRED", "RUNNING"])
@@ -92,11 +97,7 @@ fn by_site(row: &Value) -> Vec<Vec<String>> {
         .collect()
 }
 
-fn names(list: &Value) -> Vec<&str> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
-}
-
-fn some_of(names: &[&str]) -> String {
+fn some_of(names: &[String]) -> String {
     let more = if names.len() > NAMED_MAX { ", …" } else { "" };
     format!("{}{more}", names[..names.len().min(NAMED_MAX)].join(", "))
 }
@@ -124,11 +125,10 @@ impl Compare {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<bool, CliError> {
         let shown = async |site: &str| -> Result<(String, String), CliError> {
             let site = parse_of_kind(site, Kind::Site)?;
-            let query =
-                RequestPath::new("/v1/render").with("site", &site).with("namespace", &session.namespace);
-            let query = query.with("format", "json").with_some("active", self.active.then_some("true"));
-            let config = session.client.json(ClientRequest::get(query.as_str())).await?;
-            let parts = serde_json::json!({"apps": config["apps"], "values": config["values"]});
+            let namespace = Some(session.namespace.clone());
+            let request = RenderedConfigurationRequest { site: site.clone(), namespace, active: self.active };
+            let config = session.call(&request).await?;
+            let parts = serde_json::json!({"apps": config.apps, "values": config.values});
             Ok((format!("site/{site}"), crate::cli::yaml::to_yaml(&parts)))
         };
         let ((name, text), (other_name, other_text)) = (shown(&self.site).await?, shown(&self.other).await?);

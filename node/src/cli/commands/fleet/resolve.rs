@@ -2,8 +2,7 @@
 
 use clap::Args;
 use driftless_core::name::Kind;
-use driftless_model::request::RequestPath;
-use serde_json::json;
+use driftless_model::v1::resolve::SiteResolutionRequest;
 
 use crate::cli::arguments::ManifestFiles;
 use crate::cli::client::context::CliSession;
@@ -47,16 +46,14 @@ impl Resolve {
             ));
         }
         let site = parse_of_kind(&self.site, Kind::Site)?;
-        let mut body = json!({"site": site, "namespace": session.namespace});
+        let namespace = Some(session.namespace.clone());
+        let mut request = SiteResolutionRequest { site, namespace, with: vec![], at: self.at };
         if !self.with.is_empty() {
             let files = ManifestFiles { filenames: self.with, recursive: false };
             let manifests = read(&files, &session.namespace)?;
-            body["with"] = manifests.into_iter().map(|manifest| manifest.value).collect();
+            request.with = manifests.into_iter().map(|manifest| manifest.value).collect();
         }
-        if let Some(at) = self.at {
-            body["at"] = json!(at);
-        }
-        let answer = session.post(&RequestPath::new("/v1/resolve"), &body).await?;
-        print::out_as(&output, &render_objects(&[answer], true, &output, false)?)
+        let resolution = session.call(&request).await?;
+        print::out_as(&output, &render_objects(&[resolution.json], true, &output, false)?)
     }
 }

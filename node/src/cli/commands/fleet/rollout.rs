@@ -7,8 +7,15 @@ mod status;
 use clap::{Args, Subcommand};
 use driftless_core::name::Kind;
 use driftless_fleet::rollout::PROMOTED_ALL;
-use driftless_model::request::RequestPath;
-use serde_json::{Value, json};
+use driftless_model::decode;
+use driftless_model::meta::ResourceList;
+use driftless_model::request::{Decoded, RequestPath};
+use driftless_model::resources::rollout::{
+    CountOrPercent, RolloutDesiredState, RolloutFailureBudget, RolloutResource, RolloutResourceSpec,
+    RolloutStatusPhase, RolloutSubject,
+};
+use driftless_model::v1::rollouts::{RolloutProgress, RolloutProgressRequest};
+use serde_json::json;
 
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::CliSession;
@@ -43,7 +50,7 @@ pub enum Rollouts {
         steer: RolloutControlArgs,
         /// New failure budget: how many of the admitted sites may fail
         #[arg(long, value_name = "NUMBER|PERCENT", value_parser = start::portion)]
-        max_failed: Option<Value>,
+        max_failed: Option<CountOrPercent>,
     },
     /// Skip the rest of the current wave's soak time, and approve the next wave
     Promote {
@@ -79,26 +86,34 @@ pub struct RolloutControlArgs {
 
 impl Rollouts {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
+        let in_state = |state| RolloutResourceSpec { state: Some(state), ..Default::default() };
         let (steer, mut spec, outcome) = match self {
             Self::Start(start) => return start.run(session).await,
             Self::Status(status) => return status.run(session).await,
             Self::History { subject } => return history(session, subject.as_deref()).await,
-            Self::Pause(steer) => (steer, json!({"state": "Pause"}), "paused"),
-            Self::Resume { steer, max_failed: None } => (steer, json!({"state": "Run"}), "resumed"),
+            Self::Pause(steer) => (steer, in_state(RolloutDesiredState::Pause), "paused"),
             Self::Resume { steer, max_failed } => {
-                (steer, json!({"state": "Run", "budget": {"maxFailed": max_failed}}), "resumed")
+                let budget = max_failed.map(failure_budget);
+                (steer, RolloutResourceSpec { budget, ..in_state(RolloutDesiredState::Run) }, "resumed")
             }
             Self::Promote { steer, full: true } => {
-                (steer, json!({"state": "Run", "promoted": PROMOTED_ALL}), "promoted")
+                let promoted = Some(PROMOTED_ALL.to_owned());
+                (steer, RolloutResourceSpec { promoted, ..in_state(RolloutDesiredState::Run) }, "promoted")
             }
-            Self::Promote { steer, full: false } => (steer, json!({"promoted": ""}), "promoted"),
-            Self::Abort(steer) => (steer, json!({"state": "Abort"}), "aborted"),
-            Self::Undo(steer) => (steer, json!({"state": "Undo"}), "undone"),
-            Self::Takeover(steer) => (steer, json!({"coordinator": own_hub(session).await?}), "taken over"),
+            Self::Promote { steer, full: false } => {
+                let promoted = Some(String::new());
+                (steer, RolloutResourceSpec { promoted, ..Default::default() }, "promoted")
+            }
+            Self::Abort(steer) => (steer, in_state(RolloutDesiredState::Abort), "aborted"),
+            Self::Undo(steer) => (steer, in_state(RolloutDesiredState::Undo), "undone"),
+            Self::Takeover(steer) => {
+                let coordinator = Some(own_hub(session).await?);
+                (steer, RolloutResourceSpec { coordinator, ..Default::default() }, "taken over")
+            }
         };
         let name = find(session, &steer.rollout).await?;
-        if spec["state"] != "Undo" {
-            prepare_patch(&mut spec, &progress(session, &name).await?)?;
+        if spec.state != Some(RolloutDesiredState::Undo) {
+            prepare_patch(&mut spec, &progress(session, &name).await?.body)?;
         }
         let rollouts = CliResourceType::of_kind(Kind::Rollout);
         let path = steer.intent.on(rollouts.path(Some(&session.namespace), Some(&name)));
@@ -108,21 +123,23 @@ impl Rollouts {
 }
 
 /// Completes a promotion patch with the current wave, and rejects a patch that would have no effect.
-fn prepare_patch(spec: &mut Value, progress: &Value) -> Result<(), CliError> {
-    let phase = text(&progress["phase"]);
+fn prepare_patch(spec: &mut RolloutResourceSpec, progress: &RolloutProgress) -> Result<(), CliError> {
+    let phase = &progress.phase;
     let refused = |why: String| {
-        Err(CliError::Refused(format!("rollout {} {why}. Nothing was changed.", text(&progress["name"]))))
+        Err(CliError::Refused(format!("rollout {} {why}. Nothing was changed.", progress.name)))
     };
-    let is_promotion = spec["promoted"] == "";
-    if !(is_under_way(phase) || phase == "Pending") || (is_promotion && phase != "Running") {
+    let is_promotion = spec.promoted.as_deref() == Some("");
+    if !phase.is_open() || (is_promotion && *phase != RolloutStatusPhase::Running) {
         return refused(format!("is {phase}"));
     }
     if is_promotion {
-        let is_reached = progress["wave"] != "";
-        spec["promoted"] = if is_reached { &progress["wave"] } else { &progress["waves"][0] }.clone();
+        spec.promoted =
+            Some(&progress.wave).filter(|wave| !wave.is_empty()).or(progress.waves.first()).cloned();
     }
-    let failed = &progress["sites"]["failed"];
-    if *spec == json!({"state": "Run"}) && failed.as_u64() > progress["maxFailed"].as_u64() {
+    let failed = progress.sites.failed;
+    let is_plain_resume =
+        spec.state == Some(RolloutDesiredState::Run) && spec.budget.is_none() && spec.promoted.is_none();
+    if is_plain_resume && failed > progress.max_failed {
         return refused(format!("would stop again: mend the failed sites, or add --max-failed {failed}"));
     }
     Ok(())
@@ -136,14 +153,18 @@ async fn history(session: &CliSession, subject: Option<&str>) -> Result<(), CliE
     }
     let mut lines =
         vec![["NAME", "SUBJECT", "FROM", "TO", "PHASE", "STARTED", "REASON"].map(str::to_owned).to_vec()];
-    for rollout in &rollouts {
-        let mut line =
-            vec![text(&rollout["metadata"]["name"]).to_owned(), title(&rollout["spec"]["subject"])];
-        line.extend(
-            ["from", "to", "phase", "startedAt"].map(|field| text(&rollout["status"][field]).to_owned()),
-        );
-        line.push(text(&rollout["metadata"]["annotations"][start::CHANGE_CAUSE]).to_owned());
-        lines.push(line);
+    for RolloutResource { mut metadata, spec, status, .. } in rollouts {
+        let status = status.unwrap_or_default();
+        let reason = metadata.annotations.remove(start::CHANGE_CAUSE).unwrap_or_default();
+        lines.push(vec![
+            metadata.name,
+            title(spec.subject.as_ref()),
+            status.from,
+            status.to,
+            status.phase.to_string(),
+            status.started_at,
+            reason,
+        ]);
     }
     print::out(&align(&lines))
 }
@@ -154,9 +175,11 @@ async fn find(session: &CliSession, argument: &str) -> Result<String, CliError> 
         return Ok(name);
     }
     let all = listed(session, Some(argument)).await?;
-    let name = |rollout: &Value| text(&rollout["metadata"]["name"]).to_owned();
-    let open: Vec<String> =
-        all.iter().filter(|rollout| is_under_way(text(&rollout["status"]["phase"]))).map(name).collect();
+    let name = |rollout: &RolloutResource| rollout.metadata.name.clone();
+    let is_in_progress = |rollout: &&RolloutResource| {
+        rollout.status.as_ref().is_some_and(|status| status.phase.is_in_progress())
+    };
+    let open: Vec<String> = all.iter().filter(is_in_progress).map(name).collect();
     match &open[..] {
         [] => all.last().map(name).ok_or_else(|| CliError::Refused(format!("{argument} has no rollout"))),
         [one] => Ok(one.clone()),
@@ -167,47 +190,43 @@ async fn find(session: &CliSession, argument: &str) -> Result<String, CliError> 
 }
 
 /// Returns the rollouts of one subject or of all, oldest first.
-async fn listed(session: &CliSession, of: Option<&str>) -> Result<Vec<Value>, CliError> {
+async fn listed(session: &CliSession, of: Option<&str>) -> Result<Vec<RolloutResource>, CliError> {
     let wanted = of.map(subject).transpose()?;
     let list = session
         .list(&CliResourceType::of_kind(Kind::Rollout).path(Some(&session.namespace), None), false)
         .await?;
-    let mut all = list["items"].as_array().cloned().unwrap_or_default();
-    all.retain(|rollout| {
-        wanted.as_ref().is_none_or(|wanted| title(wanted) == title(&rollout["spec"]["subject"]))
-    });
+    let mut all = decode::<ResourceList<RolloutResource>>(&list).items;
+    all.retain(|rollout| wanted.is_none() || title(wanted.as_ref()) == title(rollout.spec.subject.as_ref()));
     all.sort_by_key(|rollout| {
-        (text(&rollout["status"]["startedAt"]).to_owned(), rollout["status"]["number"].as_u64())
+        rollout.status.as_ref().map(|status| (status.started_at.clone(), status.number)).unwrap_or_default()
     });
     Ok(all)
 }
 
 /// Parses `profile/NAME` or `app/NAME`.
-fn subject(argument: &str) -> Result<Value, CliError> {
+fn subject(argument: &str) -> Result<RolloutSubject, CliError> {
     match parse_one(argument)? {
         (resource, name) if matches!(resource.kind, "Profile" | "App") => {
-            Ok(json!({"kind": resource.kind, "name": name}))
+            Ok(RolloutSubject { kind: resource.kind.into(), name, ..Default::default() })
         }
         _ => Err(CliError::Usage(format!("rollouts move profiles and apps, and {argument} is neither"))),
     }
 }
 
-async fn progress(session: &CliSession, name: &str) -> Result<Value, CliError> {
-    session.get(&RequestPath::new("/v1/rollouts").segment(&session.namespace).segment(name)).await
+async fn progress(session: &CliSession, name: &str) -> Result<Decoded<RolloutProgress>, CliError> {
+    session
+        .call(&RolloutProgressRequest { namespace: session.namespace.clone(), name: name.to_owned() })
+        .await
 }
 
-async fn own_hub(session: &CliSession) -> Result<Value, CliError> {
-    Ok(session.get(&RequestPath::new("/v1/whoami")).await?["node"].take())
+async fn own_hub(session: &CliSession) -> Result<String, CliError> {
+    Ok(decode(&session.get(&RequestPath::new("/v1/whoami")).await?["node"]))
 }
 
-fn is_under_way(phase: &str) -> bool {
-    matches!(phase, "Running" | "Paused" | "Blocked")
+fn failure_budget(max_failed: CountOrPercent) -> RolloutFailureBudget {
+    RolloutFailureBudget { max_failed: Some(max_failed), ..Default::default() }
 }
 
-fn title(subject: &Value) -> String {
-    format!("{}/{}", text(&subject["kind"]).to_lowercase(), text(&subject["name"]))
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+fn title(subject: Option<&RolloutSubject>) -> String {
+    subject.unwrap_or(&RolloutSubject::default()).to_string()
 }

@@ -5,7 +5,8 @@ use driftless_core::name::Kind;
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::{human_duration, parse_rfc3339};
 use driftless_model::request::RequestPath;
-use serde_json::Value;
+use driftless_model::v1::progress::ChangeReference;
+use driftless_model::v1::trace::{ChangeTrace, ChangeTraceQuery, ChangeTraceRequest, HopStatus};
 
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::{CliResourceType, parse_of_kind, parse_several};
@@ -45,15 +46,14 @@ impl Trace {
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let site = self.site.as_deref().map(|site| parse_of_kind(site, Kind::Site)).transpose()?;
-        let mut path = change_path("/v1/trace", &self.change, session)?;
-        if let Some(site) = &site {
-            path = path.with("site", site).with("namespace", &session.namespace);
-        }
-        let answer = session.get(&path).await?;
+        let change = parse_change(&self.change, session)?;
+        let namespace = site.is_some().then(|| session.namespace.clone());
+        let trace =
+            session.call(&ChangeTraceRequest { change, query: ChangeTraceQuery { site, namespace } }).await?;
         if output.wants_table() {
-            print::out(&text(&answer, now_ms()))
+            print::out(&text(&trace, now_ms()))
         } else {
-            print::out_as(&output, &render_objects(&[answer], true, &output, false)?)
+            print::out_as(&output, &render_objects(&[trace.json], true, &output, false)?)
         }
     }
 }
@@ -66,19 +66,24 @@ pub(in crate::cli::commands) fn is_event(argument: &str) -> bool {
     argument.len() >= EVENT_CHARS_MIN && argument.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Returns the API path for a change: an event, or the last change of a resource.
-pub(in crate::cli::commands) fn change_path(
-    root: &str,
-    change: &[String],
-    session: &CliSession,
-) -> Result<RequestPath, CliError> {
+/// Returns a reference to the last change of a resource.
+pub(super) fn last_change(resource: CliResourceType, namespace: &str, name: &str) -> ChangeReference {
+    ChangeReference::LastOf {
+        plural: resource.plural.to_owned(),
+        namespace: resource.namespaced.then(|| namespace.to_owned()),
+        name: name.to_owned(),
+    }
+}
+
+/// Parses the arguments that name a change: an event, or the last change of a resource.
+fn parse_change(change: &[String], session: &CliSession) -> Result<ChangeReference, CliError> {
     if let [event] = change
         && is_event(event)
     {
-        return Ok(RequestPath::new(root).segment(event));
+        return Ok(ChangeReference::Event(event.clone()));
     }
     match parse_several(change)?.as_slice() {
-        [(resource, name)] => Ok(resource_path(root, *resource, &session.namespace, name)),
+        [(resource, name)] => Ok(last_change(*resource, &session.namespace, name)),
         _ => Err(CliError::Usage("one change at a time: EVENT or KIND/NAME".to_owned())),
     }
 }
@@ -94,57 +99,57 @@ pub(in crate::cli::commands) fn resource_path(
     if resource.namespaced { path.segment(namespace).segment(name) } else { path.segment(name) }
 }
 
-fn text(trace: &Value, now: u64) -> String {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let kind = text(&trace["kind"]).to_lowercase();
-    let mut out = format!("Change:  {} of {kind}/{}\n", short(&text(&trace["event"])), text(&trace["name"]));
-    let because = match text(&trace["reason"]) {
-        reason if reason.is_empty() => String::new(),
-        reason => format!(": {reason}"),
-    };
-    let by = text(&trace["by"]);
-    let time = text(&trace["time"]);
-    let author = text(&trace["author"]);
-    out.push_str(&format!("Written: {time} by {by} at {author}{because}\n"));
-    if let Some(why) = trace["void"]["message"].as_str() {
-        out.push_str(&format!("Effect:  {why}\n"));
+fn text(trace: &ChangeTrace, now: u64) -> String {
+    let mut out =
+        format!("Change:  {} of {}/{}\n", short(&trace.event), trace.kind.to_lowercase(), trace.name);
+    let because = if trace.reason.is_empty() { String::new() } else { format!(": {}", trace.reason) };
+    out.push_str(&format!("Written: {} by {} at {}{because}\n", trace.time, trace.by, trace.author));
+    if let Some(void) = &trace.void {
+        out.push_str(&format!("Effect:  {}\n", void.message));
     }
-    let counts = &trace["counts"];
-    let count = |key: &str| counts[key].as_u64().unwrap_or_default();
+    let counts = &trace.counts;
     out.push_str(&format!(
         "Sites:   {} concerned, {} hold it, {} run what they should, {} unknown\n\n",
-        count("interested"),
-        count("durable"),
-        count("applied"),
-        count("unknown")
+        counts.interested, counts.durable, counts.applied, counts.unknown_sites
     ));
     let header = ["HOP", "REGION", "VIA", "STATE", "REASON", "SINCE", "WHY"].map(str::to_owned);
     let mut lines = vec![header.to_vec()];
-    let list = |key: &str| trace[key].as_array().map_or(&[][..], Vec::as_slice);
-    lines.extend(list("hubs").iter().map(|hub| line(hub, format!("hub/{}", text(&hub["name"])), now)));
-    let sites = list("sites");
-    let listed = sites.iter().take(SITES_LISTED_MAX);
-    lines.extend(listed.map(|site| line(site, format!("site/{}", text(&site["site"])), now)));
+    for hub in &trace.hubs {
+        lines.push(line(&format!("hub/{}", hub.name), &hub.region, None, &hub.status, now));
+    }
+    for site in trace.sites.iter().take(SITES_LISTED_MAX) {
+        lines.push(line(
+            &format!("site/{}", site.site),
+            &site.region,
+            site.hub.as_deref(),
+            &site.status,
+            now,
+        ));
+    }
     out.push_str(&align(&lines));
-    let left_out = trace["leftOut"].as_u64().unwrap_or_default();
-    match left_out + sites.len().saturating_sub(SITES_LISTED_MAX) as u64 {
-        0 => {}
-        more => {
-            out.push_str(&format!("… and {more} more sites; in all\n"));
-            for why in list("reasons") {
-                let sites = why["sites"].as_u64().unwrap_or_default();
-                out.push_str(&format!("{sites:>8} {} {}\n", text(&why["state"]), text(&why["reason"])));
-            }
+    let more = trace.left_out + trace.sites.len().saturating_sub(SITES_LISTED_MAX);
+    if more > 0 {
+        out.push_str(&format!("… and {more} more sites; in all\n"));
+        for count in &trace.reasons {
+            out.push_str(&format!("{:>8} {} {}\n", count.sites, count.state, count.reason));
         }
     }
     out
 }
 
-fn line(entry: &Value, hop: String, now: u64) -> Vec<String> {
-    let text = |key: &str| entry[key].as_str().filter(|text| !text.is_empty()).unwrap_or("-").to_owned();
-    let since = entry["since"].as_str().and_then(parse_rfc3339);
-    let since = since.map_or_else(|| "-".to_owned(), |since| human_duration(now.saturating_sub(since)));
-    vec![hop, text("region"), text("hub"), text("state"), text("reason"), since, text("message")]
+fn line(hop: &str, region: &str, via: Option<&str>, status: &HopStatus, now: u64) -> Vec<String> {
+    let since = status.since.as_deref().and_then(parse_rfc3339);
+    let since = since.map(|since| human_duration(now.saturating_sub(since))).unwrap_or_default();
+    let cells = [
+        hop,
+        region,
+        via.unwrap_or_default(),
+        status.state.as_str(),
+        &status.reason,
+        &since,
+        &status.message,
+    ];
+    cells.map(|cell| if cell.is_empty() { "-" } else { cell }.to_owned()).to_vec()
 }
 
 #[cfg(test)]
@@ -165,7 +170,7 @@ mod tests {
                 "reason": "HubCannotBeAsked", "message": "us-1 is silent", "since": "2026-11-22T14:00:00Z"}],
         });
         let now = parse_rfc3339("2026-11-22T14:01:00Z").unwrap_or_default();
-        let shown = text(&trace, now);
+        let shown = text(&driftless_model::decode(&trace), now);
         assert!(shown.starts_with("Change:  0123456789ab of profile/base\n"), "{shown}");
         assert!(shown.contains("by mia at eu-1: INC-42\n"), "{shown}");
         assert!(shown.contains("3 concerned, 1 hold it, 1 run what they should, 2 unknown\n"), "{shown}");

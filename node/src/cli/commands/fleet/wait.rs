@@ -8,11 +8,13 @@ use clap::Args;
 use driftless_core::name::Kind;
 use driftless_format::time::parse_duration;
 use futures_util::{StreamExt as _, stream};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use self::change::PropagationStage;
-use super::trace::{is_event, resource_path};
+use super::trace::{is_event, last_change};
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::{CliResourceType, ResourceArgument, parse_named};
 use crate::cli::failure::CliError;
@@ -20,7 +22,10 @@ use crate::cli::manifest::IN_FLIGHT_MAX;
 use crate::cli::manifest::live::matching;
 use crate::cli::output::jsonpath::JsonPathTemplate;
 use crate::cli::output::print;
+use driftless_model::decode;
+use driftless_model::meta::{Condition, Resource};
 use driftless_model::request::RequestPath;
+use driftless_model::v1::progress::ChangeReference;
 
 /// Minimum interval between two checks. The command polls instead of watching, because some conditions change with time
 /// alone.
@@ -78,16 +83,16 @@ impl WaitArgs {
                 )
             })?;
             for event in &self.names {
-                let path = RequestPath::new(change::PATH).segment(event);
-                self.change(session, path, stage, ends, format!("event/{event}"), &mut late).await?;
+                let change = ChangeReference::Event(event.clone());
+                self.change(session, change, stage, ends, format!("event/{event}"), &mut late).await?;
             }
         }
         let mut open = Vec::new();
         for (resource, name) in targets {
             let reported = resource.reported(&name);
             if let Some(stage) = stage.filter(|_| resource != CliResourceType::of_kind(Kind::Site)) {
-                let path = resource_path(change::PATH, resource, &session.namespace, &name);
-                self.change(session, path, stage, ends, reported, &mut late).await?;
+                let change = last_change(resource, &session.namespace, &name);
+                self.change(session, change, stage, ends, reported, &mut late).await?;
                 continue;
             }
             open.push((resource.path(Some(&session.namespace), Some(&name)), reported));
@@ -108,7 +113,7 @@ impl WaitArgs {
     async fn change(
         &self,
         session: &CliSession,
-        path: RequestPath,
+        change: ChangeReference,
         stage: PropagationStage,
         ends: Instant,
         reported: String,
@@ -119,7 +124,7 @@ impl WaitArgs {
             || parse_named(&self.names)?.iter().all(|named| matches!(named, ResourceArgument::One(..)));
         let selector = self.selector.as_deref().filter(|_| is_named);
         let wait = change::ChangeWait { stage, percent: self.percent, selector, ends };
-        match wait.until_reached(session, path, &reported).await? {
+        match wait.until_reached(session, change, &reported).await? {
             None => print::out(&format!("{reported} condition met\n")),
             Some(left) => {
                 late.push(format!("{reported} ({left})"));
@@ -213,6 +218,13 @@ fn timeout(text: &str) -> Result<Duration, CliError> {
         .ok_or_else(|| CliError::Usage(format!("--timeout: {text:?} is no duration such as 30s")))
 }
 
+/// The conditions in the status of a resource of any kind.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StatusWithConditions {
+    conditions: Vec<Condition>,
+}
+
 /// The condition to wait for.
 #[derive(Debug, PartialEq)]
 enum WaitCondition {
@@ -256,12 +268,10 @@ impl WaitCondition {
         match self {
             Self::Delete | Self::Create => false,
             Self::Condition { name, value } => {
-                let mut conditions = found["status"]["conditions"].as_array().into_iter().flatten();
-                conditions.any(|condition| {
-                    let is = |key: &str, wanted: &str| {
-                        condition[key].as_str().is_some_and(|found| found.eq_ignore_ascii_case(wanted))
-                    };
-                    is("type", name) && is("status", value)
+                let resource: Resource<IgnoredAny, StatusWithConditions> = decode(found);
+                resource.status.unwrap_or_default().conditions.iter().any(|condition| {
+                    condition.r#type.eq_ignore_ascii_case(name)
+                        && condition.status.as_str().eq_ignore_ascii_case(value)
                 })
             }
             // A missing field does not meet the goal yet.

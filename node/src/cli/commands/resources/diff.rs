@@ -3,6 +3,7 @@
 use clap::Args;
 use driftless_format::yaml::to_yaml;
 use futures_util::{StreamExt as _, stream};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::cli::arguments::ManifestFiles;
@@ -69,13 +70,13 @@ impl Diff {
             }
             if !diff.is_empty() {
                 planned.change(manifest.resource, &live, merged);
-                differences.push(json!({
-                    "kind": manifest.resource.kind,
-                    "namespace": manifest.namespace,
-                    "name": manifest.name,
-                    "isNew": live.is_null(),
-                    "diff": diff,
-                }));
+                differences.push(ManifestDifference {
+                    kind: manifest.resource.kind,
+                    namespace: &manifest.namespace,
+                    name: &manifest.name,
+                    is_new: live.is_null(),
+                    diff,
+                });
             }
         }
         let differs = !differences.is_empty();
@@ -86,12 +87,24 @@ impl Diff {
         match output {
             OutputFormat::Table | OutputFormat::Wide => print::out(&text(&impact))?,
             output => {
-                let answer = json!({"differences": differences, "impact": impact});
+                let answer = json!({"differences": differences, "impact": impact.json});
                 print::out_as(&output, &render_objects(&[answer], true, &output, false)?)?;
             }
         }
         Ok(differs)
     }
+}
+
+/// The difference between a manifest and its live resource, as `-o json` prints it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ManifestDifference<'a> {
+    kind: &'a str,
+    namespace: &'a str,
+    name: &'a str,
+    is_new: bool,
+    /// The change as a unified diff of YAML.
+    diff: String,
 }
 
 /// Returns the resource as the node would store it (by a dry run), or `None` if it already matches the manifest.

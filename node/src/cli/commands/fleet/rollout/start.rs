@@ -5,9 +5,15 @@ use driftless_core::name::Kind;
 use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoves};
 use driftless_core::resolve::{revision, short};
 use driftless_format::time::{exact_duration, parse_duration};
-use serde_json::{Map, Value, json};
+use driftless_model::meta::Resource;
+use driftless_model::resources::rollout::{
+    CountOrPercent, RolloutDisruptionBudget, RolloutFailurePolicy, RolloutOfflinePolicy, RolloutResource,
+    RolloutResourceSpec, RolloutSubject, RolloutSubjectKind, RolloutWave, WaveApproval,
+};
+use driftless_model::{decode, encode};
+use serde_json::{Value, json};
 
-use super::{own_hub, subject, text, title};
+use super::{failure_budget, own_hub, subject};
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::CliResourceType;
@@ -42,7 +48,7 @@ pub struct Start {
 pub struct Pace {
     /// Cumulative size of each wave: a number of sites, a percentage, or LABEL=VALUE [default: 10%,50%,100%]
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = wave)]
-    waves: Vec<Value>,
+    waves: Vec<RolloutWave>,
     /// How long the sites of each wave have to stay healthy [default: 0s]
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     soak: Option<u64>,
@@ -51,10 +57,10 @@ pub struct Pace {
     manual: bool,
     /// How many sites of a wave change at a time [default: all]
     #[arg(long, value_name = "NUMBER|PERCENT", value_parser = portion)]
-    max_concurrent: Option<Value>,
+    max_concurrent: Option<CountOrPercent>,
     /// How many of the admitted sites may fail [default: 0]
     #[arg(long, value_name = "NUMBER|PERCENT", value_parser = portion)]
-    max_failed: Option<Value>,
+    max_failed: Option<CountOrPercent>,
     /// Action when the failure budget is exceeded [default: pause]
     #[arg(long, value_enum, ignore_case = true)]
     on_failure: Option<OnFailure>,
@@ -66,10 +72,10 @@ pub struct Pace {
     group_by: Vec<String>,
     /// Minimum number of available sites in each group
     #[arg(long, value_name = "NUMBER|PERCENT", value_parser = portion, requires = "group_by")]
-    min_available: Option<Value>,
+    min_available: Option<CountOrPercent>,
     /// Maximum number of unavailable sites in each group
     #[arg(long, value_name = "NUMBER|PERCENT", value_parser = portion, requires = "group_by")]
-    max_unavailable: Option<Value>,
+    max_unavailable: Option<CountOrPercent>,
     /// Let another hub take over after the coordinator has been unreachable for this long [default: never]
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     takeover_after: Option<u64>,
@@ -88,25 +94,23 @@ enum OnFailure {
 impl Start {
     pub(super) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let mut subject = subject(&self.subject)?;
-        match (subject["kind"] == "App", self.to) {
+        match (subject.kind == RolloutSubjectKind::App, self.to) {
             (true, None) => {
                 return Err(CliError::Usage("name the version of the app: --to VERSION".to_owned()));
             }
             (true, Some(to)) => {
-                subject["channel"] = json!(self.channel);
-                subject["to"] = json!(to);
+                subject.channel = Some(self.channel);
+                subject.to = Some(to);
             }
-            (false, Some(to)) => subject["toRevision"] = json!(to),
-            (false, None) => {}
+            (false, to) => subject.to_revision = to,
         }
-        let message = self.pace.start(session, &session.namespace, subject, &self.intent).await?;
+        let message = self.pace.create(session, &session.namespace, subject, &self.intent).await?;
         print::out(&format!("{message}\n"))
     }
 }
 
 impl Pace {
-    /// Creates a rollout, and returns a line for the operator. If it cannot start immediately, deletes it so that it
-    /// does not start later.
+    /// Creates a rollout for one of the subjects that [`keep_base`] returns, and returns a line for the operator.
     pub(in crate::cli) async fn start(
         &self,
         session: &CliSession,
@@ -114,57 +118,75 @@ impl Pace {
         subject: Value,
         intent: &Intent,
     ) -> Result<String, CliError> {
-        let mut metadata = json!({"generateName": format!("{}-", text(&subject["name"]))});
+        self.create(session, namespace, decode(&subject), intent).await
+    }
+
+    /// Creates a rollout, and returns a line for the operator. If it cannot start immediately, deletes it so that it
+    /// does not start later.
+    async fn create(
+        &self,
+        session: &CliSession,
+        namespace: &str,
+        subject: RolloutSubject,
+        intent: &Intent,
+    ) -> Result<String, CliError> {
+        let mut metadata = json!({"generateName": format!("{}-", subject.name)});
         if let Some(reason) = &intent.reason {
             metadata["annotations"] = json!({CHANGE_CAUSE: reason});
         }
         let rollouts = CliResourceType::of_kind(Kind::Rollout);
         let wanted = json!({"metadata": metadata, "spec": self.spec(&subject, own_hub(session).await?)});
-        let made = session.post(&intent.on(rollouts.path(Some(namespace), None)), &wanted).await?;
-        let name = text(&made["metadata"]["name"]);
-        if intent.dry_run().is_none() && made["status"]["id"].is_null() {
+        let created = session.post(&intent.on(rollouts.path(Some(namespace), None)), &wanted).await?;
+        let created: RolloutResource = decode(&created);
+        let name = &created.metadata.name;
+        if intent.dry_run().is_none() && created.status.is_none_or(|status| status.id.is_empty()) {
             // The reason was already printed as a warning from the hub's response.
             session.delete(&rollouts.path(Some(namespace), Some(name))).await?;
             return Err(CliError::Refused(format!(
-                "no rollout of {} began; the sites keep what they run",
-                title(&subject)
+                "no rollout of {subject} began; the sites keep what they run"
             )));
         }
         Ok(format!("{} started{}", rollouts.reported(name), intent.suffix()))
     }
 
-    fn spec(&self, subject: &Value, coordinator: Value) -> Value {
-        let all = json!({"upTo": "100%"});
-        let mut waves = self.waves.clone();
-        if waves.is_empty() {
-            waves = vec![json!({"upTo": "10%"}), json!({"upTo": "50%"})];
+    fn spec(&self, subject: &RolloutSubject, coordinator: String) -> RolloutResourceSpec {
+        let one_site = self.min_available.is_none().then_some(CountOrPercent::Count(1));
+        let groups = RolloutDisruptionBudget {
+            group_by: self.group_by.clone(),
+            min_available: self.min_available.clone(),
+            max_unavailable: self.max_unavailable.clone().or(one_site),
+            ..Default::default()
+        };
+        RolloutResourceSpec {
+            subject: Some(subject.clone()),
+            coordinator: Some(coordinator),
+            waves: self.named_waves(),
+            budget: self.max_failed.clone().map(failure_budget),
+            on_failure: (self.on_failure == Some(OnFailure::Undo)).then_some(RolloutFailurePolicy::Rollback),
+            offline_policy: self.wait_for_offline.then_some(RolloutOfflinePolicy::Wait),
+            disruption_budgets: if self.group_by.is_empty() { vec![] } else { vec![groups] },
+            takeover_after: self.takeover_after.map(exact_duration),
+            allow_under_replicated: self.allow_under_replicated.clone(),
+            ..Default::default()
         }
-        if waves.last() != Some(&all) {
-            waves.push(all);
+    }
+
+    /// Returns the waves with their names and pace. The last one always covers all sites.
+    fn named_waves(&self) -> Vec<RolloutWave> {
+        let share = |percent| wave_up_to(CountOrPercent::percent(percent));
+        let mut waves = if self.waves.is_empty() { vec![share(10), share(50)] } else { self.waves.clone() };
+        if waves.last() != Some(&share(100)) {
+            waves.push(share(100));
         }
-        let span = |ms: Option<u64>| ms.map(exact_duration);
-        let waves = (1..).zip(&waves).map(|(number, wave)| {
-            without_nulls(json!({
-                "name": format!("wave-{number}"), "upTo": wave["upTo"], "selector": wave["selector"],
-                "soak": span(self.soak), "maxConcurrent": self.max_concurrent,
-                "approval": (self.manual && number < waves.len()).then_some("Manual"),
-            }))
+        let last = waves.len();
+        let named = (1..).zip(waves).map(|(number, wave)| RolloutWave {
+            name: format!("wave-{number}"),
+            soak: self.soak.map(exact_duration),
+            max_concurrent: self.max_concurrent.clone(),
+            approval: (self.manual && number < last).then_some(WaveApproval::Manual),
+            ..wave
         });
-        let down = self.max_unavailable.clone().or(self.min_available.is_none().then(|| json!(1)));
-        let groups = without_nulls(
-            json!({"groupBy": self.group_by, "minAvailable": self.min_available, "maxUnavailable": down}),
-        );
-        without_nulls(json!({
-            "subject": subject,
-            "coordinator": coordinator,
-            "waves": waves.collect::<Vec<_>>(),
-            "budget": self.max_failed.as_ref().map(|portion| json!({"maxFailed": portion})),
-            "onFailure": (self.on_failure == Some(OnFailure::Undo)).then_some("Rollback"),
-            "offlinePolicy": self.wait_for_offline.then_some("Wait"),
-            "disruptionBudgets": (!self.group_by.is_empty()).then_some([groups]),
-            "takeoverAfter": span(self.takeover_after),
-            "allowUnderReplicated": self.allow_under_replicated,
-        }))
+        named.collect()
     }
 }
 
@@ -176,11 +198,12 @@ pub(in crate::cli) fn keep_base(live: &Value, patch: &mut Value) -> Vec<Value> {
         driftless_core::replica::merge_patch(&mut after, patch);
     }
     let moves = RolloutMoves::of(live);
-    let name = &live["metadata"]["name"];
+    let Resource { kind, metadata, .. }: Resource = decode(live);
+    let untargeted = RolloutSubject { kind: kind.as_str().into(), name: metadata.name, ..Default::default() };
     // Reapplying a manifest must not start a second rollout to the same target.
     let is_new = |slot: &str, to: &str| !moves.under_way(slot).any(|moved| moved.to == to);
     let mut subjects = vec![];
-    if live["kind"] == "Profile" {
+    if untargeted.kind == RolloutSubjectKind::Profile {
         let [present, newest] = [live, &after].map(|profile| revision(&profile["spec"]));
         let base =
             Some(moves.written(REVISION_SLOT)).filter(|pin| !pin.is_empty()).unwrap_or(short(&present));
@@ -190,43 +213,46 @@ pub(in crate::cli) fn keep_base(live: &Value, patch: &mut Value) -> Vec<Value> {
             if after["spec"][REVISION_SLOT] != base {
                 patch["spec"][REVISION_SLOT] = json!(base);
             }
-            let subject = json!({"kind": "Profile", "name": name, "toRevision": short(&to)});
+            let subject = RolloutSubject { to_revision: Some(short(&to).to_owned()), ..untargeted.clone() };
             subjects.extend(is_new(REVISION_SLOT, short(&to)).then_some(subject));
         }
     }
     for (channel, to) in after["spec"]["channels"].as_object().into_iter().flatten() {
+        // A version that is not a string stays in the patch, which the node then rejects.
+        let Some(to) = to.as_str() else { continue };
         let base = moves.written(channel);
         if !base.is_empty() && to != base {
             patch["spec"]["channels"][channel] = json!(base);
-            let subject = json!({"kind": "App", "name": name, "channel": channel, "to": to});
-            subjects.extend(is_new(channel, text(to)).then_some(subject));
+            let subject = RolloutSubject {
+                channel: Some(channel.clone()),
+                to: Some(to.to_owned()),
+                ..untargeted.clone()
+            };
+            subjects.extend(is_new(channel, to).then_some(subject));
         }
     }
-    subjects
+    subjects.iter().map(encode).collect()
 }
 
-/// Drops the fields of a map that are null.
-fn without_nulls(map: Value) -> Value {
-    let fields = map.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
-    fields.map(|(key, value)| (key.clone(), value.clone())).collect::<Map<_, _>>().into()
+fn wave_up_to(sites: CountOrPercent) -> RolloutWave {
+    RolloutWave { up_to: Some(sites), ..Default::default() }
 }
 
-fn wave(text: &str) -> Result<Value, String> {
+fn wave(text: &str) -> Result<RolloutWave, String> {
     match text.trim().split_once('=') {
-        Some((key, value)) => Ok(json!({"selector": {"matchLabels": {key: value}}})),
-        None => Ok(json!({"upTo": portion(text)?})),
+        Some((key, value)) => {
+            Ok(RolloutWave { selector: Some(json!({"matchLabels": {key: value}})), ..Default::default() })
+        }
+        None => portion(text).map(wave_up_to),
     }
 }
 
-pub(super) fn portion(text: &str) -> Result<Value, String> {
+pub(super) fn portion(text: &str) -> Result<CountOrPercent, String> {
     let portion = match text.trim().strip_suffix('%') {
-        Some(share) => share
-            .trim()
-            .parse::<u8>()
-            .ok()
-            .filter(|share| *share <= 100)
-            .map(|share| json!(format!("{share}%"))),
-        None => text.trim().parse::<u32>().ok().map(Value::from),
+        Some(share) => {
+            share.trim().parse::<u8>().ok().filter(|share| *share <= 100).map(CountOrPercent::percent)
+        }
+        None => text.trim().parse::<u32>().ok().map(|count| CountOrPercent::Count(count.into())),
     };
     portion.ok_or_else(|| "expected a whole number, or a share from 0% to 100%".to_owned())
 }

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args};
 use driftless_format::time::human_duration;
-use serde_json::Value;
+use driftless_model::resources::rollout::RolloutStatusPhase;
+use driftless_model::v1::rollouts::RolloutProgress;
 use tokio::time::{Instant, sleep};
 
 use super::start::duration_ms;
-use super::{find, progress, text, title};
+use super::{find, progress, title};
 use crate::cli::client::context::CliSession;
 use crate::cli::failure::CliError;
 use crate::cli::output::{OutputFormat, print, render_objects};
@@ -41,7 +42,7 @@ impl RolloutStatusArgs {
         loop {
             let now = progress(session, &name).await?;
             if !output.wants_table() {
-                return print::out_as(&output, &render_objects(&[now], true, &output, false)?);
+                return print::out_as(&output, &render_objects(&[now.json], true, &output, false)?);
             }
             let lines = lines(&now);
             lines
@@ -49,66 +50,53 @@ impl RolloutStatusArgs {
                 .filter(|line| !shown.contains(*line))
                 .try_for_each(|line| print::out(&format!("{line}\n")))?;
             shown = lines;
-            match text(&now["phase"]) {
-                phase if phase == "Finished" || !self.watch => return Ok(()),
-                "Running" | "Pending"
+            match &now.phase {
+                phase if *phase == RolloutStatusPhase::Finished || !self.watch => return Ok(()),
+                RolloutStatusPhase::Running | RolloutStatusPhase::Pending
                     if self.timeout.is_some_and(|ms| begun.elapsed().as_millis() >= ms.into()) =>
                 {
                     return Err(CliError::TimedOut(format!("rollout {name} has not finished yet")));
                 }
-                "Running" | "Pending" => sleep(POLL_INTERVAL).await,
+                RolloutStatusPhase::Running | RolloutStatusPhase::Pending => sleep(POLL_INTERVAL).await,
                 _ => return Err(CliError::AlreadyReported(1)),
             }
         }
     }
 }
 
-fn lines(progress: &Value) -> Vec<String> {
-    let field_text = |field: &str| text(&progress[field]);
-    let list = |field: &str| progress[field].as_array().map_or(&[][..], Vec::as_slice);
-    let ends = if field_text("to").is_empty() {
-        String::new()
-    } else {
-        format!(" from {} to {}", field_text("from"), field_text("to"))
-    };
-    let mut line = field_text("phase").to_owned();
-    if let Some(at) =
-        list("waves").iter().position(|wave| *wave == progress["wave"]).filter(|_| line != "Finished")
+fn lines(progress: &RolloutProgress) -> Vec<String> {
+    let RolloutProgress { name, from, to, phase, waves, sites, .. } = progress;
+    let ends = if to.is_empty() { String::new() } else { format!(" from {from} to {to}") };
+    let mut line = phase.to_string();
+    if *phase != RolloutStatusPhase::Finished
+        && let Some(at) = waves.iter().position(|wave| *wave == progress.wave)
     {
-        line += &format!(" in wave {} of {}", at + 1, list("waves").len());
+        line += &format!(" in wave {} of {}", at + 1, waves.len());
     }
-    let sites = &progress["sites"];
-    let done = if field_text("phase") == "Undone" { "returned" } else { "updated" };
-    line += &format!(": {} of {} sites {done}", sites["updated"], sites["total"]);
+    let done = if *phase == RolloutStatusPhase::Undone { "returned" } else { "updated" };
+    line += &format!(": {} of {} sites {done}", sites.updated, sites.total);
     let others = [
-        ("updating", "updating"),
-        ("failed", "failed"),
-        ("offline", "offline"),
-        ("held", "on hold"),
-        ("outsideWindow", "outside their window"),
-        ("prefetching", "prefetching"),
-        ("older", "on a release without rollouts"),
+        (sites.updating, "updating"),
+        (sites.failed, "failed"),
+        (sites.offline, "offline"),
+        (sites.held, "on hold"),
+        (sites.outside_window, "outside their window"),
+        (sites.prefetching, "prefetching"),
+        (sites.older, "on a release without rollouts"),
     ];
     line.extend(
-        others
-            .iter()
-            .filter(|(state, _)| sites[state] != 0)
-            .map(|(state, words)| format!(", {} {words}", sites[state])),
+        others.iter().filter(|(count, _)| *count != 0).map(|(count, words)| format!(", {count} {words}")),
     );
-    let waiting = &progress["waiting"];
-    if let Some(left_ms) = waiting["leftMs"].as_u64() {
-        let unit_ms = if left_ms > 60_000 { 60_000 } else { 5_000 };
-        line += &format!("; soaking, under {} left", human_duration(left_ms.next_multiple_of(unit_ms)));
-    } else if waiting.is_object() && waiting["reason"] != "Updating" {
-        line += &format!("; {}", text(&waiting["message"]));
+    if let Some(waiting) = &progress.waiting {
+        if let Some(left_ms) = waiting.left_ms {
+            let unit_ms = if left_ms > 60_000 { 60_000 } else { 5_000 };
+            line += &format!("; soaking, under {} left", human_duration(left_ms.next_multiple_of(unit_ms)));
+        } else if waiting.reason != "Updating" {
+            line += &format!("; {}", waiting.message);
+        }
     }
-    let mut lines =
-        vec![format!("rollout/{} moves {}{ends}", field_text("name"), title(&progress["subject"])), line];
-    lines.extend(
-        list("failures")
-            .iter()
-            .map(|failed| format!("  {}: {}", text(&failed["site"]), text(&failed["message"]))),
-    );
-    lines.extend(list("notes").iter().map(|note| format!("  {}", text(note))));
+    let mut lines = vec![format!("rollout/{name} moves {}{ends}", title(progress.subject.as_ref())), line];
+    lines.extend(progress.failures.iter().map(|failed| format!("  {}: {}", failed.site, failed.message)));
+    lines.extend(progress.notes.iter().map(|note| format!("  {note}")));
     lines
 }

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use driftless_model::request::RequestPath;
-use serde_json::Value;
+use driftless_model::v1::progress::{
+    ChangeProgress, ChangeProgressQuery, ChangeProgressRequest, ChangeReference,
+};
 use tokio::time::Instant;
 
 use crate::cli::client::context::CliSession;
 use crate::cli::failure::CliError;
 use crate::cli::output::short::short;
 
-/// The API path for the progress of changes.
-pub(super) const PATH: &str = "/v1/progress";
 /// Pause between two queries. Each query asks every hub.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -42,18 +41,19 @@ impl ChangeWait<'_> {
     pub(super) async fn until_reached(
         &self,
         session: &CliSession,
-        path: RequestPath,
+        change: ChangeReference,
         reported: &str,
     ) -> Result<Option<String>, CliError> {
-        let mut path = path.with_some("labelSelector", self.selector);
+        let query = ChangeProgressQuery { label_selector: self.selector.map(str::to_owned) };
+        let mut request = ChangeProgressRequest { change, query };
         let mut last_printed = String::new();
         loop {
-            let progress = session.get(&path).await?;
-            let event = progress["event"].as_str().unwrap_or_default();
-            path = RequestPath::new(PATH).segment(event).with_some("labelSelector", self.selector);
+            let progress = session.call(&request).await?;
+            let event = &progress.event;
+            request.change = ChangeReference::Event(event.clone());
             let summary = progress_summary(&progress, self.stage);
             let done = reached(&progress, self.stage);
-            let concerned = count(&progress, "interested");
+            let concerned = progress.counts.interested;
             if concerned == 0 && self.selector.is_some_and(|selector| !selector.is_empty()) {
                 return Err(CliError::Refused(
                     "no matching resources found: no such site is concerned".to_owned(),
@@ -76,35 +76,28 @@ impl ChangeWait<'_> {
 
 /// Returns whether `done` is at least the given percentage of `concerned`. A change that concerns no site is always
 /// complete.
-fn is_enough(done: u64, concerned: u64, percent: u8) -> bool {
-    done * 100 >= concerned * u64::from(percent)
+fn is_enough(done: usize, concerned: usize, percent: u8) -> bool {
+    done * 100 >= concerned * usize::from(percent)
 }
 
-fn count(progress: &Value, key: &str) -> u64 {
-    progress[key].as_u64().unwrap_or_default()
-}
-
-fn reached(progress: &Value, stage: PropagationStage) -> u64 {
+fn reached(progress: &ChangeProgress, stage: PropagationStage) -> usize {
     match stage {
-        PropagationStage::Synced => count(progress, "durable"),
-        PropagationStage::Applied => count(progress, "applied"),
+        PropagationStage::Synced => progress.counts.durable,
+        PropagationStage::Applied => progress.counts.applied,
     }
 }
 
-fn progress_summary(progress: &Value, stage: PropagationStage) -> String {
+fn progress_summary(progress: &ChangeProgress, stage: PropagationStage) -> String {
     let word = match stage {
         PropagationStage::Synced => "synced",
         PropagationStage::Applied => "applied",
     };
-    let mut text =
-        format!("{word} at {} of {} sites", reached(progress, stage), count(progress, "interested"));
-    if let unknown @ 1.. = count(progress, "unknown") {
+    let mut text = format!("{word} at {} of {} sites", reached(progress, stage), progress.counts.interested);
+    if let unknown @ 1.. = progress.counts.unknown_sites {
         text.push_str(&format!(", {unknown} unknown"));
     }
-    let silent = progress["silent"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    match silent.collect::<Vec<_>>().join(", ") {
-        silent if silent.is_empty() => {}
-        silent => text.push_str(&format!(", no answer from {silent}")),
+    if !progress.silent.is_empty() {
+        text.push_str(&format!(", no answer from {}", progress.silent.join(", ")));
     }
     text
 }
@@ -129,6 +122,7 @@ mod tests {
             assert_eq!(is_enough(done, concerned, percent), enough, "{done} of {concerned}, {percent} %");
         }
         let progress = json!({"interested": 4, "durable": 3, "applied": 2, "unknown": 1, "silent": ["us-1"]});
+        let progress: ChangeProgress = driftless_model::decode(&progress);
         assert_eq!(
             progress_summary(&progress, PropagationStage::Synced),
             "synced at 3 of 4 sites, 1 unknown, no answer from us-1"
