@@ -5,3 +5,4 @@ pub mod hub;
 pub mod hub_status;
 pub mod member;
 pub mod revocation;
+pub mod rollout;
