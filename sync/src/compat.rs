@@ -79,10 +79,12 @@ pub(crate) mod proto_status {
     pub use crate::proto::status::{EngineCounters as Counters, SyncCondition as Condition};
 }
 
+#[cfg(feature = "quic")]
 pub(crate) mod quic {
     pub use crate::quic::{ConnectionSide as Side, SessionEnd as Ended};
 }
 
+#[cfg(any(test, feature = "sim"))]
 pub(crate) mod sim {
     pub use crate::sim::{
         FrameTraffic as Traffic, HANDSHAKE_BYTES_MAX as GREETING_BYTES_MAX, HubCost as Cost,
@@ -92,6 +94,7 @@ pub(crate) mod sim {
     };
 }
 
+#[cfg(any(test, feature = "sim"))]
 pub(crate) mod sim_report {
     pub use crate::sim::report::{
         FrameTraffic as Traffic, HubCost as Cost, PropertyViolation as Broken, ReconnectCost as Returned,
@@ -99,6 +102,7 @@ pub(crate) mod sim_report {
     };
 }
 
+#[cfg(any(test, feature = "sim"))]
 pub(crate) mod sim_scenario {
     pub use crate::sim::scenario::{
         LinkProperties as Link, ScenarioFaults as Faults, ScenarioLinks as Links, ScenarioWorkload as Work,

@@ -109,7 +109,7 @@
 //! let mut hub_node = Node { engine, replica };
 //!
 //! let scopes = ["fleet", "profiles/acme", "sites/acme/store-1"].map(|scope| scope.parse().expect("a scope"));
-//! let config = EngineConfig::new(info(11, &store, false), Interest::SessionScopes(scopes.into()));
+//! let config = EngineConfig::new(info(11, &store, false), Interest::Scopes(scopes.into()));
 //! let mut store_node = Node { engine: SyncEngine::new(config), replica: testing::open(MemoryStore::new(), 11, 2) };
 //!
 //! // The store dials. Frames go back and forth until neither side has anything to say.

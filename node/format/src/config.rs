@@ -292,7 +292,8 @@ mod tests {
         assert_eq!(read(&written(ConfigFormat::Helm, &part("pos"))), config()["values"]["pos"]);
         assert!(written(ConfigFormat::Env, &part("pos")).contains("CONFIG_REPLICAS=3\n"));
         assert!(!written(ConfigFormat::Env, &part("pos")).contains("APP_POS"));
-        for (path, says) in [("pos.replicas", "no map"), ("pos.absent", "no value"), ("a..b", "empty key")] {
+        for (path, says) in [("pos.replicas", "not a map"), ("pos.absent", "no value"), ("a..b", "empty key")]
+        {
             let error = write(&config(), ConfigFormat::Helm, &part(path)).unwrap_err().to_string();
             assert!(error.contains(says), "{error}");
         }

@@ -313,7 +313,7 @@ mod tests {
         for (pointer, value, message) in [
             ("/contexts/0/context/user", json!("x"), "no user \"x\""),
             ("/contexts/0/context/cluster", json!(null), "cluster: is missing"),
-            ("/clusters/0/cluster/server", json!(7), "server: is not text"),
+            ("/clusters/0/cluster/server", json!(7), "server: is not a string"),
             ("/clusters/0/cluster/certificate-authority-data", json!("%"), "is not base64"),
             ("/users/0/user", json!({ "client-key": "absent.key" }), "absent.key"),
         ] {

@@ -111,7 +111,7 @@ fn admin_token_can_be_restricted_to_hubs() {
     assert_eq!((asks(&everywhere.stdout, "hub-eu").0, asks(&everywhere.stdout, "store-01").0), (200, 200));
     assert_eq!(asks(&at_hubs.stdout, "hub-eu").0, 200);
     let (status, answer) = asks(&at_hubs.stdout, "store-01");
-    assert!(status == 401 && answer.contains("counts at hubs only"), "{answer}");
+    assert!(status == 401 && answer.contains("valid at hubs only"), "{answer}");
     // The CLI itself refuses to send the token to an edge.
     let kubeconfig = fleet.cli("store-01", &["kubeconfig", "--token", at_hubs.stdout.trim()]).ok().stdout;
     let mut whoami = Command::new(driftless());

@@ -21,7 +21,9 @@ impl Imports {
             let parts = parts.filter(|part| part != "lib" && part != "main");
             files.insert([name.clone()].into_iter().chain(parts).collect::<Module>(), file.clone());
         }
-        files.retain(|module, _| !module.iter().any(|part| part == "tests" || part == "testing"));
+        // A `compat` module only aliases items, and the module that defines them re-exports the aliases.
+        files
+            .retain(|module, _| !module.iter().any(|part| ["tests", "testing", "compat"].contains(&&**part)));
         let imports = files.iter().map(|(module, file)| {
             let named = mentioned_paths(&super::read(file));
             let found =
