@@ -34,6 +34,7 @@ use crate::authority::site_tombstone::{Decommission, marked_era};
 use crate::document::Effect;
 use crate::event::{ChainId, EXTENSION_CHECKPOINT, Event, Header, RegisterOperation};
 use crate::ids::{Author, FleetId};
+use crate::name::Writers;
 use crate::name::{Document, Kind, Scope};
 
 pub use self::proof::{PROOF_RECORDS_MAX, proves_revocation};
@@ -75,18 +76,16 @@ impl Enrolment {
 
     /// Returns whether a key with this enrolment may write a document.
     fn permits(&self, document: &Document) -> bool {
+        let writers = document.kind().definition().writers;
         match self {
-            Self::Hub { name } => match document.kind() {
-                Kind::HubStatus => document.name() == name,
-                Kind::Hub | Kind::Revocation | Kind::Setting => false,
-                Kind::Machine | Kind::SiteStatus | Kind::DriftReport => false,
-                Kind::Override => !document.is_local_override(),
-                Kind::Profile | Kind::Rollout | Kind::Site | Kind::Member => true,
-                Kind::App | Kind::Release | Kind::Entry | Kind::ContentQuota => true,
+            Self::Hub { name } => match writers {
+                Writers::NamedHub => document.name() == name,
+                Writers::Authority | Writers::OwnSite => false,
+                Writers::Hubs | Writers::HubsAndOwnSite => !document.is_local_override(),
             },
             Self::Site { namespace, site, .. } => {
                 // The applications of a site share one collection of entries, named after the site.
-                (document.is_site_written() || document.kind() == Kind::Entry)
+                (document.is_site_written() || writers == Writers::HubsAndOwnSite)
                     && document.namespace() == namespace
                     && document.owner() == Some(site)
             }

@@ -6,11 +6,9 @@
 mod scope;
 
 use std::fmt;
-use std::str::FromStr;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
+pub use driftless_kinds::{Kind, NameError, Placement, Writers};
 pub use scope::{Scope, ScopeKind};
 
 /// Maximum length of a document name in bytes.
@@ -19,139 +17,6 @@ pub const NAME_BYTES_MAX: usize = 253;
 pub const NAME_LABEL_BYTES_MAX: usize = 63;
 /// Namespace of documents that belong to the fleet and to no tenant.
 pub const FLEET_NAMESPACE: &str = "";
-
-/// The kind of a document, as in Kubernetes. It determines the document's schema, permitted writers and scope.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(missing_docs)]
-pub enum Kind {
-    Hub = 1,
-    HubStatus = 2,
-    Revocation = 3,
-    Setting = 4,
-    Profile = 10,
-    Override = 11,
-    Rollout = 12,
-    Site = 20,
-    Member = 21,
-    SiteStatus = 22,
-    Machine = 23,
-    DriftReport = 24,
-    App = 30,
-    Release = 31,
-    /// A key-value entry of an embedded store. Releases that predate this kind reject it.
-    Entry = 40,
-    /// The number of content bytes that a namespace may store at each hub. Only hubs since 0.3.0 receive it.
-    ContentQuota = 50,
-}
-
-impl Kind {
-    /// Every kind except [`Kind::Entry`], in code order.
-    pub const ALL: [Self; 15] = [
-        Self::Hub,
-        Self::HubStatus,
-        Self::Revocation,
-        Self::Setting,
-        Self::Profile,
-        Self::Override,
-        Self::Rollout,
-        Self::Site,
-        Self::Member,
-        Self::SiteStatus,
-        Self::Machine,
-        Self::DriftReport,
-        Self::App,
-        Self::Release,
-        Self::ContentQuota,
-    ];
-
-    /// Returns the kind with this number in the encoding of events.
-    pub fn from_code(code: u8) -> Option<Self> {
-        Self::ALL.into_iter().chain([Self::Entry]).find(|kind| *kind as u8 == code)
-    }
-
-    /// Returns the kind's name, as in the field `kind` of a resource.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Hub => "Hub",
-            Self::HubStatus => "HubStatus",
-            Self::Revocation => "Revocation",
-            Self::Setting => "Setting",
-            Self::Profile => "Profile",
-            Self::Override => "Override",
-            Self::Rollout => "Rollout",
-            Self::Site => "Site",
-            Self::Member => "Member",
-            Self::SiteStatus => "SiteStatus",
-            Self::Machine => "Machine",
-            Self::DriftReport => "DriftReport",
-            Self::App => "App",
-            Self::Release => "Release",
-            Self::Entry => "Entry",
-            Self::ContentQuota => "ContentQuota",
-        }
-    }
-
-    /// Returns whether documents of this kind belong to the fleet and to no namespace.
-    pub fn is_fleet_wide(self) -> bool {
-        matches!(self, Self::Hub | Self::HubStatus | Self::Revocation | Self::Setting)
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl FromStr for Kind {
-    type Err = NameError;
-
-    fn from_str(text: &str) -> Result<Self, NameError> {
-        Self::ALL
-            .into_iter()
-            .chain([Self::Entry])
-            .find(|kind| kind.name() == text)
-            .ok_or_else(|| NameError::Kind(text.chars().take(80).collect()))
-    }
-}
-
-/// The reason why a name is invalid.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NameError {
-    /// No kind has this name.
-    #[error("unknown kind {0:?}")]
-    Kind(String),
-    /// The name is not an RFC 1123 DNS name.
-    #[error(
-        "{0:?} is not a DNS name of lower-case letters, digits, '-' and '.' (63 characters a label, 253 in all)"
-    )]
-    Name(String),
-    /// Names of namespaces and sites must be single labels.
-    #[error("{0:?} is not a single DNS label of lower-case letters, digits and '-' (63 characters)")]
-    Label(String),
-    /// The name of a document of a site or an app must start with the name of its owner.
-    #[error("a {kind} is named <{owner}>.<name>, found {name:?}")]
-    Owner {
-        /// The kind whose rule is broken.
-        kind: Kind,
-        /// The owner whose name must precede the dot.
-        owner: &'static str,
-        /// The name as given.
-        name: String,
-    },
-    /// The name of an entry must have the form `COLLECTION/KEY`.
-    #[error(
-        "{0:?} does not name an entry: write COLLECTION/KEY, with a collection of lower-case letters, digits and '-' \
-         (63 characters), and a key without control characters (253 bytes with the collection)"
-    )]
-    Entry(String),
-    /// Fleet-wide kinds have no namespace. All other kinds need one.
-    #[error("a {0} belongs to {what}", what = if .0.is_fleet_wide() { "the fleet and has no namespace" } else { "a namespace" })]
-    Namespace(Kind),
-    /// The text does not name a scope.
-    #[error("{0:?} is not a scope (fleet, profiles/<ns>, sites/<ns>/<site>, catalog/<ns>/<app>)")]
-    Scope(String),
-}
 
 /// The validated identity of a document: kind, namespace and name. It sorts in that order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -171,7 +36,8 @@ impl Document {
         if !namespace.is_empty() && !is_label(namespace) {
             return Err(NameError::Label(clip(namespace)));
         }
-        if kind == Kind::Entry {
+        let placement = kind.definition().placement;
+        if placement == Placement::Collection {
             return if is_entry(name) {
                 Ok(Self { kind, namespace: namespace.into(), name: name.into() })
             } else {
@@ -183,10 +49,10 @@ impl Document {
         }
         let dotted = name.contains('.');
         let owner = |owner| NameError::Owner { kind, owner, name: clip(name) };
-        match kind {
-            Kind::Site | Kind::SiteStatus | Kind::App if dotted => Err(NameError::Label(clip(name))),
-            Kind::Member | Kind::Machine | Kind::DriftReport if !dotted => Err(owner("site")),
-            Kind::Release if !dotted => Err(owner("app")),
+        match placement {
+            Placement::Site | Placement::App if dotted => Err(NameError::Label(clip(name))),
+            Placement::WithinSite if !dotted => Err(owner("site")),
+            Placement::WithinApp if !dotted => Err(owner("app")),
             _ => Ok(Self { kind, namespace: namespace.into(), name: name.into() }),
         }
     }
@@ -218,9 +84,9 @@ impl Document {
 
     /// Returns the site, app or collection at the start of the name, for kinds that belong to one.
     pub fn owner(&self) -> Option<&str> {
-        match self.kind {
-            Kind::Site | Kind::SiteStatus | Kind::App => Some(&self.name),
-            Kind::Entry => self.name.split_once('/').map(|(collection, _)| collection),
+        match self.kind.definition().placement {
+            Placement::Site | Placement::App => Some(&self.name),
+            Placement::Collection => self.name.split_once('/').map(|(collection, _)| collection),
             _ => self.name.split_once('.').map(|(owner, _)| owner),
         }
     }
@@ -228,14 +94,16 @@ impl Document {
     /// Returns the document's scope. It depends only on the name.
     pub fn scope(&self) -> Scope {
         let namespace = &self.namespace;
-        match (self.kind, self.owner()) {
-            (Kind::Hub | Kind::HubStatus | Kind::Revocation | Kind::Setting, _) => Scope::fleet(),
-            (Kind::Profile | Kind::Rollout, _) | (Kind::Override, None) => Scope::profiles(namespace),
-            (Kind::ContentQuota, _) => Scope::quotas(namespace),
-            (Kind::App | Kind::Release, Some(app)) => Scope::catalog(namespace, app),
-            (Kind::Entry, Some(collection)) => Scope::entries(namespace, collection),
-            (_, Some(site)) => Scope::site(namespace, site),
-            (kind, None) => unreachable!("a {kind} without an owner is refused by Document::new"),
+        match (self.kind.definition().placement, self.owner()) {
+            (Placement::Fleet, _) => Scope::fleet(),
+            (Placement::Profiles, _) | (Placement::ProfilesOrSite, None) => Scope::profiles(namespace),
+            (Placement::Quotas, _) => Scope::quotas(namespace),
+            (Placement::App | Placement::WithinApp, Some(app)) => Scope::catalog(namespace, app),
+            (Placement::Collection, Some(collection)) => Scope::entries(namespace, collection),
+            (Placement::Site | Placement::WithinSite | Placement::ProfilesOrSite, Some(site)) => {
+                Scope::site(namespace, site)
+            }
+            (_, None) => unreachable!("a {} without an owner is refused by Document::new", self.kind),
         }
     }
 
@@ -246,7 +114,7 @@ impl Document {
 
     /// Returns whether only the site's own nodes write this document.
     pub fn is_site_written(&self) -> bool {
-        matches!(self.kind, Kind::SiteStatus | Kind::Machine | Kind::DriftReport) || self.is_local_override()
+        self.kind.definition().writers == Writers::OwnSite || self.is_local_override()
     }
 }
 

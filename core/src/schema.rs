@@ -78,7 +78,7 @@ pub fn validate(kind: &str, resource: &Value) -> Result<(), Vec<FieldError>> {
 /// empty name skips those rules.
 pub fn validate_named(kind: &str, name: &str, resource: &Value) -> Result<(), Vec<FieldError>> {
     let entry = kinds::by_name(kind);
-    if entry.is_none() && !kinds::SYSTEM_KINDS.contains(&kind) {
+    if entry.is_none() && kind.parse::<crate::name::Kind>().is_err() {
         let hint = shape::did_you_mean(kind, kinds().iter().map(|kind| kind.kind));
         return Err(vec![FieldError::new("kind", format!("unknown kind {kind:?}{hint}"))]);
     }

@@ -4,7 +4,8 @@
 //! error at both ends. The crate does no I/O.
 //!
 //! A resource follows the Kubernetes API conventions: [`meta::ObjectMeta`], a `spec` that clients write, and a `status`
-//! that nodes report or compute. [`resources`] has one module for each kind, and [`v1`] one for each group of routes.
+//! that nodes report or compute. [`kinds`] is the table of kinds, [`resources`] has one module for each kind, and
+//! [`v1`] one for each group of routes.
 //!
 //! # Version skew
 //! A fleet runs several releases at once, so every type is a tolerant reader:
@@ -38,6 +39,7 @@ pub mod v1;
 use serde::Serialize;
 use serde_json::Value;
 
+pub use driftless_kinds as kinds;
 pub use tolerant::decode;
 
 /// The fields of a JSON object that this release does not know.

@@ -1,4 +1,4 @@
-//! The table of kinds: their names for discovery, their collections and their fields.
+//! The schema of each kind: its fields, and the rule for its name.
 
 use super::names::{check_dns_label, check_label_key, check_name, check_owned_name, check_site_name};
 use super::objects::ClosedKind;
@@ -6,6 +6,7 @@ use super::series::VersionSeries;
 use super::shape::FieldShape::{self, *};
 use super::shape::{Field, field, required};
 use super::specs::{check_digest, check_duration, check_portion, check_time};
+use crate::name;
 use crate::resolve::path::ValuePath;
 
 #[doc(hidden)]
@@ -40,101 +41,83 @@ pub fn by_name(kind: &str) -> Option<&'static KindSchema> {
     KINDS.iter().find(|entry| entry.kind == kind)
 }
 
-/// Kinds of the system itself and of programs that embed a store. Validation checks only names and limits.
-pub(super) const SYSTEM_KINDS: [&str; 6] = ["Hub", "HubStatus", "Member", "Revocation", "Setting", "Entry"];
-
+/// The kinds without a row here are written by the system itself or by programs that embed a store, and validation
+/// checks only their names and limits.
 const KINDS: &[KindSchema] = &[
-    KindSchema {
-        kind: "Profile",
-        plural: "profiles",
-        singular: "profile",
-        short_names: &["prof"],
-        collection: "profiles",
-        fields: &resource(required("spec", Fields(PROFILE), "The configuration of the matching sites.")),
-        name_rule: check_name,
-    },
-    KindSchema {
-        kind: "Override",
-        plural: "overrides",
-        singular: "override",
-        short_names: &["ovr"],
-        collection: "profiles",
-        fields: &resource(required("spec", Fields(OVERRIDE), "The exception.")),
-        name_rule: check_name,
-    },
-    KindSchema {
-        kind: "Rollout",
-        plural: "rollouts",
-        singular: "rollout",
-        short_names: &["ro"],
-        collection: "profiles",
-        fields: &resource(required("spec", Fields(ROLLOUT), "The subject, the sites and the pace.")),
-        name_rule: check_name,
-    },
-    KindSchema {
-        kind: "Site",
-        plural: "sites",
-        singular: "site",
-        short_names: &["st"],
-        collection: "inventory",
-        fields: &resource(field("spec", Fields(SITE), "Settings that operators write for the site.")),
-        name_rule: check_site_name,
-    },
-    KindSchema {
-        kind: "SiteStatus",
-        plural: "sitestatuses",
-        singular: "sitestatus",
-        short_names: &[],
-        collection: "inventory",
-        fields: &resource(field("spec", Open, "Unused.")),
-        name_rule: check_site_name,
-    },
-    KindSchema {
-        kind: "Machine",
-        plural: "machines",
-        singular: "machine",
-        short_names: &["mc"],
-        collection: "inventory",
-        fields: &resource(field("spec", Map(&Open), "Data that the machine reports.")),
-        name_rule: |name| check_owned_name(name, "site"),
-    },
-    KindSchema {
-        kind: "DriftReport",
-        plural: "driftreports",
-        singular: "driftreport",
-        short_names: &["drift"],
-        collection: "inventory",
-        fields: &resource(field("spec", Fields(DRIFT), "The observed state.")),
-        name_rule: |name| check_owned_name(name, "site"),
-    },
-    KindSchema {
-        kind: "App",
-        plural: "apps",
-        singular: "app",
-        short_names: &[],
-        collection: "catalog",
-        fields: &resource(required("spec", Fields(APP), "The source of the app, and its channels.")),
-        name_rule: check_dns_label,
-    },
-    KindSchema {
-        kind: "Release",
-        plural: "releases",
-        singular: "release",
-        short_names: &["rel"],
-        collection: "catalog",
-        fields: &resource(required("spec", Fields(RELEASE), "One version, immutable.")),
-        name_rule: |name| check_owned_name(name, "app"),
-    },
-    KindSchema {
-        kind: "ContentQuota",
-        plural: "contentquotas",
-        singular: "contentquota",
-        short_names: &["quota"],
-        collection: "catalog",
-        fields: &resource(required("spec", Fields(CONTENT_QUOTA), "The quota of the namespace.")),
-        name_rule: check_quota_name,
-    },
+    schema(
+        name::Kind::Profile,
+        "profiles",
+        check_name,
+        &resource(required("spec", Fields(PROFILE), "The configuration of the matching sites.")),
+    ),
+    schema(
+        name::Kind::Override,
+        "profiles",
+        check_name,
+        &resource(required("spec", Fields(OVERRIDE), "The exception.")),
+    ),
+    schema(
+        name::Kind::Rollout,
+        "profiles",
+        check_name,
+        &resource(required("spec", Fields(ROLLOUT), "The subject, the sites and the pace.")),
+    ),
+    schema(
+        name::Kind::Site,
+        "inventory",
+        check_site_name,
+        &resource(field("spec", Fields(SITE), "Settings that operators write for the site.")),
+    ),
+    schema(name::Kind::SiteStatus, "inventory", check_site_name, &resource(field("spec", Open, "Unused."))),
+    schema(
+        name::Kind::Machine,
+        "inventory",
+        |name| check_owned_name(name, "site"),
+        &resource(field("spec", Map(&Open), "Data that the machine reports.")),
+    ),
+    schema(
+        name::Kind::DriftReport,
+        "inventory",
+        |name| check_owned_name(name, "site"),
+        &resource(field("spec", Fields(DRIFT), "The observed state.")),
+    ),
+    schema(
+        name::Kind::App,
+        "catalog",
+        check_dns_label,
+        &resource(required("spec", Fields(APP), "The source of the app, and its channels.")),
+    ),
+    schema(
+        name::Kind::Release,
+        "catalog",
+        |name| check_owned_name(name, "app"),
+        &resource(required("spec", Fields(RELEASE), "One version, immutable.")),
+    ),
+    schema(
+        name::Kind::ContentQuota,
+        "catalog",
+        check_quota_name,
+        &resource(required("spec", Fields(CONTENT_QUOTA), "The quota of the namespace.")),
+    ),
 ];
+
+const fn schema(
+    kind: name::Kind,
+    collection: &'static str,
+    name_rule: fn(&str) -> Result<(), String>,
+    fields: &'static [Field],
+) -> KindSchema {
+    let api = &kind.definition().api;
+    KindSchema {
+        kind: kind.name(),
+        plural: api.plural,
+        singular: api.singular,
+        short_names: api.short,
+        collection,
+        fields,
+        name_rule,
+    }
+}
 
 const fn resource(spec: Field) -> [Field; 5] {
     [

@@ -39,6 +39,13 @@ fn assert_one(errors: &[String], expected: &str) {
 }
 
 #[test]
+fn every_kind_that_clients_write_has_a_schema() {
+    for served in driftless_kinds::SERVED.iter().filter(|served| served.writable) {
+        assert!(kinds::by_name(served.kind.name()).is_some(), "{}", served.kind);
+    }
+}
+
+#[test]
 fn example_resources_are_valid() {
     let design = [
         resource(

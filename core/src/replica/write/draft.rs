@@ -54,8 +54,8 @@ impl ChangeDraft {
             self.add_overwrites_extension(&state);
         }
         // Site-written documents must fit into a checkpoint, which is one event. So is each statement about a key.
-        let is_of_keys = matches!(write.document.kind(), Kind::Hub | Kind::Member | Kind::Revocation);
-        let rest = if is_of_keys || write.document.is_site_written() {
+        let is_key_statement = write.document.kind().definition().is_key_statement;
+        let rest = if is_key_statement || write.document.is_site_written() {
             check_one_event(&self.operations)?;
             vec![]
         } else {
@@ -70,7 +70,7 @@ impl ChangeDraft {
             return Err(WriteError::Exhausted(write.document.clone()));
         }
         // Only for an added authority key: a clone of a replica whose own key is the authority's forks all its chains.
-        let header = if author > 0 && is_of_keys && key == held.fleet.into() {
+        let header = if author > 0 && is_key_statement && key == held.fleet.into() {
             in_own_epoch(held, author, header, &self.operations)
         } else {
             header
