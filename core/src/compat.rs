@@ -130,6 +130,7 @@ pub(crate) mod schema_series {
 }
 
 pub(crate) mod schema_shape {
+    pub use crate::schema::errors::ERRORS_MAX;
     pub use crate::schema::shape::FieldShape as Shape;
 }
 

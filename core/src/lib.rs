@@ -21,6 +21,11 @@
 //! # Where to start
 //! Open a [`replica::Replica`] on a [`store`], share it between threads through [`owner`], and address documents with
 //! [`name`]. `examples/embedded.rs` is a complete program. [`testing`] contains test fixtures.
+//!
+//! # Supported API
+//! [`replica`], [`owner`], [`name`], [`store`], [`schema`] and [`resolve`] are the supported API. The other modules are
+//! public because the other Driftless crates build on them, and later releases may add variants and fields to their
+//! types. A program that only wants to replicate its own data should use `driftless-store` instead.
 
 pub mod authority;
 pub mod capability;

@@ -8,6 +8,7 @@
 //! This module is generic over the state. An embedded store is a [`crate::replica::Replica`] behind a handle. A daemon
 //! keeps its sync engine next to the replica, and runs it in [`Commit::commit`].
 
+mod result_slot;
 mod signal;
 
 use std::future::Future;
@@ -20,6 +21,8 @@ use async_channel::{Receiver, Sender, TrySendError, WeakSender, bounded};
 use self::signal::{CompletionReceiver, CompletionSender};
 use crate::replica::Replica;
 use crate::store::{Store, StoreError};
+
+pub use result_slot::ResultSlot;
 
 #[doc(hidden)]
 pub use crate::compat::owner::*;
@@ -81,7 +84,7 @@ type StateSlot<T> = Mutex<Option<T>>;
 ///
 /// The result is passed in a separate slot, so that the signal is not generic and is compiled only once.
 struct PendingReply<R> {
-    slot: Arc<Mutex<Option<R>>>,
+    slot: ResultSlot<R>,
     done: CompletionReceiver,
 }
 
@@ -89,17 +92,14 @@ impl<R: Send + 'static> PendingReply<R> {
     /// Creates the task that runs `run`, and the reply in which its result arrives.
     fn to<T>(run: impl FnOnce(&mut T) -> R + Send + 'static) -> (WriterTask<T>, Self) {
         let (signal, done) = CompletionSender::pair();
-        let slot = Arc::new(Mutex::new(None));
+        let slot = ResultSlot::default();
         let reply = Self { slot: slot.clone(), done };
-        let run = Box::new(move |state: &mut T| {
-            let result = run(state);
-            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
-        });
+        let run = Box::new(move |state: &mut T| slot.fill(run(state)));
         (WriterTask { run, done: signal }, reply)
     }
 
     fn take(&self) -> Result<R, WriterStopped> {
-        self.slot.lock().unwrap_or_else(PoisonError::into_inner).take().ok_or(WriterStopped)
+        self.slot.take().ok_or(WriterStopped)
     }
 }
 

@@ -13,6 +13,7 @@
 //! A store is used by a single writer thread, which applies a batch, flushes once, and then acknowledges. A store knows
 //! nothing about events, documents or peers.
 
+pub mod atomic_file;
 pub mod conformance;
 mod disk;
 mod durability;

@@ -15,6 +15,9 @@
 //! - [`bundle`] is the file format for syncing air-gapped nodes.
 //!
 //! Only [`quic`] uses an async runtime, a network, clocks or random numbers.
+//!
+//! The supported API is the `Engine` of [`proto`] with its inputs and outputs, and the roots of the other three modules.
+//! The frames are a wire format, to which later releases add variants and fields.
 
 pub mod bundle;
 mod compat;

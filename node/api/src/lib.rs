@@ -10,7 +10,7 @@
 //! events take effect.
 //!
 //! To embed the API, implement [`Backend`] and serve [`Api::router`]. [`http::server::Server`] adds TLS and connection
-//! handling, and [`rules`] lists every route with the permission that it requires.
+//! handling, and [`rules`] lists every route with the permission that it requires. These are the supported API.
 
 mod access;
 mod backend;

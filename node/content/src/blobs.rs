@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
+use driftless_core::store::atomic_file::sync_directory_of;
 use tokio::sync::watch;
 
 use crate::oci::MANIFEST_BYTES_MAX;
@@ -428,12 +429,6 @@ pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
     match fs::DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        created => created.and_then(|()| sync_parent_dir(dir)),
+        created => created.and_then(|()| sync_directory_of(dir)),
     }
-}
-
-/// Calls fsync on the parent directory of `path`, so that its directory entry is durable.
-pub(crate) fn sync_parent_dir(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -57,11 +57,11 @@ use std::sync::{Arc, Mutex};
 
 use driftless_fleet::node_replica::NodeReplica;
 
+use driftless_core::owner::ResultSlot;
 use driftless_identity::caller::ServingNode;
 use error::StatusError;
 use feed::Feeds;
 use resource_version::ResourceVersionCodec;
-use threads::ResultSlot;
 
 pub use node::{BackendFuture, Freshness, LocalNode, ReplicaCommand, ReplicaQuery, SitePresence, Stopping};
 

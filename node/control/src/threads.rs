@@ -5,9 +5,10 @@
 
 use std::num::NonZero;
 use std::panic::resume_unwind;
-use std::sync::{Arc, Mutex, PoisonError, TryLockError};
+use std::sync::{Mutex, TryLockError};
 use std::thread::{available_parallelism, scope};
 
+use driftless_core::owner::ResultSlot;
 use futures_util::FutureExt as _;
 
 use crate::error::StatusError;
@@ -74,36 +75,6 @@ pub(crate) async fn run_uncancellable<T: Send + 'static>(
     match work.as_mut().now_or_never() {
         Some(result) => Ok(result),
         None => tokio::spawn(work).await.map_err(StatusError::internal),
-    }
-}
-
-/// Cell through which another thread returns a result.
-///
-/// The thread and the task that waits for it know nothing of the type. So the compiler translates them once, not for
-/// each type of result.
-pub struct ResultSlot<T>(Arc<Mutex<Option<T>>>);
-
-impl<T> ResultSlot<T> {
-    /// Sets the result.
-    pub fn fill(&self, result: T) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
-    }
-
-    /// Returns the result, unless the other thread ended without one.
-    pub fn take(&self) -> Option<T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
-    }
-}
-
-impl<T> Default for ResultSlot<T> {
-    fn default() -> Self {
-        Self(Arc::default())
-    }
-}
-
-impl<T> Clone for ResultSlot<T> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
     }
 }
 

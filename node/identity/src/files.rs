@@ -1,12 +1,13 @@
 //! Helpers for owner-only files and directories, with atomic, crash-safe writes.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::Path;
 
-/// Permission bits of the files that this module writes: access for the owner alone.
-const FILE_MODE: u32 = 0o600;
+use driftless_core::store::atomic_file;
+pub use driftless_core::store::atomic_file::{remove_if_present, sync_directory_of};
+
 const DIRECTORY_MODE: u32 = 0o700;
 /// Execute bits that let the group and others traverse a directory without listing it.
 const TRAVERSE_BITS: u32 = 0o011;
@@ -39,18 +40,9 @@ pub fn keep_private(data_dir: &Path, inner: &Path, is_traversable: bool) -> io::
 }
 
 /// Atomically replaces `path` with `content`, with mode 0600. The file is durable on return; after an error or a crash
-/// it has its old content.
+/// it has either its old or its new content.
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let temporary = PathBuf::from(temporary);
-    // A temporary file left by a crash would keep its existing permissions.
-    remove_if_present(&temporary)?;
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(&temporary)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    sync_directory_of(path)
+    atomic_file::replace(path, atomic_file::PRIVATE, |file| file.write_all(content))
 }
 
 /// Removes a file. The removal is durable when this returns.
@@ -62,23 +54,6 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 /// Returns whether the group or others may read or write the file.
 pub(crate) fn is_shared(path: &Path) -> io::Result<bool> {
     Ok(fs::metadata(path)?.permissions().mode() & SHARED_BITS != 0)
-}
-
-/// Removes a file, if it exists.
-pub fn remove_if_present(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
-/// Calls fsync on the parent directory of `path`, so that creations, renames and deletions in it are durable.
-pub fn sync_directory_of(path: &Path) -> io::Result<()> {
-    let directory = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
-    File::open(directory)?.sync_all()
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use super::durable_watermark::MARK_FILE;
 use super::engine::StoreEngine;
 use super::files::{io_error, sync_dir};
 use super::generation::Generation;
+use crate::store::atomic_file;
 use crate::store::{FreeDiskSpace, StoreError};
 
 /// Newest on-disk format that this version reads.
@@ -183,15 +184,10 @@ impl FormatRecord {
     /// Atomically replaces the format record, after making the new generation's directory entry durable.
     fn write(self, dir: &Path) -> Result<(), StoreError> {
         sync_dir(dir)?;
-        let unfinished = dir.join(FORMAT_FILE_UNFINISHED);
-        let write = || {
-            let mut file = File::create(&unfinished)?;
-            writeln!(file, "{FORMAT_PREFIX}{}\n{GENERATION_PREFIX}{}", self.format, self.generation)?;
-            file.sync_all()?;
-            fs::rename(&unfinished, dir.join(FORMAT_FILE))
-        };
-        write().map_err(io_error("writing the format record", &unfinished))?;
-        sync_dir(dir)
+        let path = dir.join(FORMAT_FILE);
+        let record = format!("{FORMAT_PREFIX}{}\n{GENERATION_PREFIX}{}\n", self.format, self.generation);
+        atomic_file::replace(&path, atomic_file::SHARED, |file| file.write_all(record.as_bytes()))
+            .map_err(io_error("writing the format record", &path))
     }
 }
 

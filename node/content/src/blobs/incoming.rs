@@ -5,10 +5,10 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use driftless_core::store::atomic_file::sync_directory_of;
+
 use super::eviction::SpaceRequest;
-use super::{
-    BlobError, BlobFileState, BlobStore, PUSH, RetentionPriority, create_dir, remove_file, sync_parent_dir,
-};
+use super::{BlobError, BlobFileState, BlobStore, PUSH, RetentionPriority, create_dir, remove_file};
 use crate::{BlobId, Digest};
 
 /// A blob being written, for which space has been reserved. If dropped, a fetch leaves a resumable partial file,
@@ -123,7 +123,7 @@ impl Incoming {
             index.put((self.id.clone(), BlobFileState::Complete), size, now_ms).checked_ms = Some(now_ms);
             self.blobs.remove(&mut index, &(self.id.clone(), BlobFileState::Part))?;
         }
-        sync_parent_dir(&whole)?;
+        sync_directory_of(&whole)?;
         if self.is_push {
             self.blobs.changed.send_replace(());
         }

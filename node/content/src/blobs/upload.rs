@@ -5,11 +5,12 @@ use std::io::{self, Read as _, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use driftless_core::store::atomic_file::sync_directory_of;
 use sha2::{Digest as _, Sha512};
 
 use super::eviction::SpaceRequest;
 use super::quota::cost;
-use super::{BlobError, BlobFileState, BlobStore, PUSH, RetentionPriority, remove_file, sync_parent_dir};
+use super::{BlobError, BlobFileState, BlobStore, PUSH, RetentionPriority, remove_file};
 use crate::registry::AnyDigest;
 use crate::{BlobId, Digest, Hasher};
 
@@ -91,7 +92,7 @@ impl Upload {
             // Leave the blob marked as unverified, so that the first read hashes what is on disk.
             index.put((id, BlobFileState::Complete), self.written, now_ms);
         }
-        sync_parent_dir(&whole)?;
+        sync_directory_of(&whole)?;
         self.blobs.changed.send_replace(());
         Ok(digest)
     }

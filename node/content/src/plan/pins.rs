@@ -4,16 +4,17 @@
 //! when an operator deletes it or the site's profile drops its app.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::{self};
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
+use driftless_core::store::atomic_file;
 use serde::{Deserialize, Serialize};
 
 use super::{PlanInputs, ReleaseNeed};
 use crate::Digest;
-use crate::blobs::{create_dir, sync_parent_dir};
+use crate::blobs::create_dir;
 use crate::release::{AppVersion, ReleaseContent};
 
 const FILE: &str = "pinned.json";
@@ -133,13 +134,8 @@ impl PinTracker {
             return Ok(());
         }
         create_dir(dir)?;
-        let path = dir.join(FILE);
-        let next = path.with_extension("next");
-        let mut file = File::create(&next)?;
-        file.write_all(&serde_json::to_vec(&self.current)?)?;
-        file.sync_all()?;
-        fs::rename(&next, &path)?;
-        sync_parent_dir(&path)?;
+        let bytes = serde_json::to_vec(&self.current)?;
+        atomic_file::replace(&dir.join(FILE), atomic_file::SHARED, |file| file.write_all(&bytes))?;
         self.saved = self.current.clone();
         Ok(())
     }

@@ -4,14 +4,16 @@
 //! is acknowledged only once its line is durable. Changes lost to disk failure are restored by replication from other
 //! hubs.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
+use driftless_core::store::atomic_file;
+use driftless_core::store::atomic_file::sync_directory_of;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::blobs::{create_dir, sync_parent_dir};
+use crate::blobs::create_dir;
 
 /// File name of the journal in the blob directory. It cannot collide with a namespace.
 const FILE: &str = "repositories.jsonl";
@@ -59,11 +61,11 @@ impl RepositoryJournal {
         let path = self.dir.join(FILE);
         let mut file = File::options().create(true).append(true).open(&path)?;
         if file.metadata()?.len() == 0 {
-            sync_parent_dir(&path)?;
+            sync_directory_of(&path)?;
         }
         if std::mem::replace(&mut self.is_torn, true) {
             // A compaction that failed after its rename may have left the file's name unsynced.
-            sync_parent_dir(&path)?;
+            sync_directory_of(&path)?;
             file.write_all(b"\n")?;
         }
         write_lines(&file, lines.iter())?;
@@ -73,11 +75,7 @@ impl RepositoryJournal {
 
     /// Atomically replaces the journal with these entries.
     pub(super) fn rewrite<T: Serialize>(&self, lines: impl Iterator<Item = T>) -> io::Result<()> {
-        let path = self.dir.join(FILE);
-        let new = path.with_extension("new");
-        write_lines(&File::create(&new)?, lines)?;
-        fs::rename(&new, &path)?;
-        sync_parent_dir(&path)
+        atomic_file::replace(&self.dir.join(FILE), atomic_file::SHARED, |file| write_lines(file, lines))
     }
 
     /// Marks the journal as possibly torn, so that the next append starts on a new line.

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::str::FromStr;
 
 use driftless_core::ids::{Author, FleetId, hex};
+use driftless_core::store::atomic_file;
 use ed25519_dalek::SigningKey;
 use serde::{Deserialize, Serialize};
 
@@ -137,20 +138,11 @@ impl Identity {
     /// Writes the identity file atomically and durably, readable only by its owner.
     pub(crate) fn save(&self, dir: &Path) -> Result<(), Error> {
         let path = dir.join(FILE);
-        let new = dir.join("identity.new");
-        let write = || {
-            let mut options = OpenOptions::new();
-            options.write(true).create(true).truncate(true);
-            #[cfg(unix)]
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-            let mut file = options.open(&new)?;
-            serde_json::to_writer_pretty(&mut file, self)?;
-            file.write_all(b"\n")?;
-            file.sync_all()?;
-            fs::rename(&new, &path)?;
-            File::open(dir)?.sync_all()
+        let write = |file: &mut File| {
+            serde_json::to_writer_pretty(&mut *file, self)?;
+            file.write_all(b"\n")
         };
-        write().map_err(Error::file(&path))
+        atomic_file::replace(&path, atomic_file::PRIVATE, write).map_err(Error::file(&path))
     }
 }
 
