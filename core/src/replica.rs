@@ -269,7 +269,7 @@ impl Replica {
 
     /// Sets or clears the low-disk-space condition.
     ///
-    /// While it is set, writes and merges fail with [`StoreError::LowDiskSpace`]. Changes that were already staged are still
+    /// While it is set, writes and merges fail with [`StoreError::NoRoom`]. Changes that were already staged are still
     /// committed.
     pub fn set_no_room(&mut self, no_room: Option<LowDiskSpace>) {
         self.no_room = no_room;

@@ -259,7 +259,7 @@ impl Feed {
         run_uncancellable(update.instrument(trace_span!("answer"))).await?
     }
 
-    /// Updates a single object as [`ReadConsistency::StatusTracker`] would, and returns it. The cost normally does not
+    /// Updates a single object as [`ReadConsistency::Statuses`] would, and returns it. The cost normally does not
     /// depend on other pending changes.
     pub async fn one(
         self: &Arc<Self>,

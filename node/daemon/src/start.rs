@@ -166,7 +166,7 @@ impl Daemon {
         api_url(self.runtime.api_address())
     }
 
-    /// Returns the node's API for programs that embed the node: [`Api::trace`], [`Api::progress`].
+    /// Returns the node's API for programs that embed the node, with methods such as `trace` and [`Api::progress`].
     pub fn api(&self) -> Api {
         Api::new(Arc::new(self.runtime.clone()))
     }

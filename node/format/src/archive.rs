@@ -47,7 +47,7 @@ pub type MemberIndex = BTreeMap<PathBuf, (u64, u64)>;
 
 /// Determines the type of a regular file, and checks that an archive is intact and within the limits of its type.
 ///
-/// An archive of the type [`ArchiveType::DiallerRole`] has no limit on its size, because no node unpacks it.
+/// An archive of the type [`ArchiveType::Other`] has no limit on its size, because no node unpacks it.
 pub fn identify(path: &Path) -> io::Result<ArchiveType> {
     let file_bytes = path.metadata()?.len();
     let mut survey = ArchiveTypeDetector {

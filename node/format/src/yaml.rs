@@ -216,7 +216,7 @@ pub(crate) fn parse_as(file: &str, bytes: &[u8], dialect: Dialect) -> Result<Vec
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Dialect {
     Of(YamlStrictness),
-    /// Like [`YamlStrictness::StrictJsonVisitor`], but for machine-generated output, in which `1.50` and `1e3` are numbers.
+    /// Like [`YamlStrictness::Strict`], but for machine-generated output, in which `1.50` and `1e3` are numbers.
     Printed,
     Kubectl,
     /// The rules of Ruby's Psych parser, with which Puppet reads its data.

@@ -65,7 +65,7 @@ pub enum Frame {
         /// The response that the sender expects.
         ask: VectorRequest,
     },
-    /// Marks the point from which the sender retransmits a scope, as requested by [`VectorRequest::RestartProgress`].
+    /// Marks the point from which the sender retransmits a scope, as requested by [`VectorRequest::Restart`].
     Restarted {
         /// The scope.
         scope: Scope,

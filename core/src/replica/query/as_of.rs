@@ -110,7 +110,7 @@ pub fn before(history: &[HistoryEntry], event: &EventId) -> Result<Option<PastSt
 /// Replays the events of `history` that `included` selects and returns the state, or `None` if it selects none.
 ///
 /// The selection must contain the dependencies of its events, as far as the history has them; any prefix of the history
-/// does. Fails with [`PastError::HistoryCompacted`] if it omits the snapshot of a trim. Values are attributed to individual
+/// does. Fails with [`PastError::Forgotten`] if it omits the snapshot of a trim. Values are attributed to individual
 /// events, not to whole writes.
 pub fn state_from(
     history: &[HistoryEntry],

@@ -67,7 +67,7 @@ pub async fn some_sites(
     Ok(names.iter().filter_map(|site| every.get(site).cloned()).collect())
 }
 
-/// Like [`statuses_uncached`], but tolerates damaged documents.
+/// Like `statuses_uncached`, but tolerates damaged documents.
 pub async fn statuses_of_page(control: &Control, views: &[View]) -> Result<Vec<Option<Value>>, StatusError> {
     let mut statuses = Vec::with_capacity(views.len());
     for views in views.chunk_by(|a, b| a.document.namespace() == b.document.namespace()) {

@@ -15,7 +15,7 @@ const SITES_MIN: usize = 10;
 pub enum MaxSites {
     /// An absolute number of sites.
     Count(usize),
-    /// A percentage of the sites in the affected namespaces, but at least [`SITES_MIN`].
+    /// A percentage of the sites in the affected namespaces, but at least `SITES_MIN`.
     Percent(u8),
     /// No client limit, but permission to exceed the namespace's limit up to this many sites.
     Permit(usize),

@@ -325,7 +325,7 @@ impl Edge {
         Ok(status)
     }
 
-    /// Traces the propagation of a change to the hubs and to this site, in the format of [`driftless_api::Api::trace`].
+    /// Traces the propagation of a change to the hubs and to this site, in the format of `GET /v1/trace`.
     ///
     /// For this node's own writes, it shows whether a hub has stored them durably. For a policy, it shows whether the
     /// site has applied it.

@@ -39,7 +39,7 @@ impl SyncEngine {
     /// Sends a query to a hub, and returns the number that [`Output::Answered`] will carry.
     ///
     /// Returns `None` if the session is not with a hub, or already has
-    /// [`OPEN_QUERIES_MAX`](crate::proto::query::OPEN_QUERIES_MAX) outstanding queries.
+    /// `OPEN_QUERIES_MAX` outstanding queries.
     ///
     /// # Panics
     /// If the query covers more than [`QUERY_EVENTS_MAX`] events.

@@ -136,7 +136,7 @@ impl LocalVectors {
 
 /// Sending version vectors.
 impl LocalVectors {
-    /// Sends a peer this node's version vector of a scope. With `VectorRequest::RestartProgress`, the vector omits the events that the
+    /// Sends a peer this node's version vector of a scope. With `VectorRequest::Restart`, the vector omits the events that the
     /// local store lost.
     pub(crate) fn send_vector(
         &mut self,
