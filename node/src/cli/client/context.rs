@@ -37,7 +37,6 @@ impl CliSession {
     }
 
     /// Sends a typed request, and decodes its response.
-    #[expect(dead_code, reason = "no command sends a typed request yet")]
     pub(in crate::cli) async fn call<R: ApiRequest>(
         &self,
         request: &R,
