@@ -1,8 +1,11 @@
 //! Provenance: the event behind each value of a document, with its author, time and reason.
 
-use driftless_core::document::{ConflictKind, DocumentState, RegisterConflict, Stamp, Stamped};
+use driftless_core::document::{ConflictKind, DocumentState, RegisterConflict, Stamped};
+use driftless_core::ids::EventId;
 use driftless_format::time::rfc3339;
-use serde_json::{Value, json};
+use driftless_model::v1::conflicts::{PathConflict, PathConflictKind};
+use driftless_model::v1::provenance::AttributedWrite;
+use serde_json::Value;
 
 /// Returns the winning value of the register that covers a JSON pointer.
 ///
@@ -37,47 +40,39 @@ pub fn is_related(path: &str, pointer: &str) -> bool {
     path == pointer || is_below(path, pointer) || is_below(pointer, path)
 }
 
-/// Renders a conflict with the provenance of each value. A losing removal appears as a loser without a value.
-pub fn conflict_json(state: &DocumentState, conflict: &RegisterConflict) -> Value {
-    let removals = conflict.removals.iter().map(|stamp| removal_json(state, stamp));
-    let losers = conflict.losers.iter().map(|loser| value_json(state, loser)).chain(removals);
-    json!({
-        "path": conflict.path,
-        "kind": match conflict.kind {
-            ConflictKind::Concurrent => "Concurrent",
-            ConflictKind::Shadowed => "Shadowed",
-            ConflictKind::DeletedUnder => "DeletedUnder",
+/// Returns a conflict with the provenance of each value. A losing removal appears as a loser without a value.
+pub fn attributed_conflict(state: &DocumentState, conflict: &Conflict) -> PathConflict {
+    let removals = conflict.removals.iter().map(|stamp| AttributedWrite { removed: true, ..attributed_event(state, &stamp.id) });
+    PathConflict {
+        path: conflict.path.clone(),
+        kind: match conflict.kind {
+            ConflictKind::Concurrent => PathConflictKind::Concurrent,
+            ConflictKind::Shadowed => PathConflictKind::Shadowed,
+            ConflictKind::DeletedUnder => PathConflictKind::DeletedUnder,
         },
-        "winner": value_json(state, &conflict.winner),
-        "losers": losers.collect::<Vec<_>>(),
-    })
+        winner: attributed_value(state, &conflict.winner),
+        losers: conflict.losers.iter().map(|loser| attributed_value(state, loser)).chain(removals).collect(),
+        ..Default::default()
+    }
 }
 
 /// Returns a value and its provenance.
-pub fn value_json(state: &DocumentState, stamped: &Stamped) -> Value {
-    let mut value = event_json(state, &stamped.stamp);
-    value["value"] = value_of(&stamped.value);
-    value
+pub fn attributed_value(state: &DocumentState, stamped: &Stamped) -> AttributedWrite {
+    AttributedWrite { value: Some(value_of(&stamped.value)), ..attributed_event(state, &stamped.stamp.id) }
 }
 
-/// Returns a removal and its provenance.
-pub fn removal_json(state: &DocumentState, stamp: &Stamp) -> Value {
-    let mut removal = event_json(state, stamp);
-    removal["removed"] = json!(true);
-    removal
-}
-
-/// Returns an event that a document's state refers to, and its provenance.
-fn event_json(state: &DocumentState, stamp: &Stamp) -> Value {
-    let mut event = json!({"event": stamp.id.to_string()});
+/// Returns the provenance of an event that a document's state refers to.
+pub fn attributed_event(state: &DocumentState, id: &EventId) -> AttributedWrite {
     // A checkpoint keeps the origins of its values, so every value has one.
-    if let Some(origin) = state.origin(&stamp.id) {
-        event["by"] = json!(&*origin.by);
-        event["reason"] = json!(&*origin.reason);
-        event["time"] = json!(rfc3339(origin.time_ms));
-        event["author"] = json!(origin.chain.author.to_string());
+    let origin = state.origin(id);
+    AttributedWrite {
+        event: id.to_string(),
+        by: origin.map(|origin| origin.by.to_string()),
+        reason: origin.map(|origin| origin.reason.to_string()),
+        time: origin.map(|origin| rfc3339(origin.time_ms)),
+        author: origin.map(|origin| origin.chain.author.to_string()),
+        ..Default::default()
     }
-    event
 }
 
 /// Parses the JSON of a register. The replica checked it when it accepted the event.

@@ -31,7 +31,7 @@ const OPERATORS: [Kind; 9] = [
 /// The newest changes, newest first.
 #[derive(Default)]
 pub(crate) struct RecentChanges {
-    follower: ChangeCursor,
+    cursor: ChangeCursor,
     changes: VecDeque<HistoryEntry>,
 }
 
@@ -39,13 +39,13 @@ impl RecentChanges {
     /// Updates and returns the most recent changes by operators. After a restart, only the last change of each document
     /// is known.
     fn changes(&mut self, held: &NodeReplica) -> Result<Vec<HistoryEntry>, StoreError> {
-        let mut follower = self.follower;
+        let mut cursor = self.cursor;
         let of_operators =
             |document: &Document| OPERATORS.contains(&document.kind()) && !document.is_local_override();
-        let mut places: Vec<(u64, Document)> = match follower.changes(held, usize::MAX) {
+        let mut changed: Vec<(u64, Document)> = match cursor.changes(held, usize::MAX) {
             Ok(changes) => {
-                let places = changes.into_iter().map(|change| (change.position, change.document));
-                places.filter(|(_, document)| of_operators(document)).collect()
+                let changed = changes.into_iter().map(|change| (change.position, change.document));
+                changed.filter(|(_, document)| of_operators(document)).collect()
             }
             Err(_) => {
                 self.changes.clear();
@@ -53,7 +53,7 @@ impl RecentChanges {
             }
         };
         let mut entries = Vec::new();
-        for (position, document) in places.drain(places.len().saturating_sub(RECENT_MAX)..) {
+        for (position, document) in changed.drain(changed.len().saturating_sub(RECENT_MAX)..) {
             let found = held.write_at(&document.scope(), position)?;
             // Replay triggered by another document's event can also change a document, so check that the event is its
             // own.
@@ -62,7 +62,7 @@ impl RecentChanges {
         }
         entries.into_iter().for_each(|entry| self.changes.push_front(entry));
         self.changes.truncate(RECENT_MAX);
-        self.follower = follower;
+        self.cursor = cursor;
         Ok(self.changes.iter().cloned().collect())
     }
 }

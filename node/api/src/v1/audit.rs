@@ -19,8 +19,10 @@ use driftless_core::name::{Document, Kind, Scope, ScopeKind};
 use driftless_core::replica::{HistoryEntry, whole_writes};
 use driftless_format::time::{parse_rfc3339, rfc3339};
 use driftless_identity::caller::Right;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::v1::audit::{AuditRecord, AuditRequest, AuditResponse};
+use driftless_model::v1::history::RecordEffect;
+use serde_json::Value;
 
 use super::history::HistoryRow;
 use crate::http::request;
@@ -39,25 +41,6 @@ const LIMIT_MAX: usize = 1_000;
 /// Maximum number of site names listed per entry. The count covers all sites.
 const SITES_NAMED_MAX: usize = 5;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct AuditQuery {
-    namespace: Option<String>,
-    kind: Option<String>,
-    name: Option<String>,
-    site: Option<String>,
-    label_selector: String,
-    user: Option<String>,
-    reason: Option<String>,
-    effect: Option<String>,
-    since: Option<String>,
-    until: Option<String>,
-    /// Whether to include site reports.
-    all: Option<String>,
-    limit: Option<usize>,
-    #[serde(rename = "continue")]
-    continued: Option<String>,
-}
 
 /// Parsed filter of an audit request.
 struct AuditFilter {
@@ -91,10 +74,7 @@ enum EffectFilter {
     Denied,
 }
 
-/// Returns `{items, continue, node, asOf}`.
-///
-/// Items have the fields of `history`, and also `kind`, `namespace`, `name`, `sites` and `denied`. `sites` is
-/// `{count, names}`, or null if the sites are not known. `denied` lists paths and profiles.
+/// Returns one page of the matching events, as an [`AuditResponse`].
 pub(crate) async fn audit(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -124,11 +104,11 @@ pub(crate) async fn audit(
         concerns.index_namespace(&api, namespace).await?;
     }
     let items = items(&api, newest, &concerns).await?;
-    Ok(Json(json!({
-        "items": items,
-        "continue": continue_token,
-        "node": api.local().node,
-        "asOf": api.backend().freshness().as_of_ms.map(rfc3339),
+    Ok(Json(encode(&AuditResponse {
+        items, continue_token,
+        node: api.local().node.clone(),
+        as_of: api.backend().freshness().as_of_ms.map(rfc3339),
+        ..Default::default()
     })))
 }
 
@@ -165,22 +145,17 @@ async fn items(
     api: &Api,
     entries: Vec<HistoryEntry>,
     concerns: &AffectedSitesIndex,
-) -> Result<Vec<Value>, StatusError> {
+) -> Result<Vec<AuditRecord>, StatusError> {
     let rows = api.read(move |held| entries.into_iter().map(|entry| HistoryRow::of(held, entry)).collect());
     let rows: Vec<HistoryRow> = rows.await?;
     let item = |row: &HistoryRow| {
         let document = &row.entry.event.header().document;
-        let mut item = row.to_json(api.versions());
-        let denied = concerns.denied_json(&row.entry);
-        item["kind"] = json!(document.kind().name());
-        item["namespace"] = json!(document.namespace());
-        item["name"] = json!(document.name());
-        item["sites"] = concerns.sites_json(&row.entry);
-        if denied.as_array().is_some_and(|denied| !denied.is_empty()) {
-            item["effect"] = json!("Denied");
-            item["denied"] = denied;
+        let mut change = row.to_record(api.versions());
+        let denied = concerns.audited_denials(&row.entry);
+        if !denied.is_empty() {
+            change.effect = RecordEffect::Denied;
         }
-        item
+        AuditRecord { kind: document.kind().name().to_owned(), namespace: document.namespace().to_owned(), name: document.name().to_owned(), sites: concerns.audited_sites(document), denied, change }
     };
     Ok(rows.iter().map(item).collect())
 }
@@ -193,7 +168,7 @@ fn namespaces(scopes: &[Scope], only: Option<&str>) -> BTreeSet<String> {
     profiles.filter(|namespace| only.is_none_or(|only| only == *namespace)).map(str::to_owned).collect()
 }
 
-async fn filter(api: &Api, query: AuditQuery) -> Result<AuditFilter, StatusError> {
+async fn filter(api: &Api, query: AuditRequest) -> Result<AuditFilter, StatusError> {
     let some = |text: Option<String>| text.filter(|text| !text.is_empty());
     let refused = |message: String| StatusError::bad_request(message);
     let kind = some(query.kind).map(|kind| kind_of(&kind)).transpose()?;
@@ -210,7 +185,7 @@ async fn filter(api: &Api, query: AuditQuery) -> Result<AuditFilter, StatusError
         Some(until) => moment(api, "until", &until).await?,
         None => u64::MAX,
     };
-    let before = match some(query.continued) {
+    let before = match some(query.continue_token) {
         Some(token) => Some(
             parse_cursor(&token)
                 .ok_or_else(|| refused(format!("continue: {token:?} is not a token of this node")))?,

@@ -12,21 +12,23 @@ use driftless_control::as_of;
 use driftless_control::documents::readable;
 use driftless_control::error::{StatusError, named};
 use driftless_control::metadata;
-use driftless_control::provenance::value_json;
+use driftless_control::provenance::{attributed_event, attributed_value};
 use driftless_control::trace::node_of;
-use driftless_core::document::{DocumentState, is_node_annotation, view};
-use driftless_core::event::ChainId;
+use driftless_core::document::{DocumentState, Stamped, is_node_annotation, view};
 use driftless_core::ids::EventId;
 use driftless_core::name::Document;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
+use driftless_model::encode;
+use driftless_model::v1::blame::{BlameResponse, BlamedValue};
+use driftless_model::v1::provenance::AttributedWrite;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::http::request;
 use crate::{Api, Caller};
 
-type TraceResult = Result<Json<Value>, StatusError>;
+type BlameResult = Result<Json<Value>, StatusError>;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -40,7 +42,7 @@ pub(crate) async fn fleet_wide(
     Extension(caller): Extension<Caller>,
     Path((kind, name)): Path<(String, String)>,
     uri: Uri,
-) -> TraceResult {
+) -> BlameResult {
     blame(&api, readable(&api, &caller, &kind, None, &name)?, &uri).await
 }
 
@@ -50,33 +52,33 @@ pub(crate) async fn namespaced(
     Extension(caller): Extension<Caller>,
     Path((kind, namespace, name)): Path<(String, String, String)>,
     uri: Uri,
-) -> TraceResult {
+) -> BlameResult {
     blame(&api, readable(&api, &caller, &kind, Some(&namespace), &name)?, &uri).await
 }
 
-async fn blame(api: &Api, document: Document, uri: &Uri) -> TraceResult {
+async fn blame(api: &Api, document: Document, uri: &Uri) -> BlameResult {
     let query: BlameQuery = request::query(uri)?;
     let at_ms = as_of::moment_of(api, query.at.as_deref()).await?;
     let state = state(api, &document, at_ms).await?;
     let state =
         state.filter(|state| state.is_live()).ok_or_else(|| StatusError::not_found(named(&document)))?;
     let resource = metadata::to_served(&view::resource(&document, &state));
-    let answer = json!({
-        "kind": document.kind().name(),
-        "namespace": document.namespace(),
-        "name": document.name(),
-        "resource": resource,
-        "asOf": at_ms.or(api.backend().freshness().as_of_ms).map(rfc3339),
-    });
+    let as_of = at_ms.or(api.backend().freshness().as_of_ms).map(rfc3339);
     let values = api.read(move |held| {
-        let created = state.first().map(|first| origin_json(held, &state, &first.id));
+        let created = state.first().map(|first| AttributedWrite {
+            node: writing_node(held, &state, &first.id),
+            ..attributed_event(&state, &first.id)
+        });
         (created, values(held, &state))
     });
     let (created, values) = values.await?;
-    let mut answer = answer;
-    answer["created"] = json!(created);
-    answer["values"] = Value::Array(values);
-    Ok(Json(answer))
+    Ok(Json(encode(&BlameResponse {
+        kind: document.kind().name().to_owned(),
+        namespace: document.namespace().to_owned(),
+        name: document.name().to_owned(),
+        resource, as_of, created, values,
+        ..Default::default()
+    })))
 }
 
 async fn state(
@@ -95,35 +97,17 @@ async fn state(
 }
 
 /// Returns the winning value of each register with its provenance, in ascending path order.
-fn values(held: &NodeReplica, state: &DocumentState) -> Vec<Value> {
-    let entry = |(path, values): (&str, &[driftless_core::document::Stamped])| {
+fn values(held: &NodeReplica, state: &DocumentState) -> Vec<BlamedValue> {
+    let entry = |(path, values): (&str, &[Stamped])| {
         let winner = values.first()?;
-        let mut entry = value_json(state, winner);
-        entry["path"] = json!(path);
-        entry["concurrent"] = json!(values.len() - 1);
-        if let Some(origin) = state.origin(&winner.stamp.id) {
-            entry["node"] = json!(node(held, &origin.chain));
-        }
-        Some(entry)
+        let node = writing_node(held, state, &winner.stamp.id);
+        let write = AttributedWrite { node, ..attributed_value(state, winner) };
+        Some(BlamedValue { path: path.to_owned(), concurrent: values.len() - 1, write })
     };
     state.registers().filter(|(path, _)| !is_node_annotation(path)).filter_map(entry).collect()
 }
 
-/// Returns the provenance of an event that a state refers to.
-fn origin_json(held: &NodeReplica, state: &DocumentState, id: &EventId) -> Value {
-    match state.origin(id) {
-        Some(origin) => json!({
-            "event": id.to_string(),
-            "by": &*origin.by,
-            "reason": &*origin.reason,
-            "time": rfc3339(origin.time_ms),
-            "author": origin.chain.author.to_string(),
-            "node": node(held, &origin.chain),
-        }),
-        None => json!({"event": id.to_string()}),
-    }
-}
-
-fn node(held: &NodeReplica, chain: &ChainId) -> String {
-    node_of(held, &chain.author)
+/// Returns the name of the node that wrote an event to which a state refers.
+fn writing_node(held: &NodeReplica, state: &DocumentState, id: &EventId) -> Option<String> {
+    state.origin(id).map(|origin| node_of(held, &origin.chain.author))
 }

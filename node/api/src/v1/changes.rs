@@ -13,8 +13,9 @@ use driftless_control::feed::changes::VersionExpired;
 use driftless_control::feed::expired;
 use driftless_fleet::follower::ChangeCursor;
 use driftless_format::time::parse_duration;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::v1::changes::{ChangedDocumentName, ChangesRequest, ChangesResponse};
+use serde_json::Value;
 
 use crate::Api;
 use crate::http::request;
@@ -27,13 +28,6 @@ const WAIT_DEFAULT_MS: u64 = 30_000;
 /// Maximum number of changes per response.
 const CHANGES_MAX: usize = 1_000;
 
-#[derive(Deserialize)]
-struct ChangesQuery {
-    #[serde(default)]
-    since: String,
-    wait: Option<String>,
-    limit: Option<usize>,
-}
 
 /// Responds as soon as there are changes, or with an empty list when the long poll times out.
 pub(crate) async fn changes(
@@ -41,7 +35,7 @@ pub(crate) async fn changes(
     stop: Option<Extension<RequestStop>>,
     uri: Uri,
 ) -> Result<Json<Value>, StatusError> {
-    let query: ChangesQuery = request::query(&uri)?;
+    let query: ChangesRequest = request::query(&uri)?;
     let wait = wait(query.wait.as_deref(), WAIT_DEFAULT_MS)?;
     let limit = query.limit.unwrap_or(CHANGES_MAX).clamp(1, CHANGES_MAX);
     let since = match api.feeds().versions().parse(&query.since) {
@@ -59,20 +53,14 @@ pub(crate) async fn changes(
     let read = api.read_briefly(move |held| (follower.changes(held, limit), follower.position()));
     let (changes, last) = read.await?;
     let changes = changes.map_err(|error| StatusError::expired(error.to_string()))?;
-    let entries: Vec<Value> = changes
-        .iter()
-        .map(|change| {
-            json!({
-                "kind": change.document.kind().name(),
-                "namespace": change.document.namespace(),
-                "name": change.document.name(),
-                "deleted": change.deleted,
-                "created": change.created,
-                "resourceVersion": api.versions().format(change.position),
-            })
-        })
-        .collect();
-    Ok(Json(json!({"changes": entries, "position": api.versions().format(last)})))
+    let changes = changes.iter().map(|change| ChangedDocumentName {
+        kind: change.document.kind().name().to_owned(), namespace: change.document.namespace().to_owned(), name: change.document.name().to_owned(),
+        deleted: change.deleted, created: change.created,
+        resource_version: api.versions().format(change.position),
+        ..Default::default()
+    });
+    let position = api.versions().format(last);
+    Ok(Json(encode(&ChangesResponse { changes: changes.collect(), position, ..Default::default() })))
 }
 
 /// Waits until `change` completes, the client's timeout expires or the node stops. In each case the caller then

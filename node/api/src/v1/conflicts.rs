@@ -13,16 +13,16 @@ use axum::response::Response;
 use driftless_control::authorization::{check_reading_in, check_reading_site};
 use driftless_control::documents::document;
 use driftless_control::error::{StatusError, named};
-use driftless_control::provenance::conflict_json;
-use driftless_control::read_model::masks::MaskedValue;
+use driftless_control::provenance::attributed_conflict;
 use driftless_control::read_model::sites::some_sites;
 use driftless_control::resource_version::LAST_APPLIED;
 use driftless_control::write::{check_may_write, refusal};
 use driftless_core::document::DocumentState;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, DocumentWrite, Precondition};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::v1::conflicts::{AcknowledgeConflictsRequest, AcknowledgeConflictsResponse, ConflictedDocument, ConflictsRequest, ConflictsResponse, MaskedSiteValue};
+use serde_json::Value;
 
 use crate::http::request;
 use crate::{Api, Caller};
@@ -30,15 +30,6 @@ use crate::{Api, Caller};
 /// Maximum number of documents per response.
 const DOCUMENTS_MAX: usize = 1_000;
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ConflictsQuery {
-    namespace: Option<String>,
-    kind: Option<String>,
-    name: Option<String>,
-    #[serde(rename = "continue")]
-    continued: Option<String>,
-}
 
 /// Lists documents with conflicts, ordered by kind, namespace and name. `truncated` indicates further pages, and
 /// `continue` is the token for the next. The first page also has `masked` if local overrides mask centrally configured
@@ -48,9 +39,9 @@ pub(crate) async fn list(
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Response, StatusError> {
-    let query: ConflictsQuery = request::query(&uri)?;
+    let query: ConflictsRequest = request::query(&uri)?;
     check_reading_in(&caller, query.namespace.as_deref())?;
-    let after = query.continued.as_deref().map(parse_token).transpose()?;
+    let after = query.continue_token.as_deref().map(parse_token).transpose()?;
     let may_have_masks =
         after.is_none() && query.kind.as_deref().is_none_or(|kind| kind == Kind::Override.name());
     let (local, reader) = (api.local().clone(), caller.clone());
@@ -80,23 +71,23 @@ pub(crate) async fn list(
             let next = documents.get(DOCUMENTS_MAX - 1).filter(|_| is_more).map(token);
             let items = documents.into_iter().take(DOCUMENTS_MAX).map(|document| {
                 let state = own.damaged().skip(&document, held.attributed_state(&document))?.flatten();
-                Ok(state.and_then(|state| document_json(&document, &state)))
+                Ok(state.and_then(|state| conflicted_document(&document, &state)))
             });
-            let items: Result<Vec<Option<Value>>, driftless_core::store::StoreError> = items.collect();
+            let items: Result<Vec<Option<ConflictedDocument>>, driftless_core::store::StoreError> = items.collect();
             items.map(|items| (items, next))
         })
         .await?
         .map_err(StatusError::internal)?;
-    let items: Vec<Value> = items.into_iter().flatten().collect();
-    let mut answer = json!({"items": items, "truncated": next.is_some(), "continue": next});
-    if !masked.is_empty() {
-        answer["masked"] = json!(masked);
-    }
-    Ok(api.warn_of_damage(&reader, namespace.as_deref(), None, Json(answer)))
+    let response = ConflictsResponse {
+        items: items.into_iter().flatten().collect(),
+        truncated: next.is_some(), continue_token: next, masked,
+        ..Default::default()
+    };
+    Ok(api.warn_of_damage(&reader, namespace.as_deref(), None, Json(encode(&response))))
 }
 
 /// Lists the values masked by the local overrides that `is_wanted` accepts.
-async fn masks(api: &Api, is_wanted: impl Fn(&Document) -> bool) -> Result<Vec<Value>, StatusError> {
+async fn masks(api: &Api, is_wanted: impl Fn(&Document) -> bool) -> Result<Vec<MaskedSiteValue>, StatusError> {
     let overrides = api.read(|held| held.names(Kind::Override, None, &BTreeMap::new())).await?;
     let mut sites: BTreeMap<&str, Vec<Document>> = BTreeMap::new();
     for local in overrides.iter().filter(|document| document.is_local_override() && is_wanted(document)) {
@@ -107,8 +98,10 @@ async fn masks(api: &Api, is_wanted: impl Fn(&Document) -> bool) -> Result<Vec<V
     for (namespace, sites) in sites {
         for site in some_sites(api, namespace, api.undamaged_views(sites).await?).await? {
             let name = site.facts.document.name();
-            rows.extend(site.outcome.masks.iter().map(|MaskedValue { path, local, hidden, object }| {
-                json!({"namespace": namespace, "site": name, "path": path, "local": local, "hidden": hidden, "object": object})
+            rows.extend(site.outcome.masks.iter().map(|mask| MaskedSiteValue {
+                namespace: namespace.to_owned(), site: name.to_owned(), path: mask.path.clone(),
+                local: mask.local.clone().unwrap_or_default(), hidden: mask.hidden.clone(), object: mask.object.clone(),
+                ..Default::default()
             }));
         }
     }
@@ -133,17 +126,6 @@ fn parse_token(token: &str) -> Result<Document, StatusError> {
     })
 }
 
-#[derive(Deserialize)]
-struct Acknowledgement {
-    kind: String,
-    namespace: Option<String>,
-    name: String,
-    /// JSON pointers of the conflicts to acknowledge; empty for all conflicts of the document.
-    #[serde(default)]
-    paths: Vec<String>,
-    #[serde(default)]
-    reason: String,
-}
 
 /// Acknowledges conflicts by confirming their winning values, which resolves them.
 pub(crate) async fn acknowledge(
@@ -153,7 +135,7 @@ pub(crate) async fn acknowledge(
     body: Body,
 ) -> Result<Json<Value>, StatusError> {
     let body = request::json(&headers, body).await?;
-    let acknowledgement: Acknowledgement = serde_json::from_value(body).map_err(|error| {
+    let acknowledgement: AcknowledgeConflictsRequest = serde_json::from_value(body).map_err(|error| {
         StatusError::bad_request(format!("expected {{kind, namespace, name, paths, reason}}: {error}"))
     })?;
     let document =
@@ -175,22 +157,16 @@ pub(crate) async fn acknowledge(
         held.write(write).map_err(|error| refusal(&document, error))
     });
     let written = written.await??;
-    Ok(Json(json!({"event": written.event.map(|event| event.to_string())})))
+    let event = written.event.map(|event| event.to_string());
+    Ok(Json(encode(&AcknowledgeConflictsResponse { event, ..Default::default() })))
 }
 
-fn document_json(document: &Document, state: &DocumentState) -> Option<Value> {
-    let conflicts: Vec<Value> = state
+fn conflicted_document(document: &Document, state: &DocumentState) -> Option<ConflictedDocument> {
+    let conflicts: Vec<_> = state
         .conflicts()
         .iter()
         .filter(|conflict| conflict.path != LAST_APPLIED)
-        .map(|conflict| conflict_json(state, conflict))
+        .map(|conflict| attributed_conflict(state, conflict))
         .collect();
-    (!conflicts.is_empty()).then(|| {
-        json!({
-            "kind": document.kind().name(),
-            "namespace": document.namespace(),
-            "name": document.name(),
-            "conflicts": conflicts,
-        })
-    })
+    (!conflicts.is_empty()).then(|| ConflictedDocument { kind: document.kind().name().to_owned(), namespace: document.namespace().to_owned(), name: document.name().to_owned(), conflicts, ..Default::default() })
 }

@@ -25,7 +25,8 @@ use driftless_core::replica::{HistoryEntry, before, whole_writes};
 use driftless_core::store::StoreError;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::v1::history::{HistoryRecord, HistoryResponse, LostPath, RecordEffect, RecordedOperation, RecordedOperationType};
 
 use super::automerge;
 use crate::{Api, Caller};
@@ -73,21 +74,17 @@ async fn history(api: &Api, document: Document, uri: &Uri) -> HistoryResult {
         return Err(StatusError::not_found(named(&document)));
     }
     let mut lost = blocking(move || losses(&history, state.map(Arc::unwrap_or_clone))).await?;
-    let entry = |row: &HistoryRow| {
-        let mut shown = row.to_json(api.versions());
-        if let Some(lost) = lost.remove(&row.entry.event.id()) {
-            shown["lost"] =
-                lost.into_iter().map(|(path, to)| json!({"path": path, "to": to.to_string()})).collect();
-        }
-        shown
+    let record = |row: &HistoryRow| {
+        let lost = lost.remove(&row.entry.event.id()).into_iter().flatten();
+        let lost = lost.map(|(path, to)| LostPath { path, to: to.to_string(), ..Default::default() });
+        HistoryRecord { lost: lost.collect(), ..row.to_record(api.versions()) }
     };
-    Ok(Json(json!({
-        "kind": document.kind().name(),
-        "namespace": document.namespace(),
-        "name": document.name(),
-        "entries": entries.iter().map(entry).collect::<Vec<Value>>(),
-    }))
-    .into_response())
+    let response = HistoryResponse {
+        kind: document.kind().name().to_owned(), namespace: document.namespace().to_owned(), name: document.name().to_owned(),
+        entries: entries.iter().map(record).collect(),
+        ..Default::default()
+    };
+    Ok(Json(encode(&response)).into_response())
 }
 
 /// Returns, for each event, the paths at which it lost a conflict and the event that won.
@@ -129,49 +126,43 @@ impl HistoryRow {
         Self { entry, node, void }
     }
 
-    pub(crate) fn to_json(&self, versions: ResourceVersionCodec) -> Value {
+    pub(crate) fn to_record(&self, versions: ResourceVersionCodec) -> HistoryRecord {
         let Self { entry, node, void } = self;
         let header = entry.event.header();
-        let mut shown = json!({
-            "event": entry.event.id().to_string(),
-            "resourceVersion": versions.format(entry.position),
-            "time": rfc3339(header.time_ms),
-            "timeMs": header.time_ms,
-            "by": header.by,
-            "reason": header.reason,
-            "node": node,
-            "author": header.chain.author.to_string(),
-            "boot": header.chain.boot.to_string(),
-            "authorSeq": header.author_seq,
-            "lamport": header.lamport,
-            "incarnation": header.incarnation,
-            "dependencies": header.dependencies.iter().map(ToString::to_string).collect::<Vec<_>>(),
-            "effect": match entry.effect {
-                Effect::Effective => "Effective",
-                Effect::Void | Effect::Withdrawn | Effect::Forked => "Void",
+        HistoryRecord {
+            event: entry.event.id().to_string(),
+            resource_version: versions.format(entry.position),
+            time: rfc3339(header.time_ms),
+            time_ms: header.time_ms,
+            by: header.by.clone(),
+            reason: header.reason.clone(),
+            node: node.clone(),
+            author: header.chain.author.to_string(),
+            boot: header.chain.boot.to_string(),
+            author_seq: header.author_seq,
+            lamport: header.lamport,
+            incarnation: header.incarnation,
+            dependencies: header.dependencies.iter().map(ToString::to_string).collect(),
+            effect: match entry.effect {
+                Effect::Effective => RecordEffect::Effective,
+                Effect::Void | Effect::Withdrawn | Effect::Forked => RecordEffect::Void,
             },
-            "needsNewerVersion": entry.event.needs_newer_version(),
-            "operations": operations(&entry.event),
-        });
-        if let Some(why) = void {
-            shown["why"] = json!(why);
+            why: void.clone(),
+            needs_newer_version: entry.event.needs_newer_version(),
+            operations: operations(&entry.event),
+            ..Default::default()
         }
-        shown
     }
 }
 
-fn operations(event: &Event) -> Vec<Value> {
-    let operation = |operation: &RegisterOperation| match operation {
-        RegisterOperation::Put { path, value } => {
-            json!({"op": "put", "path": path, "value": value_of(value)})
-        }
-        RegisterOperation::Delete { path } => json!({"op": "delete", "path": path}),
-        RegisterOperation::Unknown { code, path, .. } => json!({"op": "unknown", "code": code, "path": path}),
+fn operations(event: &Event) -> Vec<RecordedOperation> {
+    let recorded = |operation: &RegisterOperation| {
+        let (op, value, code) = match operation {
+            RegisterOperation::Put { value, .. } => (RecordedOperationType::Put, Some(value_of(value)), None),
+            RegisterOperation::Delete { .. } => (RecordedOperationType::Delete, None, None),
+            RegisterOperation::Unknown { code, .. } => (RecordedOperationType::Unknown, None, Some(*code)),
+        };
+        RecordedOperation { op, path: operation.path().to_owned(), value, code, ..Default::default() }
     };
-    event
-        .operations()
-        .iter()
-        .filter(|operation| !is_node_annotation(operation.path()))
-        .map(operation)
-        .collect()
+    event.operations().iter().filter(|operation| !is_node_annotation(operation.path())).map(recorded).collect()
 }

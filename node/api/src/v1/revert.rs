@@ -22,8 +22,7 @@ use driftless_control::as_of::gone;
 use driftless_control::error::StatusError;
 use driftless_control::impact::check_together;
 use driftless_control::metadata;
-use driftless_control::provenance::value_of;
-use driftless_control::provenance::{is_below, removal_json, value_json};
+use driftless_control::provenance::{attributed_conflict, attributed_event, attributed_value, is_below, value_of};
 use driftless_control::read_model::statuses::affects_status;
 use driftless_control::resource_version::LAST_APPLIED;
 use driftless_control::trace::{ChangeName, find_readable};
@@ -35,7 +34,9 @@ use driftless_core::name::Kind;
 use driftless_core::replica::{HistoryEntry, PastError, attributed, before, whole_writes, without};
 use driftless_fleet::inputs::HistoryCompacted;
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_format::time::rfc3339;
+use driftless_model::encode;
+use driftless_model::v1::provenance::{AttributedWrite, WriteAtPath};
+use driftless_model::v1::revert::{RevertResponse, RevertedPath};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -57,9 +58,9 @@ type Registers = BTreeMap<String, Value>;
 struct RevertPlan {
     operation: WriteOperation,
     /// Changed paths, with their values before and after.
-    changed: Vec<Value>,
+    changed: Vec<RevertedPath>,
     /// Later writes by other events, which the revert keeps.
-    left: Vec<Value>,
+    left: Vec<WriteAtPath>,
 }
 
 /// Reverts the event identified by an id prefix.
@@ -81,7 +82,7 @@ pub(crate) async fn revert(
     }
     let is_forced = is_true(query.force.as_deref());
     if is_true(query.all.as_deref()) {
-        return batch::revert(&api, &caller, event, &written, is_forced).await.map(Json);
+        return batch::revert(&api, &caller, event, &written, is_forced).await.map(|response| Json(encode(&response)));
     }
     let document = event.header().document.clone();
     let mut request = new_write(&api, document, WriteOperation::Delete, caller, &written).await?;
@@ -95,14 +96,14 @@ pub(crate) async fn revert(
         let (own, event) = (api.clone(), Arc::clone(&event));
         api.write(move |held| apply_revert(&own, held, &event, request, is_forced)).await?
     };
-    let mut answer = run(WriteRequest { dry_run: true, ..request.clone() }).await?;
+    let mut response = run(WriteRequest { dry_run: true, ..request.clone() }).await?;
     let mut sites = 0;
-    if affects_status(request.document.kind(), Kind::Site) && answer["changed"] != json!([]) {
+    if affects_status(request.document.kind(), Kind::Site) && !response.changed.is_empty() {
         let (document, requested_max) = (request.document.clone(), written.max_sites()?);
         let limits = api.read(move |held| BlastRadiusLimits::on(held, &document, requested_max)).await??;
         let planned =
-            vec![(request.document.clone(), Some(answer["after"].clone()).filter(Value::is_object))];
-        let limits = limits.permitted_by(&answer["before"]);
+            vec![(request.document.clone(), response.after.clone().filter(Value::is_object))];
+        let limits = limits.permitted_by(response.before.as_ref().unwrap_or(&Value::Null));
         let (limits, changed) = check_together(&api, request.document.namespace(), planned, limits).await?;
         sites = changed;
         if let Some(words) = limits.record() {
@@ -110,11 +111,11 @@ pub(crate) async fn revert(
         }
     }
     if !request.dry_run {
-        answer = run(request).await?;
+        response = run(request).await?;
     }
-    answer["sites"] = json!(sites);
-    answer["inBatch"] = json!(event.header().batch().is_some());
-    Ok(Json(answer))
+    response.sites = Some(sites);
+    response.in_batch = Some(event.header().batch().is_some());
+    Ok(Json(encode(&response)))
 }
 
 /// Plans and writes the revert in a single command on the writer thread, so that no other write can interleave.
@@ -124,7 +125,7 @@ fn apply_revert(
     event: &Event,
     request: WriteRequest,
     is_forced: bool,
-) -> Result<Value, StatusError> {
+) -> Result<RevertResponse, StatusError> {
     let document = request.document.clone();
     let history = held.history(&document).map_err(StatusError::internal)?;
     let state = held.state(&document).map_err(StatusError::internal)?.unwrap_or_default();
@@ -133,32 +134,36 @@ fn apply_revert(
         held.get(&document).map_err(StatusError::internal)?.map(|view| metadata::to_served(&view.resource));
     let plan = plan(event, &history, &state, shown.as_ref(), is_forced)?;
     let is_dry_run = request.dry_run;
-    let mut answer = json!({
-        "reverts": event.id().to_string(),
-        "kind": document.kind().name(),
-        "namespace": document.namespace(),
-        "name": document.name(),
-        "reason": &request.reason,
-        "changed": plan.changed,
-        "left": plan.left,
-        "dryRun": is_dry_run,
-        "before": shown,
-    });
-    if plan.changed.is_empty() {
-        answer["after"] = answer["before"].clone();
-        return Ok(answer);
+    let mut response = RevertResponse {
+        reason: Some(request.reason.clone()),
+        changed: plan.changed,
+        left: plan.left,
+        dry_run: Some(is_dry_run),
+        before: Some(shown.unwrap_or_default()),
+        ..empty_response(event)
+    };
+    if response.changed.is_empty() {
+        response.after.clone_from(&response.before);
+        return Ok(response);
     }
     let is_deletion = matches!(plan.operation, WriteOperation::Delete);
     let outcome = write(api, held, WriteRequest { operation: plan.operation, ..request })?;
-    answer["after"] = if is_deletion { Value::Null } else { metadata::to_served(&outcome.view.resource) };
+    let after = if is_deletion { Value::Null } else { metadata::to_served(&outcome.view.resource) };
     if !is_dry_run {
         let history = held.history(&document).map_err(StatusError::internal)?;
         let now = held.state(&document).map_err(StatusError::internal)?.unwrap_or_default();
         let now = attributed(now, &history);
-        answer["event"] = json!(whole_writes(history).last().map(|written| written.event.id().to_string()));
-        answer["settled"] = json!(discarded_losers(&state, &now, &answer["after"], event));
+        response.event = whole_writes(history).last().map(|written| written.event.id().to_string());
+        response.settled = Some(discarded_losers(&state, &now, &after, event));
     }
-    Ok(answer)
+    response.after = Some(after);
+    Ok(response)
+}
+
+/// Returns a response that only names the reverted event and its document.
+fn empty_response(event: &Event) -> RevertResponse {
+    let document = &event.header().document;
+    RevertResponse { reverts: event.id().to_string(), kind: document.kind().name().to_owned(), namespace: document.namespace().to_owned(), name: document.name().to_owned(), ..Default::default() }
 }
 
 fn plan(
@@ -228,9 +233,9 @@ fn plan_update_revert(
     }
     let paths: BTreeSet<&String> = shown.keys().chain(wanted.keys()).collect();
     let differing = paths.into_iter().filter(|path| shown.get(*path) != wanted.get(*path));
-    let change = |path: &String| json!({"path": path, "from": shown.get(path), "to": wanted.get(path)});
+    let change = |path: &String| reverted_path(path, shown.get(path), wanted.get(path));
     plan.changed = differing.map(change).collect();
-    if !plan.left.is_empty() && plan.changed.iter().all(|change| change["path"] == LAST_APPLIED) {
+    if !plan.left.is_empty() && plan.changed.iter().all(|change| change.path == LAST_APPLIED) {
         plan.changed.clear();
     }
     plan.operation = WriteOperation::Merge(merge_patch_to(&nested(&shown), &nested(&wanted)));
@@ -238,14 +243,14 @@ fn plan_update_revert(
 }
 
 /// Returns the later writes by other events that are visible at the operation's path, an ancestor or a descendant.
-fn written_since(state: &DocumentState, event: &Event, operation: &RegisterOperation) -> Vec<Value> {
+fn written_since(state: &DocumentState, event: &Event, operation: &RegisterOperation) -> Vec<WriteAtPath> {
     let path = operation.path();
     let is_others = |values: &[Stamped]| values.first().is_some_and(|winner| winner.stamp.id != event.id());
     let is_empty_map =
         |values: &[Stamped]| values.first().is_some_and(|value| value_of(&value.value) == json!({}));
     let here = state.values(path);
     if is_others(here) {
-        return vec![kept_write_json(state, path)];
+        return vec![kept_write(state, path)];
     }
     if is_empty_map(here) {
         return vec![];
@@ -254,10 +259,10 @@ fn written_since(state: &DocumentState, event: &Event, operation: &RegisterOpera
         is_below(other, path) || (here.is_empty() && is_below(path, other) && !is_empty_map(values))
     };
     let near = state.registers().filter(|(other, values)| is_near(other, values) && is_others(values));
-    let near: Vec<Value> = near.map(|(other, _)| kept_write_json(state, other)).collect();
+    let near: Vec<WriteAtPath> = near.map(|(other, _)| kept_write(state, other)).collect();
     match operation {
         RegisterOperation::Put { .. } if near.is_empty() && here.is_empty() => {
-            vec![kept_write_json(state, path)]
+            vec![kept_write(state, path)]
         }
         _ => near,
     }
@@ -290,21 +295,15 @@ fn plan_deletion_revert(
     is_forced: bool,
 ) -> RevertPlan {
     let to = metadata::to_served(&view::resource(&event.header().document, without));
-    let changed = vec![json!({"path": DELETED_PATH, "from": shown, "to": to})];
+    let changed = vec![reverted_path(DELETED_PATH, shown, Some(&to))];
     match shown {
         None => RevertPlan { operation: WriteOperation::Create(to), changed, left: vec![] },
         Some(_) if is_forced => RevertPlan { operation: WriteOperation::Replace(to), changed, left: vec![] },
         // Another resource of this name was created since.
         Some(_) => {
-            let mut left = json!({"path": DELETED_PATH});
-            if let Some((first, origin)) =
-                state.first().and_then(|first| Some((first, state.origin(&first.id)?)))
-            {
-                left["event"] = json!(first.id.to_string());
-                left["by"] = json!(&*origin.by);
-                left["reason"] = json!(&*origin.reason);
-                left["time"] = json!(rfc3339(origin.time_ms));
-            }
+            let creation = state.first().filter(|first| state.origin(&first.id).is_some());
+            let write = creation.map(|first| AttributedWrite { author: None, ..attributed_event(state, &first.id) });
+            let left = WriteAtPath { path: DELETED_PATH.to_owned(), write: write.unwrap_or_default() };
             RevertPlan { operation: WriteOperation::Delete, changed: vec![], left: vec![left] }
         }
     }
@@ -322,19 +321,23 @@ fn plan_creation_revert(
     let gone = event.operations().iter().filter(|operation| state.values(operation.path()).is_empty());
     let paths = others.map(|(path, _)| path).chain(gone.map(RegisterOperation::path));
     let paths = paths.filter(|path| !is_node_annotation(path));
-    let left: Vec<Value> = paths.map(|path| kept_write_json(state, path)).collect();
+    let left: Vec<WriteAtPath> = paths.map(|path| kept_write(state, path)).collect();
     let mut changed = vec![];
     if left.is_empty() || is_forced {
-        changed.push(json!({"path": DELETED_PATH, "from": "created", "to": null}));
+        changed.push(reverted_path(DELETED_PATH, Some(&Value::from("created")), None));
     }
     Ok(RevertPlan { operation: WriteOperation::Delete, changed, left })
 }
 
 /// Returns the current value of a path and its provenance, or only the path if it was removed.
-fn kept_write_json(state: &DocumentState, path: &str) -> Value {
-    let mut left = state.values(path).first().map_or_else(|| json!({}), |winner| value_json(state, winner));
-    left["path"] = json!(path);
-    left
+fn kept_write(state: &DocumentState, path: &str) -> WriteAtPath {
+    let write = state.values(path).first().map(|winner| attributed_value(state, winner));
+    WriteAtPath { path: path.to_owned(), write: write.unwrap_or_default() }
+}
+
+fn reverted_path(path: &str, from: Option<&Value>, to: Option<&Value>) -> RevertedPath {
+    let [from, to] = [from, to].map(|value| value.cloned().unwrap_or_default());
+    RevertedPath { path: path.to_owned(), from, to, ..Default::default() }
 }
 
 /// Shortens a text to a number of bytes, and marks the cut with an ellipsis.
@@ -361,29 +364,25 @@ fn discarded_losers(
     now: &DocumentState,
     shown: &Value,
     reverted: &Event,
-) -> Vec<Value> {
-    let own = json!(reverted.id().to_string());
+) -> Vec<WriteAtPath> {
+    let own = reverted.id().to_string();
     let listed = lost(now);
-    let is_shown = |lost: &Value| {
-        let shown = shown.pointer(lost["path"].as_str().unwrap_or_default());
-        if lost["removed"] == true { shown.is_none() } else { shown == lost.get("value") }
+    let is_shown = |lost: &WriteAtPath| {
+        // A removal has no value, so it is visible if the path is absent.
+        shown.pointer(&lost.path) == lost.write.value.as_ref()
     };
     lost(before)
         .into_iter()
-        .filter(|lost| lost["event"] != own && !listed.contains(lost) && !is_shown(lost))
+        .filter(|lost| lost.write.event != own && !listed.contains(lost) && !is_shown(lost))
         .collect()
 }
 
 /// Returns the losing values of all conflicts, each with its path.
-fn lost(state: &DocumentState) -> Vec<Value> {
+fn lost(state: &DocumentState) -> Vec<WriteAtPath> {
     let conflicts = state.conflicts();
     let all = conflicts.iter().filter(|conflict| conflict.path != LAST_APPLIED).flat_map(|conflict| {
-        let values = conflict.losers.iter().map(|loser| value_json(state, loser));
-        let removals = conflict.removals.iter().map(|stamp| removal_json(state, stamp));
-        values.chain(removals).map(|mut lost| {
-            lost["path"] = json!(conflict.path);
-            lost
-        })
+        let losers = attributed_conflict(state, conflict).losers;
+        losers.into_iter().map(|write| WriteAtPath { path: conflict.path.clone(), write })
     });
     all.collect()
 }

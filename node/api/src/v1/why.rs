@@ -13,7 +13,7 @@ use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use driftless_control::as_of;
 use driftless_control::error::StatusError;
-use driftless_control::provenance::{conflict_json, is_related, register, value_json};
+use driftless_control::provenance::{attributed_conflict, attributed_value, is_related, register};
 use driftless_control::threads::blocking;
 use driftless_core::document::DocumentState;
 use driftless_core::json::pointer::below;
@@ -27,8 +27,10 @@ use driftless_core::resolve::{
 use driftless_fleet::inputs::{applying_state, state_at};
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use driftless_model::encode;
+use driftless_model::v1::provenance::AttributedWrite;
+use driftless_model::v1::why::{ContributionLayer, ExplainedVariable, OutdatedProfileRevision, ValueContribution, ValueExplanation, WhyNotReason, WhyNotRequest, WhyNotResponse, WhyRequest, WhyResponse};
+use serde_json::Value;
 
 use super::resolve::{
     SiteResolutionInputs, current_site_inputs, past_site_inputs, readable_site, site_inputs,
@@ -43,14 +45,6 @@ const SUGGESTED_KEYS_MAX: usize = 20;
 const PROVISIONAL: &str = "this node holds changes from a transfer that has not finished (see `driftless status`). \
                            The explanation includes them, but the site does not run them yet";
 
-#[derive(Deserialize)]
-struct WhyQuery {
-    site: String,
-    namespace: Option<String>,
-    path: String,
-    /// Past time to explain. Defaults to now.
-    at: Option<String>,
-}
 
 /// Explains one value.
 pub(crate) async fn why(
@@ -58,7 +52,7 @@ pub(crate) async fn why(
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Response, StatusError> {
-    let query: WhyQuery = request::query(&uri)?;
+    let query: WhyRequest = request::query(&uri)?;
     let at_ms = as_of::moment_of(&api, query.at.as_deref()).await?;
     let site = readable_site(&api, &caller, &query.site, query.namespace.as_deref())?;
     let namespace = site.namespace().to_owned();
@@ -79,15 +73,19 @@ pub(crate) async fn why(
             explained.await??
         }
     };
-    let mut answer = explained.to_json(&query.site);
-    answer["site"] = json!(query.site);
-    answer["namespace"] = json!(namespace);
-    answer["asOf"] = json!(at_ms.or(api.backend().freshness().as_of_ms).map(rfc3339));
-    answer["node"] = json!(api.local().node);
+    let response = WhyResponse {
+        explanation: value_explanation(&explained.explanation, &query.site, &explained.states),
+        site: query.site,
+        namespace: namespace.clone(),
+        node: api.local().node.clone(),
+        as_of: at_ms.or(api.backend().freshness().as_of_ms).map(rfc3339),
+        config_hash: explained.config_hash,
+        pinned: explained.pinned,
+    };
     let is_provisional =
         at_ms.is_none() && api.read_briefly(move |held| held.is_stalled_in(&namespace)).await?;
     let warning = is_provisional.then(|| PROVISIONAL.to_owned());
-    Ok(warnings::with(Json(answer).into_response(), warning.as_slice()))
+    Ok(warnings::with(Json(encode(&response)).into_response(), warning.as_slice()))
 }
 
 /// An explained value, with the documents that contributed to it.
@@ -96,7 +94,7 @@ struct ExplainedValue {
     config_hash: String,
     states: ContributingStates,
     /// Profiles that apply to the site at a revision other than their newest, each with both revisions.
-    pinned: Vec<Value>,
+    pinned: Vec<OutdatedProfileRevision>,
 }
 
 impl ExplainedValue {
@@ -124,20 +122,11 @@ impl ExplainedValue {
             let written = about.desired.profiles([&*used.name].into_iter()).pop()?;
             let newest = revision(&written["spec"]);
             (newest != used.revision).then(
-                || json!({"name": used.name, "revision": short(&used.revision), "newest": short(&newest)}),
+                || OutdatedProfileRevision { name: used.name.clone(), revision: short(&used.revision).to_owned(), newest: short(&newest).to_owned(), ..Default::default() },
             )
         });
         let pinned = pinned.collect();
         Ok(Self { explanation, config_hash: resolution.config_hash, states, pinned })
-    }
-
-    fn to_json(&self, site: &str) -> Value {
-        let mut shown = explanation_json(&self.explanation, site, &self.states);
-        shown["configHash"] = json!(self.config_hash);
-        if !self.pinned.is_empty() {
-            shown["pinned"] = json!(self.pinned);
-        }
-        shown
     }
 }
 
@@ -186,14 +175,6 @@ fn nearby_keys_hint(values: &Value, path: &str) -> String {
     }
 }
 
-#[derive(Deserialize)]
-struct WhyNotQuery {
-    site: String,
-    namespace: Option<String>,
-    profile: String,
-    /// Past time to explain. Defaults to now.
-    at: Option<String>,
-}
 
 /// Reports whether a profile applies to a site, and if not, which selector term failed.
 pub(crate) async fn why_not(
@@ -201,25 +182,22 @@ pub(crate) async fn why_not(
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Json<Value>, StatusError> {
-    let query: WhyNotQuery = request::query(&uri)?;
+    let query: WhyNotRequest = request::query(&uri)?;
     let at_ms = as_of::moment_of(&api, query.at.as_deref()).await?;
     let SiteResolutionInputs { desired, site, .. } =
         site_inputs(&api, &caller, &query.site, query.namespace.as_deref(), at_ms).await?;
     let profile = query.profile.clone();
     let found = blocking(move || term(&desired.inputs(&site), &profile)).await?;
     let (reason, message) = match found {
-        WhyNot::Matches => ("Matches", "the profile applies to the site".to_owned()),
-        WhyNot::Unknown => ("Unknown", "there is no such profile in the site's namespace".to_owned()),
-        WhyNot::Lifecycle(lifecycle) => ("Lifecycle", format!("the profile is {lifecycle:?}, not Published")),
-        WhyNot::Selector(term) => ("Selector", term),
-        WhyNot::Invalid(message) => ("Invalid", message),
+        WhyNot::Matches => (WhyNotReason::Matches, "the profile applies to the site".to_owned()),
+        WhyNot::Unknown => (WhyNotReason::Unknown, "there is no such profile in the site's namespace".to_owned()),
+        WhyNot::Lifecycle(lifecycle) => (WhyNotReason::Lifecycle, format!("the profile is {lifecycle:?}, not Published")),
+        WhyNot::Selector(term) => (WhyNotReason::Selector, term),
+        WhyNot::Invalid(message) => (WhyNotReason::Invalid, message),
     };
-    Ok(Json(json!({
-        "site": query.site,
-        "profile": query.profile,
-        "matches": reason == "Matches",
-        "reason": reason,
-        "message": message,
+    Ok(Json(encode(&WhyNotResponse {
+        site: query.site, profile: query.profile, matches: reason == WhyNotReason::Matches, reason, message,
+        ..Default::default()
     })))
 }
 
@@ -279,76 +257,68 @@ fn document(namespace: &str, contribution: &Contribution) -> Option<Document> {
     Document::new(kind, namespace, &contribution.name).ok()
 }
 
-fn explanation_json(explanation: &Explanation, site: &str, states: &ContributingStates) -> Value {
+fn value_explanation(explanation: &Explanation, site: &str, states: &ContributingStates) -> ValueExplanation {
     let all = |contributions: &[Contribution]| {
-        contributions.iter().map(|found| contribution_json(found, states)).collect::<Vec<Value>>()
+        contributions.iter().map(|found| value_contribution(found, states)).collect()
     };
-    let variables: Map<String, Value> = explanation
-        .variables
-        .iter()
-        .map(|(name, variable)| {
-            let shown = variable.as_ref().map(|found| {
-                let mut shown = json!({"value": found.value, "source": found.source});
-                let source = variable_source(found, site, name);
-                if let Some(writer) = source.and_then(|source| writer_at(states, &source)) {
-                    shown["writer"] = writer;
-                }
-                shown
-            });
-            (name.clone(), shown.unwrap_or(Value::Null))
-        })
-        .collect();
-    json!({
-        "path": explanation.path,
-        "value": explanation.value,
-        "isSet": explanation.value.is_some(),
-        "source": contribution_json(&explanation.source, states),
-        "shadowed": all(&explanation.shadowed),
-        "denied": all(&explanation.denied),
-        "ambiguous": explanation.ambiguous,
-        "leaves": explanation.leaves,
-        "variables": variables,
-    })
+    let variables = explanation.variables.iter().map(|(name, variable)| {
+        let explained = variable.as_ref().map(|found| ExplainedVariable {
+            value: found.value.clone(),
+            source: found.source.clone(),
+            writer: variable_source(found, site, name).and_then(|source| writer_at(states, &source)),
+            ..Default::default()
+        });
+        (name.clone(), explained)
+    });
+    ValueExplanation {
+        path: explanation.path.clone(),
+        value: explanation.value.clone().unwrap_or_default(),
+        is_set: explanation.value.is_some(),
+        source: value_contribution(&explanation.source, states),
+        shadowed: all(&explanation.shadowed),
+        denied: all(&explanation.denied),
+        ambiguous: explanation.ambiguous,
+        leaves: explanation.leaves.clone(),
+        variables: variables.collect(),
+        ..Default::default()
+    }
 }
 
 /// Returns the provenance of a variable's value.
-fn writer_at(states: &ContributingStates, source: &VariableLocation) -> Option<Value> {
+fn writer_at(states: &ContributingStates, source: &VariableLocation) -> Option<AttributedWrite> {
     let is_it = |(document, _): &&(Document, Arc<DocumentState>)| {
         document.kind() == source.kind && document.name() == source.name
     };
     let (_, state) = states.iter().find(is_it)?;
-    register(state, &source.pointer).map(|register| value_json(state, register))
+    register(state, &source.pointer).map(|register| attributed_value(state, register))
 }
 
-fn contribution_json(contribution: &Contribution, states: &ContributingStates) -> Value {
-    let mut shown = json!({
-        "layer": match contribution.layer {
-            Layer::Profile => "Profile",
-            Layer::SelectorOverride => "SelectorOverride",
-            Layer::SiteOverride => "SiteOverride",
-            Layer::LocalOverride => "LocalOverride",
-            Layer::Enforced => "Enforced",
-        },
-        "kind": contribution.kind,
-        "name": contribution.name,
-        "priority": contribution.priority,
-        "revision": short(&contribution.revision),
-        "pointer": contribution.pointer,
-        "value": contribution.value,
-    });
+fn value_contribution(contribution: &Contribution, states: &ContributingStates) -> ValueContribution {
     let is_of = |(document, _): &&(Document, Arc<DocumentState>)| {
         document.kind().name() == contribution.kind && document.name() == contribution.name
     };
-    if let Some((_, state)) = states.iter().find(is_of) {
-        if let Some(register) = register(state, &contribution.pointer) {
-            shown["writer"] = value_json(state, register);
-        }
-        let concerned = state
-            .conflicts()
-            .into_iter()
-            .filter(|conflict| is_related(&conflict.path, &contribution.pointer));
-        let conflicts: Vec<Value> = concerned.map(|conflict| conflict_json(state, &conflict)).collect();
-        shown["conflicts"] = Value::Array(conflicts);
+    let state = states.iter().find(is_of).map(|(_, state)| state);
+    let pointer = &contribution.pointer;
+    let conflicts = state.map(|state| {
+        let related = state.conflicts().into_iter().filter(|conflict| is_related(&conflict.path, pointer));
+        related.map(|conflict| attributed_conflict(state, &conflict)).collect()
+    });
+    ValueContribution {
+        layer: match contribution.layer {
+Layer::Profile => ContributionLayer::Profile,
+Layer::SelectorOverride => ContributionLayer::SelectorOverride,
+Layer::SiteOverride => ContributionLayer::SiteOverride,
+Layer::LocalOverride => ContributionLayer::LocalOverride,
+Layer::Enforced => ContributionLayer::Enforced,
+        },
+        kind: contribution.kind.to_owned(),
+        name: contribution.name.clone(),
+        priority: contribution.priority,
+        revision: short(&contribution.revision).to_owned(),
+        pointer: pointer.clone(),
+        value: contribution.value.clone(),
+        writer: state.and_then(|state| Some(attributed_value(state, register(state, pointer)?))),
+        conflicts,
+        ..Default::default()
     }
-    shown
 }

@@ -12,7 +12,7 @@ use driftless_core::name::{Document, Kind, ScopeKind};
 use driftless_core::replica::HistoryEntry;
 use driftless_core::resolve::path::ValuePath;
 use driftless_core::schema::objects::ObjectKey;
-use serde_json::{Value, json};
+use driftless_model::v1::audit::{AuditedDenial, AuditedSites};
 
 use super::SITES_NAMED_MAX;
 use crate::Api;
@@ -94,13 +94,13 @@ impl AffectedSitesIndex {
         self.0.get(document.namespace())?.applies.get(&key).cloned()
     }
 
-    pub(super) fn sites_json(&self, entry: &HistoryEntry) -> Value {
-        match self.sites(&entry.event.header().document) {
-            Some(sites) => {
-                json!({"count": sites.len(), "names": sites.iter().take(SITES_NAMED_MAX).collect::<Vec<_>>()})
-            }
-            None => Value::Null,
-        }
+    /// Counts the sites that a document affects and names the first few, or returns `None` if they are unknown.
+    pub(super) fn audited_sites(&self, document: &Document) -> Option<AuditedSites> {
+        self.sites(document).map(|sites| AuditedSites {
+            count: sites.len(),
+            names: sites.into_iter().take(SITES_NAMED_MAX).collect(),
+            ..Default::default()
+        })
     }
 
     /// Returns the writes of an event that resolution denies at any site.
@@ -116,9 +116,9 @@ impl AffectedSitesIndex {
         denied.into_iter().flatten().filter(|(pointer, ..)| wrote(pointer)).collect()
     }
 
-    pub(super) fn denied_json(&self, entry: &HistoryEntry) -> Value {
-        let shown = |(_, path, profile): &DeniedWrite| json!({"path": path, "profile": profile});
-        self.denied(entry).into_iter().map(shown).collect()
+    pub(super) fn audited_denials(&self, entry: &HistoryEntry) -> Vec<AuditedDenial> {
+        let denial = |(_, path, profile): &DeniedWrite| AuditedDenial { path: path.clone(), profile: profile.clone(), ..Default::default() };
+        self.denied(entry).into_iter().map(denial).collect()
     }
 }
 

@@ -16,9 +16,11 @@ use driftless_control::write::{WriteOperation, WriteRequest, reason_with};
 use driftless_core::event::Event;
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::replica::{HistoryEntry, whole_writes};
-use serde_json::{Value, json};
+use driftless_model::v1::provenance::WriteAtPath;
+use driftless_model::v1::revert::{BatchRevertResponse, RevertResponse};
+use serde_json::Value;
 
-use super::apply_revert;
+use super::{apply_revert, empty_response};
 use crate::http::request::WriteQuery;
 use crate::kubernetes::resources::writes::new_write;
 use crate::{Api, Caller};
@@ -34,14 +36,14 @@ struct RevertStep {
     is_forced: bool,
 }
 
-/// Reverts the batch of an event. Returns `{items, sites, dryRun}`, with an item for each write.
+/// Reverts the batch of an event. The response has an item for each write.
 pub(super) async fn revert(
     api: &Api,
     caller: &Caller,
     named: Arc<Event>,
     query: &WriteQuery,
     is_forced: bool,
-) -> Result<Value, StatusError> {
+) -> Result<BatchRevertResponse, StatusError> {
     let mut steps = vec![];
     for event in members(api, named).await? {
         let request =
@@ -58,11 +60,11 @@ pub(super) async fn revert(
     if !is_dry_run {
         steps.iter_mut().for_each(|step| step.request.dry_run = false);
         items = run(api, &steps).await?;
-        for item in items.iter_mut().filter_map(Value::as_object_mut) {
-            item.retain(|key, _| !matches!(key.as_str(), "before" | "after"));
+        for item in &mut items {
+            (item.before, item.after) = (None, None);
         }
     }
-    Ok(json!({"items": items, "sites": sites, "dryRun": is_dry_run}))
+    Ok(BatchRevertResponse { items: Some(items), sites, dry_run: is_dry_run, ..Default::default() })
 }
 
 /// Finds the effective writes in an event's batch, newest first. An event without a batch is the only member.
@@ -91,15 +93,14 @@ async fn members(api: &Api, named: Arc<Event>) -> Result<Vec<Arc<Event>>, Status
 }
 
 /// Executes the steps in chunks. A rejected step yields an item with `refused`, and does not stop the others.
-async fn run(api: &Api, steps: &[RevertStep]) -> Result<Vec<Value>, StatusError> {
+async fn run(api: &Api, steps: &[RevertStep]) -> Result<Vec<RevertResponse>, StatusError> {
     let mut items = Vec::with_capacity(steps.len());
     for chunk in steps.chunks(REVERTS_PER_COMMAND) {
         let (own, turn) = (api.clone(), chunk.to_vec());
         let taken = api.write(move |held| {
             let take = |RevertStep { event, request, is_forced }| {
-                let document: Document = request.document.clone();
                 apply_revert(&own, held, &event, request, is_forced)
-                    .or_else(|error| refused(&document, &event, error))
+                    .or_else(|error| refused(&event, error))
             };
             turn.into_iter().map(take).collect::<Result<Vec<_>, _>>()
         });
@@ -109,34 +110,25 @@ async fn run(api: &Api, steps: &[RevertStep]) -> Result<Vec<Value>, StatusError>
 }
 
 /// Converts a client error into a result item. A server error (5xx) is passed on and fails the request.
-fn refused(document: &Document, event: &Event, error: StatusError) -> Result<Value, StatusError> {
-    let status = error.to_json();
-    if status["code"].as_u64().is_none_or(|code| code >= 500) {
+fn refused(event: &Event, error: StatusError) -> Result<RevertResponse, StatusError> {
+    if error.code().is_server_error() {
         return Err(error);
     }
-    Ok(json!({
-        "reverts": event.id().to_string(),
-        "kind": document.kind().name(),
-        "namespace": document.namespace(),
-        "name": document.name(),
-        "changed": [],
-        "left": [],
-        "refused": status["message"],
-    }))
+    Ok(RevertResponse { refused: Some(error.message().to_owned()), ..empty_response(event) })
 }
 
 /// Marks as forced the steps whose values were overwritten only by later writes of the same batch. Returns whether
 /// there were any.
-fn force_through_batch(steps: &mut [RevertStep], items: &[Value]) -> bool {
-    let mut later: BTreeMap<Document, Vec<Value>> = BTreeMap::new();
+fn force_through_batch(steps: &mut [RevertStep], items: &[RevertResponse]) -> bool {
+    let mut later: BTreeMap<Document, Vec<&str>> = BTreeMap::new();
     let mut is_any = false;
     for (step, item) in steps.iter_mut().zip(items) {
         let later = later.entry(step.request.document.clone()).or_default();
-        let left = item["left"].as_array().map_or(&[][..], Vec::as_slice);
-        if !step.is_forced && !left.is_empty() && left.iter().all(|left| later.contains(&left["event"])) {
+        let is_of_batch = |left: &WriteAtPath| later.contains(&left.write.event.as_str());
+        if !step.is_forced && !item.left.is_empty() && item.left.iter().all(is_of_batch) {
             (step.is_forced, is_any) = (true, true);
         }
-        later.push(item["reverts"].clone());
+        later.push(&item.reverts);
     }
     is_any
 }
@@ -146,14 +138,14 @@ fn force_through_batch(steps: &mut [RevertStep], items: &[Value]) -> bool {
 async fn count_sites(
     api: &Api,
     steps: &mut [RevertStep],
-    items: &[Value],
+    items: &[RevertResponse],
     query: &WriteQuery,
 ) -> Result<usize, StatusError> {
     let mut planned: BTreeMap<String, BTreeMap<Document, Option<Value>>> = BTreeMap::new();
-    for (step, item) in steps.iter().zip(items).filter(|(_, item)| item["changed"] != json!([])) {
+    for (step, item) in steps.iter().zip(items).filter(|(_, item)| !item.changed.is_empty()) {
         let document = &step.request.document;
         if affects_status(document.kind(), Kind::Site) {
-            let after = Some(item["after"].clone()).filter(Value::is_object);
+            let after = item.after.clone().filter(Value::is_object);
             planned.entry(document.namespace().to_owned()).or_default().insert(document.clone(), after);
         }
     }

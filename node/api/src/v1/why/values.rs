@@ -7,10 +7,11 @@ use driftless_control::error::StatusError;
 use driftless_core::resolve::path::ValuePath;
 use driftless_core::resolve::{explain, resolve};
 use driftless_fleet::node_replica::NodeReplica;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::v1::why::{ExplainedLeaf, ExplainedValuesRequest, ExplainedValuesResponse};
+use serde_json::Value;
 
-use super::{ContributingStates, documents, explanation_json, present_state};
+use super::{ContributingStates, documents, value_explanation, present_state};
 use crate::http::request;
 use crate::v1::resolve::{SiteResolutionInputs, current_site_inputs, readable_site};
 use crate::{Api, Caller};
@@ -18,30 +19,21 @@ use crate::{Api, Caller};
 /// Number of values per response.
 const PAGE: usize = 50;
 
-#[derive(Deserialize)]
-struct ValuesQuery {
-    site: String,
-    namespace: Option<String>,
-    /// Case-insensitive substring that paths must contain.
-    #[serde(default)]
-    search: String,
-    #[serde(default)]
-    offset: usize,
-}
 
 pub(crate) async fn values(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Json<Value>, StatusError> {
-    let query: ValuesQuery = request::query(&uri)?;
+    let query: ExplainedValuesRequest = request::query(&uri)?;
     let site = readable_site(&api, &caller, &query.site, query.namespace.as_deref())?;
     let own = api.clone();
     // Read the values and their authors in a single read of the replica, so that no write can interleave.
-    api.read(move |held| page(held, &current_site_inputs(&own, held, &site)?, &query)).await?.map(Json)
+    let response = api.read(move |held| page(held, &current_site_inputs(&own, held, &site)?, &query)).await??;
+    Ok(Json(encode(&response)))
 }
 
-fn page(held: &NodeReplica, about: &SiteResolutionInputs, query: &ValuesQuery) -> Result<Value, StatusError> {
+fn page(held: &NodeReplica, about: &SiteResolutionInputs, query: &ExplainedValuesRequest) -> Result<ExplainedValuesResponse, StatusError> {
     let inputs = about.desired.of_many().inputs(&about.site);
     let resolution = resolve(&inputs);
     let mut paths = vec![];
@@ -57,14 +49,14 @@ fn page(held: &NodeReplica, about: &SiteResolutionInputs, query: &ValuesQuery) -
                 states.extend(present_state(held, about, &document)?.map(|state| (document, state)));
             }
         }
-        let mut item = explanation_json(&explanation, &query.site, &states);
-        item["keys"] = json!(path.keys());
-        items.push(item);
+        let explanation = value_explanation(&explanation, &query.site, &states);
+        items.push(ExplainedLeaf { keys: path.keys().to_vec(), explanation });
     }
-    let active = about.site.report.as_deref().map(|report| &report["status"]["active"]);
-    Ok(
-        json!({"configHash": resolution.config_hash, "active": active, "apps": resolution.apps, "total": paths.len(), "items": items}),
-    )
+    let active = about.site.report.as_deref().map(|report| report["status"]["active"].clone());
+    Ok(ExplainedValuesResponse {
+        config_hash: resolution.config_hash, active: active.unwrap_or_default(), apps: resolution.apps, total: paths.len(), items,
+        ..Default::default()
+    })
 }
 
 /// Collects the paths of all values. A list is one value.
