@@ -16,7 +16,7 @@ use crate::authority::offline;
 use crate::credentials::{access_tokens, people};
 use crate::start::fixed_settings::StartRecord;
 
-pub(crate) const TABLE: EncodingTable =
+const TABLE: EncodingTable =
     EncodingTable { path: "node/daemon/src/encodings.txt", text: include_str!("../encodings.txt") };
 /// An access token record that never expires, because expired tokens are not listed.
 const ACCESS: &str = r#"{"user":"ci","roles":["operator@acme"],"minted":7,"expires":18446744073709551615,"by":"user/mia","at":"hubs"}"#;
@@ -34,8 +34,8 @@ fn own_records_keep_their_encodings() {
     let mut rows: Vec<(String, Vec<u8>)> = values.collect();
 
     held.set_local(&format!("access/{}", TokenId([7; 16])), Some(ACCESS.into())).unwrap();
-    let (_, listed) = access_tokens::rows(&held, "eu-1").unwrap().remove(0);
-    rows.push(("own/access".to_owned(), listed["access"].to_string().into_bytes()));
+    let listed = access_tokens::rows(&held, "eu-1").unwrap().remove(0);
+    rows.push(("own/access".to_owned(), driftless_model::encode(&listed.access).to_string().into_bytes()));
 
     let issued = IssuedCredential {
         kind: "Certificate".to_owned(),
