@@ -41,8 +41,11 @@ pub fn is_related(path: &str, pointer: &str) -> bool {
 }
 
 /// Returns a conflict with the provenance of each value. A losing removal appears as a loser without a value.
-pub fn attributed_conflict(state: &DocumentState, conflict: &Conflict) -> PathConflict {
-    let removals = conflict.removals.iter().map(|stamp| AttributedWrite { removed: true, ..attributed_event(state, &stamp.id) });
+pub fn attributed_conflict(state: &DocumentState, conflict: &RegisterConflict) -> PathConflict {
+    let removals = conflict
+        .removals
+        .iter()
+        .map(|stamp| AttributedWrite { removed: true, ..attributed_event(state, &stamp.id) });
     PathConflict {
         path: conflict.path.clone(),
         kind: match conflict.kind {

@@ -34,12 +34,12 @@ impl ApiRequest for ConflictsRequest {
     }
 }
 
-/// One page of the documents that have conflicts.
+/// One page of the documents that have conflicts. With `Item = Value`, the documents stay as the node sent them.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct ConflictsResponse {
+pub struct ConflictsResponse<Item = ConflictedDocument> {
     /// The documents, by kind, namespace and name.
-    pub items: Vec<ConflictedDocument>,
+    pub items: Vec<Item>,
     /// Whether there are further pages.
     pub truncated: bool,
     /// The token that requests the next page; `None` on the last one.

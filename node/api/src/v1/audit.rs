@@ -41,7 +41,6 @@ const LIMIT_MAX: usize = 1_000;
 /// Maximum number of site names listed per entry. The count covers all sites.
 const SITES_NAMED_MAX: usize = 5;
 
-
 /// Parsed filter of an audit request.
 struct AuditFilter {
     namespace: Option<String>,
@@ -105,7 +104,8 @@ pub(crate) async fn audit(
     }
     let items = items(&api, newest, &concerns).await?;
     Ok(Json(encode(&AuditResponse {
-        items, continue_token,
+        items,
+        continue_token,
         node: api.local().node.clone(),
         as_of: api.backend().freshness().as_of_ms.map(rfc3339),
         ..Default::default()
@@ -155,7 +155,14 @@ async fn items(
         if !denied.is_empty() {
             change.effect = RecordEffect::Denied;
         }
-        AuditRecord { kind: document.kind().name().to_owned(), namespace: document.namespace().to_owned(), name: document.name().to_owned(), sites: concerns.audited_sites(document), denied, change }
+        AuditRecord {
+            kind: document.kind().name().to_owned(),
+            namespace: document.namespace().to_owned(),
+            name: document.name().to_owned(),
+            sites: concerns.audited_sites(document),
+            denied,
+            change,
+        }
     };
     Ok(rows.iter().map(item).collect())
 }

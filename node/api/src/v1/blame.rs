@@ -76,7 +76,10 @@ async fn blame(api: &Api, document: Document, uri: &Uri) -> BlameResult {
         kind: document.kind().name().to_owned(),
         namespace: document.namespace().to_owned(),
         name: document.name().to_owned(),
-        resource, as_of, created, values,
+        resource,
+        as_of,
+        created,
+        values,
         ..Default::default()
     })))
 }

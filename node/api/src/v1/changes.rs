@@ -28,7 +28,6 @@ const WAIT_DEFAULT_MS: u64 = 30_000;
 /// Maximum number of changes per response.
 const CHANGES_MAX: usize = 1_000;
 
-
 /// Responds as soon as there are changes, or with an empty list when the long poll times out.
 pub(crate) async fn changes(
     State(api): State<Api>,
@@ -54,8 +53,11 @@ pub(crate) async fn changes(
     let (changes, last) = read.await?;
     let changes = changes.map_err(|error| StatusError::expired(error.to_string()))?;
     let changes = changes.iter().map(|change| ChangedDocumentName {
-        kind: change.document.kind().name().to_owned(), namespace: change.document.namespace().to_owned(), name: change.document.name().to_owned(),
-        deleted: change.deleted, created: change.created,
+        kind: change.document.kind().name().to_owned(),
+        namespace: change.document.namespace().to_owned(),
+        name: change.document.name().to_owned(),
+        deleted: change.deleted,
+        created: change.created,
         resource_version: api.versions().format(change.position),
         ..Default::default()
     });

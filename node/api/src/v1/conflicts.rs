@@ -21,7 +21,10 @@ use driftless_core::document::DocumentState;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, DocumentWrite, Precondition};
 use driftless_model::encode;
-use driftless_model::v1::conflicts::{AcknowledgeConflictsRequest, AcknowledgeConflictsResponse, ConflictedDocument, ConflictsRequest, ConflictsResponse, MaskedSiteValue};
+use driftless_model::v1::conflicts::{
+    AcknowledgeConflictsRequest, AcknowledgeConflictsResponse, ConflictedDocument, ConflictsRequest,
+    ConflictsResponse, MaskedSiteValue,
+};
 use serde_json::Value;
 
 use crate::http::request;
@@ -29,7 +32,6 @@ use crate::{Api, Caller};
 
 /// Maximum number of documents per response.
 const DOCUMENTS_MAX: usize = 1_000;
-
 
 /// Lists documents with conflicts, ordered by kind, namespace and name. `truncated` indicates further pages, and
 /// `continue` is the token for the next. The first page also has `masked` if local overrides mask centrally configured
@@ -73,21 +75,27 @@ pub(crate) async fn list(
                 let state = own.damaged().skip(&document, held.attributed_state(&document))?.flatten();
                 Ok(state.and_then(|state| conflicted_document(&document, &state)))
             });
-            let items: Result<Vec<Option<ConflictedDocument>>, driftless_core::store::StoreError> = items.collect();
+            let items: Result<Vec<Option<ConflictedDocument>>, driftless_core::store::StoreError> =
+                items.collect();
             items.map(|items| (items, next))
         })
         .await?
         .map_err(StatusError::internal)?;
-    let response = ConflictsResponse {
+    let response: ConflictsResponse = ConflictsResponse {
         items: items.into_iter().flatten().collect(),
-        truncated: next.is_some(), continue_token: next, masked,
+        truncated: next.is_some(),
+        continue_token: next,
+        masked,
         ..Default::default()
     };
     Ok(api.warn_of_damage(&reader, namespace.as_deref(), None, Json(encode(&response))))
 }
 
 /// Lists the values masked by the local overrides that `is_wanted` accepts.
-async fn masks(api: &Api, is_wanted: impl Fn(&Document) -> bool) -> Result<Vec<MaskedSiteValue>, StatusError> {
+async fn masks(
+    api: &Api,
+    is_wanted: impl Fn(&Document) -> bool,
+) -> Result<Vec<MaskedSiteValue>, StatusError> {
     let overrides = api.read(|held| held.names(Kind::Override, None, &BTreeMap::new())).await?;
     let mut sites: BTreeMap<&str, Vec<Document>> = BTreeMap::new();
     for local in overrides.iter().filter(|document| document.is_local_override() && is_wanted(document)) {
@@ -99,8 +107,12 @@ async fn masks(api: &Api, is_wanted: impl Fn(&Document) -> bool) -> Result<Vec<M
         for site in some_sites(api, namespace, api.undamaged_views(sites).await?).await? {
             let name = site.facts.document.name();
             rows.extend(site.outcome.masks.iter().map(|mask| MaskedSiteValue {
-                namespace: namespace.to_owned(), site: name.to_owned(), path: mask.path.clone(),
-                local: mask.local.clone().unwrap_or_default(), hidden: mask.hidden.clone(), object: mask.object.clone(),
+                namespace: namespace.to_owned(),
+                site: name.to_owned(),
+                path: mask.path.clone(),
+                local: mask.local.clone().unwrap_or_default(),
+                hidden: mask.hidden.clone(),
+                object: mask.object.clone(),
                 ..Default::default()
             }));
         }
@@ -125,7 +137,6 @@ fn parse_token(token: &str) -> Result<Document, StatusError> {
         ))
     })
 }
-
 
 /// Acknowledges conflicts by confirming their winning values, which resolves them.
 pub(crate) async fn acknowledge(
@@ -168,5 +179,11 @@ fn conflicted_document(document: &Document, state: &DocumentState) -> Option<Con
         .filter(|conflict| conflict.path != LAST_APPLIED)
         .map(|conflict| attributed_conflict(state, conflict))
         .collect();
-    (!conflicts.is_empty()).then(|| ConflictedDocument { kind: document.kind().name().to_owned(), namespace: document.namespace().to_owned(), name: document.name().to_owned(), conflicts, ..Default::default() })
+    (!conflicts.is_empty()).then(|| ConflictedDocument {
+        kind: document.kind().name().to_owned(),
+        namespace: document.namespace().to_owned(),
+        name: document.name().to_owned(),
+        conflicts,
+        ..Default::default()
+    })
 }

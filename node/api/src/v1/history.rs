@@ -26,7 +26,9 @@ use driftless_core::store::StoreError;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
 use driftless_model::encode;
-use driftless_model::v1::history::{HistoryRecord, HistoryResponse, LostPath, RecordEffect, RecordedOperation, RecordedOperationType};
+use driftless_model::v1::history::{
+    HistoryRecord, HistoryResponse, LostPath, RecordEffect, RecordedOperation, RecordedOperationType,
+};
 
 use super::automerge;
 use crate::{Api, Caller};
@@ -80,7 +82,9 @@ async fn history(api: &Api, document: Document, uri: &Uri) -> HistoryResult {
         HistoryRecord { lost: lost.collect(), ..row.to_record(api.versions()) }
     };
     let response = HistoryResponse {
-        kind: document.kind().name().to_owned(), namespace: document.namespace().to_owned(), name: document.name().to_owned(),
+        kind: document.kind().name().to_owned(),
+        namespace: document.namespace().to_owned(),
+        name: document.name().to_owned(),
         entries: entries.iter().map(record).collect(),
         ..Default::default()
     };
@@ -164,5 +168,10 @@ fn operations(event: &Event) -> Vec<RecordedOperation> {
         };
         RecordedOperation { op, path: operation.path().to_owned(), value, code, ..Default::default() }
     };
-    event.operations().iter().filter(|operation| !is_node_annotation(operation.path())).map(recorded).collect()
+    event
+        .operations()
+        .iter()
+        .filter(|operation| !is_node_annotation(operation.path()))
+        .map(recorded)
+        .collect()
 }

@@ -22,7 +22,9 @@ use driftless_control::as_of::gone;
 use driftless_control::error::StatusError;
 use driftless_control::impact::check_together;
 use driftless_control::metadata;
-use driftless_control::provenance::{attributed_conflict, attributed_event, attributed_value, is_below, value_of};
+use driftless_control::provenance::{
+    attributed_conflict, attributed_event, attributed_value, is_below, value_of,
+};
 use driftless_control::read_model::statuses::affects_status;
 use driftless_control::resource_version::LAST_APPLIED;
 use driftless_control::trace::{ChangeName, find_readable};
@@ -82,7 +84,9 @@ pub(crate) async fn revert(
     }
     let is_forced = is_true(query.force.as_deref());
     if is_true(query.all.as_deref()) {
-        return batch::revert(&api, &caller, event, &written, is_forced).await.map(|response| Json(encode(&response)));
+        return batch::revert(&api, &caller, event, &written, is_forced)
+            .await
+            .map(|response| Json(encode(&response)));
     }
     let document = event.header().document.clone();
     let mut request = new_write(&api, document, WriteOperation::Delete, caller, &written).await?;
@@ -101,8 +105,7 @@ pub(crate) async fn revert(
     if affects_status(request.document.kind(), Kind::Site) && !response.changed.is_empty() {
         let (document, requested_max) = (request.document.clone(), written.max_sites()?);
         let limits = api.read(move |held| BlastRadiusLimits::on(held, &document, requested_max)).await??;
-        let planned =
-            vec![(request.document.clone(), response.after.clone().filter(Value::is_object))];
+        let planned = vec![(request.document.clone(), response.after.clone().filter(Value::is_object))];
         let limits = limits.permitted_by(response.before.as_ref().unwrap_or(&Value::Null));
         let (limits, changed) = check_together(&api, request.document.namespace(), planned, limits).await?;
         sites = changed;
@@ -163,7 +166,13 @@ fn apply_revert(
 /// Returns a response that only names the reverted event and its document.
 fn empty_response(event: &Event) -> RevertResponse {
     let document = &event.header().document;
-    RevertResponse { reverts: event.id().to_string(), kind: document.kind().name().to_owned(), namespace: document.namespace().to_owned(), name: document.name().to_owned(), ..Default::default() }
+    RevertResponse {
+        reverts: event.id().to_string(),
+        kind: document.kind().name().to_owned(),
+        namespace: document.namespace().to_owned(),
+        name: document.name().to_owned(),
+        ..Default::default()
+    }
 }
 
 fn plan(
@@ -302,7 +311,8 @@ fn plan_deletion_revert(
         // Another resource of this name was created since.
         Some(_) => {
             let creation = state.first().filter(|first| state.origin(&first.id).is_some());
-            let write = creation.map(|first| AttributedWrite { author: None, ..attributed_event(state, &first.id) });
+            let write =
+                creation.map(|first| AttributedWrite { author: None, ..attributed_event(state, &first.id) });
             let left = WriteAtPath { path: DELETED_PATH.to_owned(), write: write.unwrap_or_default() };
             RevertPlan { operation: WriteOperation::Delete, changed: vec![], left: vec![left] }
         }

@@ -27,9 +27,13 @@ use driftless_core::resolve::{
 use driftless_fleet::inputs::{applying_state, state_at};
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
-use driftless_model::encode;
+use driftless_model::meta::Resource;
 use driftless_model::v1::provenance::AttributedWrite;
-use driftless_model::v1::why::{ContributionLayer, ExplainedVariable, OutdatedProfileRevision, ValueContribution, ValueExplanation, WhyNotReason, WhyNotRequest, WhyNotResponse, WhyRequest, WhyResponse};
+use driftless_model::v1::why::{
+    ContributionLayer, ExplainedVariable, OutdatedProfileRevision, ValueContribution, ValueExplanation,
+    WhyNotReason, WhyNotRequest, WhyNotResponse, WhyRequest, WhyResponse,
+};
+use driftless_model::{decode, encode};
 use serde_json::Value;
 
 use super::resolve::{
@@ -44,7 +48,6 @@ const SUGGESTED_KEYS_MAX: usize = 20;
 /// Warning about an explanation that includes provisional events.
 const PROVISIONAL: &str = "this node holds changes from a transfer that has not finished (see `driftless status`). \
                            The explanation includes them, but the site does not run them yet";
-
 
 /// Explains one value.
 pub(crate) async fn why(
@@ -120,10 +123,13 @@ impl ExplainedValue {
         }
         let pinned = resolution.profiles.iter().filter_map(|used| {
             let written = about.desired.profiles([&*used.name].into_iter()).pop()?;
-            let newest = revision(&written["spec"]);
-            (newest != used.revision).then(
-                || OutdatedProfileRevision { name: used.name.clone(), revision: short(&used.revision).to_owned(), newest: short(&newest).to_owned(), ..Default::default() },
-            )
+            let newest = revision(&decode::<Resource<Value>>(&written).spec);
+            (newest != used.revision).then(|| OutdatedProfileRevision {
+                name: used.name.clone(),
+                revision: short(&used.revision).to_owned(),
+                newest: short(&newest).to_owned(),
+                ..Default::default()
+            })
         });
         let pinned = pinned.collect();
         Ok(Self { explanation, config_hash: resolution.config_hash, states, pinned })
@@ -175,7 +181,6 @@ fn nearby_keys_hint(values: &Value, path: &str) -> String {
     }
 }
 
-
 /// Reports whether a profile applies to a site, and if not, which selector term failed.
 pub(crate) async fn why_not(
     State(api): State<Api>,
@@ -190,13 +195,21 @@ pub(crate) async fn why_not(
     let found = blocking(move || term(&desired.inputs(&site), &profile)).await?;
     let (reason, message) = match found {
         WhyNot::Matches => (WhyNotReason::Matches, "the profile applies to the site".to_owned()),
-        WhyNot::Unknown => (WhyNotReason::Unknown, "there is no such profile in the site's namespace".to_owned()),
-        WhyNot::Lifecycle(lifecycle) => (WhyNotReason::Lifecycle, format!("the profile is {lifecycle:?}, not Published")),
+        WhyNot::Unknown => {
+            (WhyNotReason::Unknown, "there is no such profile in the site's namespace".to_owned())
+        }
+        WhyNot::Lifecycle(lifecycle) => {
+            (WhyNotReason::Lifecycle, format!("the profile is {lifecycle:?}, not Published"))
+        }
         WhyNot::Selector(term) => (WhyNotReason::Selector, term),
         WhyNot::Invalid(message) => (WhyNotReason::Invalid, message),
     };
     Ok(Json(encode(&WhyNotResponse {
-        site: query.site, profile: query.profile, matches: reason == WhyNotReason::Matches, reason, message,
+        site: query.site,
+        profile: query.profile,
+        matches: reason == WhyNotReason::Matches,
+        reason,
+        message,
         ..Default::default()
     })))
 }
@@ -305,11 +318,11 @@ fn value_contribution(contribution: &Contribution, states: &ContributingStates) 
     });
     ValueContribution {
         layer: match contribution.layer {
-Layer::Profile => ContributionLayer::Profile,
-Layer::SelectorOverride => ContributionLayer::SelectorOverride,
-Layer::SiteOverride => ContributionLayer::SiteOverride,
-Layer::LocalOverride => ContributionLayer::LocalOverride,
-Layer::Enforced => ContributionLayer::Enforced,
+            Layer::Profile => ContributionLayer::Profile,
+            Layer::SelectorOverride => ContributionLayer::SelectorOverride,
+            Layer::SiteOverride => ContributionLayer::SiteOverride,
+            Layer::LocalOverride => ContributionLayer::LocalOverride,
+            Layer::Enforced => ContributionLayer::Enforced,
         },
         kind: contribution.kind.to_owned(),
         name: contribution.name.clone(),

@@ -117,7 +117,11 @@ impl AffectedSitesIndex {
     }
 
     pub(super) fn audited_denials(&self, entry: &HistoryEntry) -> Vec<AuditedDenial> {
-        let denial = |(_, path, profile): &DeniedWrite| AuditedDenial { path: path.clone(), profile: profile.clone(), ..Default::default() };
+        let denial = |(_, path, profile): &DeniedWrite| AuditedDenial {
+            path: path.clone(),
+            profile: profile.clone(),
+            ..Default::default()
+        };
         self.denied(entry).into_iter().map(denial).collect()
     }
 }

@@ -99,8 +99,7 @@ async fn run(api: &Api, steps: &[RevertStep]) -> Result<Vec<RevertResponse>, Sta
         let (own, turn) = (api.clone(), chunk.to_vec());
         let taken = api.write(move |held| {
             let take = |RevertStep { event, request, is_forced }| {
-                apply_revert(&own, held, &event, request, is_forced)
-                    .or_else(|error| refused(&event, error))
+                apply_revert(&own, held, &event, request, is_forced).or_else(|error| refused(&event, error))
             };
             turn.into_iter().map(take).collect::<Result<Vec<_>, _>>()
         });

@@ -7,11 +7,12 @@ use driftless_control::error::StatusError;
 use driftless_core::resolve::path::ValuePath;
 use driftless_core::resolve::{explain, resolve};
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_model::encode;
 use driftless_model::v1::why::{ExplainedLeaf, ExplainedValuesRequest, ExplainedValuesResponse};
+use driftless_model::{decode, encode};
+use serde::Deserialize;
 use serde_json::Value;
 
-use super::{ContributingStates, documents, value_explanation, present_state};
+use super::{ContributingStates, documents, present_state, value_explanation};
 use crate::http::request;
 use crate::v1::resolve::{SiteResolutionInputs, current_site_inputs, readable_site};
 use crate::{Api, Caller};
@@ -19,6 +20,19 @@ use crate::{Api, Caller};
 /// Number of values per response.
 const PAGE: usize = 50;
 
+/// The part of a site's report that the response repeats.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ActiveConfigReport {
+    status: ActiveConfigReportStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ActiveConfigReportStatus {
+    /// The active configuration, as the site wrote it.
+    active: Value,
+}
 
 pub(crate) async fn values(
     State(api): State<Api>,
@@ -29,11 +43,16 @@ pub(crate) async fn values(
     let site = readable_site(&api, &caller, &query.site, query.namespace.as_deref())?;
     let own = api.clone();
     // Read the values and their authors in a single read of the replica, so that no write can interleave.
-    let response = api.read(move |held| page(held, &current_site_inputs(&own, held, &site)?, &query)).await??;
+    let response =
+        api.read(move |held| page(held, &current_site_inputs(&own, held, &site)?, &query)).await??;
     Ok(Json(encode(&response)))
 }
 
-fn page(held: &NodeReplica, about: &SiteResolutionInputs, query: &ExplainedValuesRequest) -> Result<ExplainedValuesResponse, StatusError> {
+fn page(
+    held: &NodeReplica,
+    about: &SiteResolutionInputs,
+    query: &ExplainedValuesRequest,
+) -> Result<ExplainedValuesResponse, StatusError> {
     let inputs = about.desired.of_many().inputs(&about.site);
     let resolution = resolve(&inputs);
     let mut paths = vec![];
@@ -52,9 +71,14 @@ fn page(held: &NodeReplica, about: &SiteResolutionInputs, query: &ExplainedValue
         let explanation = value_explanation(&explanation, &query.site, &states);
         items.push(ExplainedLeaf { keys: path.keys().to_vec(), explanation });
     }
-    let active = about.site.report.as_deref().map(|report| report["status"]["active"].clone());
+    let active =
+        about.site.report.as_deref().map(|report| decode::<ActiveConfigReport>(report).status.active);
     Ok(ExplainedValuesResponse {
-        config_hash: resolution.config_hash, active: active.unwrap_or_default(), apps: resolution.apps, total: paths.len(), items,
+        config_hash: resolution.config_hash,
+        active: active.unwrap_or_default(),
+        apps: resolution.apps,
+        total: paths.len(),
+        items,
         ..Default::default()
     })
 }
