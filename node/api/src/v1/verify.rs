@@ -21,8 +21,11 @@ use driftless_core::replica::{
     SCRUB_STEP_BYTES, ScopeVerification, VerificationCounts, VerificationFinding, VerificationReport,
 };
 use driftless_fleet::node_replica::NodeReplica;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::v1::audit_verify::{
+    AuditVerifyFinding, AuditVerifyLine, AuditVerifyLineType, AuditVerifyRequest, AuditVerifyTotals,
+};
+use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -32,16 +35,9 @@ use crate::http::request;
 /// Interval between `PROGRESS` lines.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
-#[derive(Deserialize)]
-struct VerifyQuery {
-    /// Prefix that scope names must have, such as `sites/acme/`.
-    #[serde(default)]
-    prefix: String,
-}
-
 /// Starts verifying all scopes that match the prefix, and streams the results.
 pub(crate) async fn verify(State(api): State<Api>, uri: Uri) -> Result<Response, StatusError> {
-    let VerifyQuery { prefix } = request::query(&uri)?;
+    let AuditVerifyRequest { prefix } = request::query(&uri)?;
     let permit = Arc::clone(&api.0.verifications).try_acquire_owned().map_err(|_| {
         StatusError::too_many_requests("this node is being verified already; one such request runs at a time")
     })?;
@@ -97,7 +93,7 @@ impl VerificationRun {
             }
             if let Err(error) = self.step().await {
                 self.is_over = true;
-                self.push_line(json!({"type": "ERROR", "object": error.to_json()}));
+                self.push_line(AuditVerifyLineType::Error, error.to_json());
             }
         }
     }
@@ -105,8 +101,8 @@ impl VerificationRun {
     async fn step(&mut self) -> Result<(), StatusError> {
         if Instant::now() >= self.progress_at {
             self.progress_at = Instant::now() + PROGRESS_EVERY;
-            let line = self.summary("PROGRESS", self.current.as_ref().map(ScopeVerification::counts));
-            self.push_line(line);
+            let totals = self.totals(self.current.as_ref().map(ScopeVerification::counts));
+            self.push_line(AuditVerifyLineType::Progress, encode(&totals));
         }
         let Some(examination) = self.current.take() else { return self.begin_next().await };
         let mut examination = blocking(move || worked(examination)).await?;
@@ -130,43 +126,45 @@ impl VerificationRun {
             }
             None => {
                 self.is_over = true;
-                self.push_line(self.summary("DONE", None));
+                self.push_line(AuditVerifyLineType::Done, encode(&self.totals(None)));
             }
         }
         Ok(())
     }
 
-    fn conclude(&mut self, findings: Vec<Value>, found: &VerificationReport) {
+    fn conclude(&mut self, findings: Vec<AuditVerifyFinding>, found: &VerificationReport) {
         add(&mut self.counts, found.counts);
         self.findings += found.findings_total;
         for finding in findings {
-            self.push_line(json!({"type": "FINDING", "object": finding}));
+            self.push_line(AuditVerifyLineType::Finding, encode(&finding));
         }
     }
 
-    fn summary(&self, kind: &str, under_way: Option<VerificationCounts>) -> Value {
+    fn totals(&self, under_way: Option<VerificationCounts>) -> AuditVerifyTotals {
         let mut counts = self.counts;
         let open = usize::from(under_way.is_some());
         add(&mut counts, under_way.unwrap_or_default());
-        json!({"type": kind, "object": {
-            "node": self.api.local().node,
-            "scopes": self.scopes_total - self.scopes.len() - open,
-            "scopesTotal": self.scopes_total,
-            "bytes": counts.bytes,
-            "records": counts.records,
-            "signatures": counts.signatures,
-            "events": counts.events,
-            "void": counts.void,
-            "chains": counts.chains,
-            "statements": counts.statements,
-            "documents": counts.documents,
-            "documentsLeft": counts.documents_left,
-            "findings": self.findings,
-        }})
+        AuditVerifyTotals {
+            node: self.api.local().node.clone(),
+            scopes: (self.scopes_total - self.scopes.len() - open) as u64,
+            scopes_total: self.scopes_total as u64,
+            bytes: counts.bytes,
+            records: counts.records,
+            signatures: counts.signatures,
+            events: counts.events,
+            void: counts.void,
+            chains: counts.chains,
+            statements: counts.statements,
+            documents: counts.documents,
+            documents_left: counts.documents_left,
+            findings: Some(self.findings),
+            ..Default::default()
+        }
     }
 
-    fn push_line(&mut self, line: Value) {
-        let mut bytes = line.to_string().into_bytes();
+    fn push_line(&mut self, r#type: AuditVerifyLineType, object: Value) {
+        let line = AuditVerifyLine { r#type, object, ..Default::default() };
+        let mut bytes = encode(&line).to_string().into_bytes();
         bytes.push(b'\n');
         self.lines.push_back(bytes.into());
     }
@@ -177,21 +175,20 @@ fn worked(mut examination: ScopeVerification) -> ScopeVerification {
     examination
 }
 
-/// Converts findings to JSON, with the names of the nodes whose keys are involved.
-fn named(held: &NodeReplica, found: &VerificationReport) -> Vec<Value> {
-    let one = |finding: &VerificationFinding| {
-        json!({
-            "kind": finding.kind.name(),
-            "message": finding.kind.to_string(),
-            "scope": found.scope.as_str(),
-            "document": finding.document.as_ref().map(ToString::to_string),
-            "author": finding.chain.map(|chain| node_of(held, &chain.author)),
-            "key": finding.chain.map(|chain| chain.author.to_string()),
-            "boot": finding.chain.map(|chain| chain.boot.to_string()),
-            "from": finding.seqs.map(|(from, _)| from),
-            "to": finding.seqs.map(|(_, to)| to),
-            "position": finding.position,
-        })
+/// Returns the findings of a report, with the names of the nodes whose keys are involved.
+fn named(held: &NodeReplica, found: &VerificationReport) -> Vec<AuditVerifyFinding> {
+    let one = |finding: &VerificationFinding| AuditVerifyFinding {
+        kind: finding.kind.name().to_owned(),
+        message: finding.kind.to_string(),
+        scope: found.scope.as_str().to_owned(),
+        document: finding.document.as_ref().map(ToString::to_string),
+        author: finding.chain.map(|chain| node_of(held, &chain.author)),
+        key: finding.chain.map(|chain| chain.author.to_string()),
+        boot: finding.chain.map(|chain| chain.boot.to_string()),
+        from: finding.seqs.map(|(from, _)| from),
+        to: finding.seqs.map(|(_, to)| to),
+        position: finding.position,
+        ..Default::default()
     };
     found.findings.iter().map(one).collect()
 }
