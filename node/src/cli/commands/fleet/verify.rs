@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use clap::Args;
 use driftless_format::time::parse_duration;
-use serde_json::{Value, json};
+use driftless_model::encode;
+use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::cli::arguments::Global;
@@ -119,13 +120,19 @@ impl Verify {
             .filter_map(|(node, reports)| reports.as_ref().err().map(|why| (node.name.as_str(), why)))
             .collect();
         if !output.wants_table() {
-            let answer = json!({
-                "same": pairs.iter().all(NodeComparison::is_same),
-                "missing": missing(nodes, reports).iter().map(|(node, scope, events)| json!({"node": node, "scope": scope, "events": events})).collect::<Vec<_>>(),
-                "pairs": pairs.iter().map(NodeComparison::to_json).collect::<Vec<_>>(),
-                "notCompared": unreachable.iter().map(|(node, why)| json!({"node": node, "why": why})).collect::<Vec<_>>(),
-            });
-            return print::out_as(output, &render_objects(&[answer], true, output, false)?);
+            let missing = missing(nodes, reports).into_iter();
+            let result = FleetVerifyOutput {
+                same: pairs.iter().all(NodeComparison::is_same),
+                missing: missing
+                    .map(|(node, scope, events)| MissingEventsOutput { node, scope, events })
+                    .collect(),
+                pairs: pairs.iter().map(NodeComparison::output).collect(),
+                not_compared: unreachable
+                    .iter()
+                    .map(|(node, why)| UnreachableNodeOutput { node, why })
+                    .collect(),
+            };
+            return print::out_as(output, &render_objects(&[encode(&result)], true, output, false)?);
         }
         let mut lines: Vec<Vec<String>> = pairs.iter().map(NodeComparison::line).collect();
         if !self.no_headers {
@@ -194,6 +201,40 @@ fn missing<'a>(
     rows.map(|(node, (scope, events))| (node.name.as_str(), scope.as_str(), *events)).collect()
 }
 
+/// The output of `-o json`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct FleetVerifyOutput<'a> {
+    same: bool,
+    missing: Vec<MissingEventsOutput<'a>>,
+    pairs: Vec<NodeComparisonOutput<'a>>,
+    not_compared: Vec<UnreachableNodeOutput<'a>>,
+}
+
+/// The number of accepted events of a scope that a node's store lacks.
+#[derive(Serialize)]
+struct MissingEventsOutput<'a> {
+    node: &'a str,
+    scope: &'a str,
+    events: u64,
+}
+
+/// Two nodes, the number of scopes that were compared, and the names of those that differ.
+#[derive(Serialize)]
+struct NodeComparisonOutput<'a> {
+    nodes: [&'a str; 2],
+    scopes: usize,
+    same: bool,
+    different: &'a [String],
+}
+
+/// A node that did not report its digests, with the error.
+#[derive(Serialize)]
+struct UnreachableNodeOutput<'a> {
+    node: &'a str,
+    why: &'a str,
+}
+
 /// The result of comparing two nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct NodeComparison {
@@ -216,13 +257,13 @@ impl NodeComparison {
         vec![self.left.clone(), self.right.clone(), self.compared.to_string(), same, format!("{named}{more}")]
     }
 
-    fn to_json(&self) -> Value {
-        json!({
-            "nodes": [self.left, self.right],
-            "scopes": self.compared,
-            "same": self.is_same(),
-            "different": self.different,
-        })
+    fn output(&self) -> NodeComparisonOutput<'_> {
+        NodeComparisonOutput {
+            nodes: [&self.left, &self.right],
+            scopes: self.compared,
+            same: self.is_same(),
+            different: &self.different,
+        }
     }
 }
 

@@ -4,8 +4,8 @@ mod text;
 
 use clap::Args;
 use driftless_core::name::Kind;
-use driftless_model::request::RequestPath;
-use serde_json::Value;
+use driftless_model::request::ApiRequest;
+use driftless_model::v1::why::{WhyNotRequest, WhyRequest};
 
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::parse_of_kind;
@@ -58,9 +58,9 @@ pub struct WhyNot {
 impl Why {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let site = parse_of_kind(&self.site, Kind::Site)?;
-        let path = RequestPath::new("/v1/why").with("site", &site).with("namespace", &session.namespace);
-        let path = path.with("path", &self.path).with_some("at", self.at.as_deref());
-        show(session, path, self.output.as_deref(), text::why).await
+        let request =
+            WhyRequest { site, namespace: Some(session.namespace.clone()), path: self.path, at: self.at };
+        show(session, &request, self.output.as_deref(), text::why).await
     }
 }
 
@@ -71,26 +71,26 @@ impl WhyNot {
         };
         let (site, profile) =
             parse(&self.profile, &self.site).or_else(|_| parse(&self.site, &self.profile))?;
-        let path = RequestPath::new("/v1/why-not").with("site", &site).with("namespace", &session.namespace);
-        let path = path.with("profile", &profile).with_some("at", self.at.as_deref());
-        show(session, path, self.output.as_deref(), text::why_not).await
+        let request =
+            WhyNotRequest { site, namespace: Some(session.namespace.clone()), profile, at: self.at };
+        show(session, &request, self.output.as_deref(), text::why_not).await
     }
 }
 
-async fn show(
+async fn show<R: ApiRequest>(
     session: &CliSession,
-    path: RequestPath,
+    request: &R,
     output: Option<&str>,
-    as_text: fn(&Value) -> String,
+    as_text: fn(&R::Response) -> String,
 ) -> Result<(), CliError> {
     let output = OutputFormat::parse(output.unwrap_or_default())
         .map_err(|error| CliError::Usage(error.to_string()))?;
-    let answer = session.get(&path).await?;
+    let response = session.call(request).await?;
     match output {
-        OutputFormat::Table | OutputFormat::Wide => print::out(&as_text(&answer)),
+        OutputFormat::Table | OutputFormat::Wide => print::out(&as_text(&response)),
         OutputFormat::Name => {
             Err(CliError::Usage("a reason has no name; use yaml, json or jsonpath".to_owned()))
         }
-        output => print::out_as(&output, &render_objects(&[answer], true, &output, false)?),
+        output => print::out_as(&output, &render_objects(&[response.json], true, &output, false)?),
     }
 }

@@ -6,8 +6,7 @@ mod verify;
 
 use clap::{Args, Subcommand};
 use driftless_core::name::Kind;
-use driftless_model::request::RequestPath;
-use serde_json::Value;
+use driftless_model::v1::audit::{AuditRecord, AuditRequest, AuditResponse, AuditedSites};
 
 use super::changes::{change, effect};
 use crate::cli::client::context::CliSession;
@@ -110,40 +109,43 @@ impl Audit {
     async fn show(self, session: &CliSession) -> Result<(), CliError> {
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
-        let answer = session.get(&self.query(session)?).await?;
+        let response = session.call(&self.request(session)?).await?;
         if !output.wants_table() {
-            return print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?);
+            return print::out_as(
+                &output,
+                &render_objects(&[response.json], true, &output, self.no_headers)?,
+            );
         }
-        let lines = lines(&answer, self.all_namespaces);
+        let lines = lines(&response, self.all_namespaces);
         if lines.len() == 1 {
             crate::cli::output::note::note("No changes.");
             return Ok(());
         }
         print::out(&align(if self.no_headers { &lines[1..] } else { &lines }))?;
-        if let Some(token) = answer["continue"].as_str() {
+        if let Some(token) = &response.continue_token {
             crate::cli::output::note::note(&format!("There are older ones: --continue {token}"));
         }
         Ok(())
     }
 
-    fn query(&self, session: &CliSession) -> Result<RequestPath, CliError> {
+    fn request(&self, session: &CliSession) -> Result<AuditRequest, CliError> {
         let (kind, name) = self.about()?;
         let site = self.site.as_deref().map(|site| parse_of_kind(site, Kind::Site)).transpose()?;
-        let namespace = (!self.all_namespaces).then_some(session.namespace.as_str());
-        Ok(RequestPath::new("/v1/audit")
-            .with_some("namespace", namespace)
-            .with_some("kind", kind.map(|kind| kind.plural))
-            .with_some("name", name.as_deref())
-            .with_some("since", self.since.as_deref())
-            .with_some("until", self.until.as_deref())
-            .with_some("user", self.user.as_deref())
-            .with_some("reason", self.reason.as_deref())
-            .with_some("site", site.as_deref())
-            .with_some("labelSelector", self.selector.as_deref())
-            .with_some("effect", self.effect.as_deref())
-            .with_some("all", self.all.then_some("true"))
-            .with("limit", &self.limit.to_string())
-            .with_some("continue", self.continued.as_deref()))
+        Ok(AuditRequest {
+            namespace: (!self.all_namespaces).then(|| session.namespace.clone()),
+            kind: kind.map(|kind| kind.plural.to_owned()),
+            name,
+            site,
+            label_selector: self.selector.clone().unwrap_or_default(),
+            user: self.user.clone(),
+            reason: self.reason.clone(),
+            effect: self.effect.clone(),
+            since: self.since.clone(),
+            until: self.until.clone(),
+            all: self.all.then(|| "true".to_owned()),
+            limit: Some(self.limit),
+            continue_token: self.continued.clone(),
+        })
     }
 
     fn about(&self) -> Result<(Option<CliResourceType>, Option<String>), CliError> {
@@ -159,44 +161,42 @@ impl Audit {
 }
 
 /// Returns a header and a line for each change.
-fn lines(answer: &Value, with_namespace: bool) -> Vec<Vec<String>> {
+fn lines(response: &AuditResponse, with_namespace: bool) -> Vec<Vec<String>> {
     let header = ["TIME", "BY", "WHAT", "SITES", "EFFECT", "EVENT", "CHANGE", "REASON"].map(str::to_owned);
-    let line = |item: &Value| {
-        let text = |key: &str| item[key].as_str().unwrap_or_default().to_owned();
-        let what = format!("{}/{}", text("kind").to_lowercase(), text("name"));
-        let what = if with_namespace && !text("namespace").is_empty() {
-            format!("{}:{what}", text("namespace"))
+    let line = |item: &AuditRecord| {
+        let what = format!("{}/{}", item.kind.to_lowercase(), item.name);
+        let what = if with_namespace && !item.namespace.is_empty() {
+            format!("{}:{what}", item.namespace)
         } else {
             what
         };
-        let event = short(&text("event"));
+        let record = &item.change;
         vec![
-            text("time"),
-            text("by"),
+            record.time.clone(),
+            record.by.clone(),
             what,
-            sites(&item["sites"]),
-            effect(item),
-            event,
-            change(item),
-            text("reason"),
+            item.sites.as_ref().map_or_else(|| "-".to_owned(), sites),
+            effect(record),
+            short(&record.event),
+            change(record),
+            record.reason.clone(),
         ]
     };
-    let items = answer["items"].as_array().into_iter().flatten();
-    std::iter::once(header.to_vec()).chain(items.map(line)).collect()
+    std::iter::once(header.to_vec()).chain(response.items.iter().map(line)).collect()
 }
 
 /// Returns the name of a single site, or the number of several.
-fn sites(sites: &Value) -> String {
-    match (sites["count"].as_u64(), sites["names"][0].as_str()) {
-        (Some(1), Some(name)) => name.to_owned(),
-        (Some(count), _) => count.to_string(),
-        (None, _) => "-".to_owned(),
+fn sites(sites: &AuditedSites) -> String {
+    match (sites.count, sites.names.first()) {
+        (1, Some(name)) => name.clone(),
+        (count, _) => count.to_string(),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use driftless_model::decode;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -210,7 +210,7 @@ mod tests {
         let answer = json!({"items": [
             item(json!({"count": 1, "names": ["store-17"]})), item(json!({"count": 40, "names": ["a"]})), item(Value::Null),
         ]});
-        let lines = lines(&answer, true);
+        let lines = lines(&decode(&answer), true);
         let expected =
             ["t", "mia", "acme:profile/base", "store-17", "Denied", "0123456789ab", "spec.x=4", "INC-42"];
         assert_eq!(lines[1], expected);

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use driftless_format::yaml::{YamlLine, lines};
+use driftless_model::v1::blame::{BlameRequest, BlameResponse};
+use driftless_model::v1::provenance::AttributedWrite;
 use serde_json::Value;
 
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::parse_several;
-use crate::cli::commands::fleet::trace::resource_path;
 use crate::cli::failure::CliError;
 use crate::cli::manifest::three_way::LAST_APPLIED;
 use crate::cli::output::short::short;
@@ -54,22 +55,31 @@ impl Blame {
         };
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
-        let path = resource_path("/v1/blame", *resource, &session.namespace, name);
-        let answer = session.get(&path.with_some("at", self.at.as_deref())).await?;
+        let request = BlameRequest {
+            kind: resource.plural.to_owned(),
+            namespace: if resource.namespaced { session.namespace.clone() } else { String::new() },
+            name: name.clone(),
+            at: self.at,
+        };
+        let response = session.call(&request).await?;
         if !output.wants_table() {
-            return print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?);
+            return print::out_as(
+                &output,
+                &render_objects(&[response.json], true, &output, self.no_headers)?,
+            );
         }
-        let table = table(&answer);
+        let table = table(&response);
         print::out(&align(if self.no_headers { &table[1..] } else { &table }))
     }
 }
 
 /// Returns a header and a row for each line of the resource.
-fn table(answer: &Value) -> Vec<Vec<String>> {
-    let values = answer["values"].as_array().map_or(&[][..], Vec::as_slice);
-    let values: BTreeMap<&str, &Value> =
-        values.iter().filter_map(|value| Some((value["path"].as_str()?, value))).collect();
-    let mut resource = answer["resource"].clone();
+fn table(response: &BlameResponse) -> Vec<Vec<String>> {
+    let values: BTreeMap<&str, &AttributedWrite> =
+        response.values.iter().map(|value| (value.path.as_str(), &value.write)).collect();
+    let created = response.created.clone().unwrap_or_default();
+    // The resource is edited as JSON, because decoding it would add and drop lines.
+    let mut resource = response.resource.clone();
     if let Some(metadata) = resource["metadata"].as_object_mut() {
         DERIVED.iter().for_each(|key| drop(metadata.remove(*key)));
         if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
@@ -82,23 +92,24 @@ fn table(answer: &Value) -> Vec<Vec<String>> {
     let header = ["TIME", "BY", "EVENT", "REASON", "LINE"].map(str::to_owned).to_vec();
     let shown = resource.as_object().map(lines).unwrap_or_default();
     let row = |line: YamlLine| {
-        let writer = writer(&values, &line).unwrap_or(&answer["created"]);
-        let text = |key: &str| writer[key].as_str().unwrap_or_default().to_owned();
-        vec![text("time"), text("by"), short(&text("event")), clipped(&text("reason")), line.text]
+        let writer = writer(&values, &line).unwrap_or(&created);
+        let [time, by, reason] =
+            [&writer.time, &writer.by, &writer.reason].map(|text| text.clone().unwrap_or_default());
+        vec![time, by, short(&writer.event), clipped(&reason), line.text]
     };
     std::iter::once(header).chain(shown.into_iter().map(row)).collect()
 }
 
 /// Returns the change that set a line. `None` stands for the creation of the resource, which sets the fields that its
 /// name implies.
-fn writer<'a>(values: &BTreeMap<&str, &'a Value>, line: &YamlLine) -> Option<&'a Value> {
+fn writer<'a>(values: &BTreeMap<&str, &'a AttributedWrite>, line: &YamlLine) -> Option<&'a AttributedWrite> {
     if !line.opens {
         return values.get(line.pointer.as_str()).copied();
     }
     let below = format!("{}/", line.pointer);
     let inside = values.range(below.as_str()..).take_while(|(path, _)| path.starts_with(&below));
     // Times have a fixed format with whole seconds, so their text sorts by time.
-    inside.map(|(_, value)| *value).max_by_key(|value| value["time"].as_str())
+    inside.map(|(_, value)| *value).max_by_key(|value| value.time.as_deref())
 }
 
 fn clipped(reason: &str) -> String {
@@ -112,6 +123,7 @@ fn clipped(reason: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use driftless_model::decode;
     use serde_json::json;
 
     use super::*;
@@ -132,7 +144,7 @@ mod tests {
                 value("/spec/values/b", "ada", "2026-01-02T00:00:00Z"),
             ],
         });
-        let table = table(&answer);
+        let table = table(&decode(&answer));
         let said: Vec<(&str, &str)> = table.iter().map(|line| (line[1].as_str(), line[4].as_str())).collect();
         assert_eq!(
             said,

@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use driftless_model::decode;
+use driftless_model::request::ApiRequest as _;
+use driftless_model::v1::history::{HistoryRecord, HistoryRequest, HistoryResponse, RecordedOperationType};
 use serde_json::Value;
 
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::parse_several;
-use crate::cli::commands::fleet::trace::resource_path;
 use crate::cli::commands::history::automerge;
 use crate::cli::failure::CliError;
 use crate::cli::output::short::{dotted, short};
@@ -49,20 +51,26 @@ impl HistoryArgs {
         let [(resource, name)] = named.as_slice() else {
             return Err(CliError::Usage("a history is of one resource".to_owned()));
         };
-        let path = resource_path("/v1/history", *resource, &session.namespace, name);
+        let request = HistoryRequest {
+            kind: resource.plural.to_owned(),
+            namespace: if resource.namespaced { session.namespace.clone() } else { String::new() },
+            name: name.clone(),
+        };
         if let Some(file) = &self.automerge {
-            return automerge::save(session, path, file).await;
+            return automerge::save(session, request.path(), file).await;
         }
-        let answer = session.get(&path).await?;
+        let history = session.call(&request).await?;
         match OutputFormat::parse(self.output.as_deref().unwrap_or_default()) {
             Ok(output @ (OutputFormat::Table | OutputFormat::Wide)) => {
                 let lines = match output {
-                    OutputFormat::Wide => wide(&answer),
-                    _ => lines(&answer, None),
+                    OutputFormat::Wide => wide(&history.entries),
+                    _ => table(&history.entries),
                 };
                 print::out(&align(if self.no_headers { &lines[1..] } else { &lines }))
             }
-            Ok(output) => print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?),
+            Ok(output) => {
+                print::out_as(&output, &render_objects(&[history.json], true, &output, self.no_headers)?)
+            }
             Err(error) => Err(CliError::Usage(error.to_string())),
         }
     }
@@ -70,52 +78,57 @@ impl HistoryArgs {
 
 /// Returns a header and a line for each event, oldest first. `last` limits the lines to the newest events.
 pub(in crate::cli::commands) fn lines(history: &Value, last: Option<usize>) -> Vec<Vec<String>> {
-    let entries = history["entries"].as_array().map_or(&[][..], Vec::as_slice);
-    let from = last.map_or(0, |last| entries.len().saturating_sub(last));
-    let header = ["TIME", "BY", "EFFECT", "EVENT", "CHANGE", "REASON"].map(str::to_owned).to_vec();
-    std::iter::once(header).chain(entries[from..].iter().map(line)).collect()
+    let entries = decode::<HistoryResponse>(history).entries;
+    table(&entries[last.map_or(0, |last| entries.len().saturating_sub(last))..])
 }
 
-fn line(entry: &Value) -> Vec<String> {
-    let text = |key: &str| entry[key].as_str().unwrap_or_default().to_owned();
-    vec![text("time"), text("by"), effect(entry), short(&text("event")), change(entry), text("reason")]
+fn table(entries: &[HistoryRecord]) -> Vec<Vec<String>> {
+    let header = ["TIME", "BY", "EFFECT", "EVENT", "CHANGE", "REASON"].map(str::to_owned).to_vec();
+    let line = |entry: &HistoryRecord| {
+        vec![
+            entry.time.clone(),
+            entry.by.clone(),
+            effect(entry),
+            short(&entry.event),
+            change(entry),
+            entry.reason.clone(),
+        ]
+    };
+    std::iter::once(header).chain(entries.iter().map(line)).collect()
 }
 
 /// Returns the lines for `-o wide`: they add the node, and each change in full.
-fn wide(history: &Value) -> Vec<Vec<String>> {
-    let entries = history["entries"].as_array().into_iter().flatten();
+fn wide(entries: &[HistoryRecord]) -> Vec<Vec<String>> {
     let header = ["TIME", "BY", "NODE", "EFFECT", "EVENT", "REASON", "CHANGE"].map(str::to_owned).to_vec();
-    let line = |entry: &Value| {
-        let text = |key: &str| entry[key].as_str().unwrap_or_default().to_owned();
-        let why = if entry["why"].is_string() { format!(" ({})", text("why")) } else { String::new() };
-        let lost = entry["lost"].as_array().into_iter().flatten().filter_map(|lost| lost["path"].as_str());
-        let lost: Vec<String> = lost.map(dotted).collect();
+    let line = |entry: &HistoryRecord| {
+        let why = entry.why.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
+        let lost: Vec<String> = entry.lost.iter().map(|lost| dotted(&lost.path)).collect();
         let lost = if lost.is_empty() { String::new() } else { format!(" (at {})", lost.join(", ")) };
         let effect = format!("{}{why}{lost}", effect(entry));
         vec![
-            text("time"),
-            text("by"),
-            text("node"),
+            entry.time.clone(),
+            entry.by.clone(),
+            entry.node.clone(),
             effect,
-            short(&text("event")),
-            text("reason"),
+            short(&entry.event),
+            entry.reason.clone(),
             changes(entry),
         ]
     };
-    std::iter::once(header).chain(entries.map(line)).collect()
+    std::iter::once(header).chain(entries.iter().map(line)).collect()
 }
 
 /// Returns the effect of an event as one word; `LostTo:EVENT` if a concurrent write won at one of its paths.
-pub(super) fn effect(entry: &Value) -> String {
-    match (entry["needsNewerVersion"].as_bool(), entry["lost"][0]["to"].as_str()) {
-        (Some(true), _) => "NeedsNewerVersion".to_owned(),
-        (_, Some(winner)) => format!("LostTo:{}", short(winner)),
-        _ => entry["effect"].as_str().unwrap_or_default().to_owned(),
+pub(super) fn effect(entry: &HistoryRecord) -> String {
+    match (entry.needs_newer_version, entry.lost.first()) {
+        (true, _) => "NeedsNewerVersion".to_owned(),
+        (false, Some(lost)) => format!("LostTo:{}", short(&lost.to)),
+        (false, None) => entry.effect.to_string(),
     }
 }
 
 /// Returns the changes of an event, shortened to fit a cell.
-pub(super) fn change(entry: &Value) -> String {
+pub(super) fn change(entry: &HistoryRecord) -> String {
     let text = changes(entry);
     if text.chars().count() > CELL_CHARS_MAX {
         text.chars().take(CELL_CHARS_MAX - 1).chain(['…']).collect()
@@ -125,19 +138,19 @@ pub(super) fn change(entry: &Value) -> String {
 }
 
 /// Returns each changed path of an event with its new value. The deletion of the resource is the word `deleted`.
-fn changes(entry: &Value) -> String {
-    let operations = entry["operations"].as_array().map_or(&[][..], Vec::as_slice);
-    let shown: Vec<String> = operations
+fn changes(entry: &HistoryRecord) -> String {
+    let shown: Vec<String> = entry
+        .operations
         .iter()
-        .filter(|operation| {
-            !operation["path"].as_str().is_some_and(|path| path.contains("last-applied-configuration"))
-        })
+        .filter(|operation| !operation.path.contains("last-applied-configuration"))
         .map(|operation| {
-            let path = dotted(operation["path"].as_str().unwrap_or_default());
-            match operation["op"].as_str() {
-                Some("put") if path.is_empty() => "deleted".to_owned(),
-                Some("put") => format!("{path}={}", operation["value"]),
-                Some("delete") => format!("{path}-"),
+            let path = dotted(&operation.path);
+            match operation.op {
+                RecordedOperationType::Put if path.is_empty() => "deleted".to_owned(),
+                RecordedOperationType::Put => {
+                    format!("{path}={}", operation.value.as_ref().unwrap_or(&Value::Null))
+                }
+                RecordedOperationType::Delete => format!("{path}-"),
                 _ => format!("{path}?"),
             }
         })

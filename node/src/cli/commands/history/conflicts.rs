@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use driftless_model::request::RequestPath;
-use serde_json::{Value, json};
+use driftless_model::request::Decoded;
+use driftless_model::v1::conflicts::{AcknowledgeConflictsRequest, ConflictsRequest, ConflictsResponse};
+use driftless_model::v1::provenance::AttributedWrite;
+use driftless_model::{decode, encode};
+use serde_json::Value;
 
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::{CliResourceType, parse_several};
@@ -84,15 +87,17 @@ impl Conflicts {
 
 impl ConflictListArgs {
     async fn run(self, session: &CliSession) -> Result<(), CliError> {
-        let namespace = (!self.all_namespaces).then_some(session.namespace.as_str());
-        let answer =
-            all(session, &RequestPath::new("/v1/conflicts").with_some("namespace", namespace)).await?;
+        let namespace = (!self.all_namespaces).then(|| session.namespace.clone());
+        let response = all_pages(session, ConflictsRequest { namespace, ..Default::default() }).await?;
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         if !output.wants_table() {
-            return print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?);
+            return print::out_as(
+                &output,
+                &render_objects(&[response.json], true, &output, self.no_headers)?,
+            );
         }
-        let lines = lines(&answer);
+        let lines = table(&response);
         if lines.is_empty() {
             crate::cli::output::note::note("No conflicts.");
             return Ok(());
@@ -107,18 +112,16 @@ impl Show {
         let [(resource, name)] = named.as_slice() else {
             return Err(CliError::Usage("show one resource at a time".to_owned()));
         };
-        let namespace = resource.namespaced.then_some(session.namespace.as_str());
-        let path = RequestPath::new("/v1/conflicts").with("kind", resource.kind).with("name", name);
-        let answer = session.get(&path.with_some("namespace", namespace)).await?;
-        let Some(item) = answer["items"].get(0) else {
+        let response = session.call(&request_for(*resource, &session.namespace, Some(name))).await?;
+        let Some(item) = decode::<ConflictsResponse<Value>>(&response.json).items.into_iter().next() else {
             crate::cli::output::note::note(&format!("No conflicts in {}.", resource.reported(name)));
             return Ok(());
         };
         let output = OutputFormat::parse(&self.output).map_err(|error| CliError::Usage(error.to_string()))?;
         if output.wants_table() {
-            print::out(&align(&lines(&answer)))
+            print::out(&align(&table(&response)))
         } else {
-            print::out_as(&output, &render_objects(std::slice::from_ref(item), true, &output, false)?)
+            print::out_as(&output, &render_objects(&[item], true, &output, false)?)
         }
     }
 }
@@ -126,15 +129,9 @@ impl Show {
 impl Ack {
     async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let (resource, name) = crate::cli::client::resource_names::parse_one(&self.name)?;
-        let path = RequestPath::new("/v1/conflicts").with("kind", resource.kind).with("name", &name);
-        let namespace = resource.namespaced.then_some(session.namespace.as_str());
-        let found = session.get(&path.with_some("namespace", namespace)).await?;
-        let known: Vec<&str> = found["items"][0]["conflicts"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|conflict| conflict["path"].as_str())
-            .collect();
+        let response = session.call(&request_for(resource, &session.namespace, Some(&name))).await?;
+        let conflicts = response.items.iter().take(1).flat_map(|item| &item.conflicts);
+        let known: Vec<&str> = conflicts.map(|conflict| conflict.path.as_str()).collect();
         if known.is_empty() {
             return Err(CliError::Refused(format!("no conflicts in {}", self.name)));
         }
@@ -160,27 +157,43 @@ pub(in crate::cli::commands) async fn confirm<P: AsRef<str>>(
     paths: &[P],
     reason: Option<&str>,
 ) -> Result<(), CliError> {
-    let body = json!({
-        "kind": resource.kind,
-        "namespace": resource.namespaced.then_some(namespace),
-        "name": name,
-        "paths": paths.iter().map(AsRef::as_ref).collect::<Vec<&str>>(),
-        "reason": reason.unwrap_or_default(),
-    });
-    session.post(&RequestPath::new("/v1/conflicts/ack"), &body).await.map(|_| ())
+    let request = AcknowledgeConflictsRequest {
+        kind: resource.kind.to_owned(),
+        namespace: resource.namespaced.then(|| namespace.clone()),
+        name: name.clone(),
+        paths: paths.iter().map(|path| path.as_ref().to_owned()).collect(),
+        reason: reason.unwrap_or_default().to_owned(),
+    };
+    session.call(&request).await.map(|_| ())
 }
 
-/// Reads all pages of a list of conflicts, and joins them.
-async fn all(session: &CliSession, query: &RequestPath) -> Result<Value, CliError> {
-    let mut answer = session.get(query).await?;
-    while let Some(next) = answer["continue"].as_str().map(str::to_owned) {
-        let mut page = session.get(&query.clone().with("continue", &next)).await?;
-        if let (Some(items), Some(more)) = (answer["items"].as_array_mut(), page["items"].as_array_mut()) {
-            items.append(more);
-        }
-        (answer["truncated"], answer["continue"]) = (page["truncated"].take(), page["continue"].take());
+/// Returns the request for the conflicts of one resource, or without a name, of all resources of a kind.
+fn request_for(resource: CliResourceType, namespace: &str, name: Option<&str>) -> ConflictsRequest {
+    ConflictsRequest {
+        namespace: resource.namespaced.then(|| namespace.to_owned()),
+        kind: Some(resource.kind.to_owned()),
+        name: name.map(str::to_owned),
+        continue_token: None,
     }
-    Ok(answer)
+}
+
+/// Reads all pages of a list of conflicts, and joins them. The documents stay as the node sent them.
+async fn all_pages(
+    session: &CliSession,
+    mut request: ConflictsRequest,
+) -> Result<Decoded<ConflictsResponse>, CliError> {
+    let first = session.call(&request).await?;
+    if first.continue_token.is_none() {
+        return Ok(first);
+    }
+    let mut joined: ConflictsResponse<Value> = decode(&first.json);
+    while let Some(token) = joined.continue_token {
+        request.continue_token = Some(token);
+        let page: ConflictsResponse<Value> = decode(&session.call(&request).await?.json);
+        joined.items.extend(page.items);
+        (joined.truncated, joined.continue_token) = (page.truncated, page.continue_token);
+    }
+    Ok(encode(&joined).into())
 }
 
 /// Returns the pointers with lost values, for each target that has any.
@@ -195,15 +208,10 @@ pub(in crate::cli::commands) async fn lost_paths(
     let mut found = BTreeMap::new();
     for ((resource, namespace), of_kind) in &kinds {
         let one = of_kind.keys().next().filter(|_| of_kind.len() == 1);
-        let query = RequestPath::new("/v1/conflicts")
-            .with("kind", resource.kind)
-            .with_some("namespace", resource.namespaced.then_some(*namespace))
-            .with_some("name", one.copied());
-        for item in all(session, &query).await?["items"].as_array().into_iter().flatten() {
-            let conflicts = item["conflicts"].as_array().into_iter().flatten();
-            let paths =
-                conflicts.filter_map(|conflict| conflict["path"].as_str().map(str::to_owned)).collect();
-            if let Some(target) = item["name"].as_str().and_then(|name| of_kind.get(name)) {
+        let request = request_for(*resource, namespace, one.copied());
+        for item in all_pages(session, request).await?.body.items {
+            if let Some(target) = of_kind.get(item.name.as_str()) {
+                let paths = item.conflicts.into_iter().map(|conflict| conflict.path).collect();
                 found.insert((*target).clone(), paths);
             }
         }
@@ -212,35 +220,36 @@ pub(in crate::cli::commands) async fn lost_paths(
 }
 
 /// Returns a header and a line for each lost value; nothing without conflicts.
-pub(in crate::cli::commands) fn lines(answer: &Value) -> Vec<Vec<String>> {
+pub(in crate::cli::commands) fn lines(response: &Value) -> Vec<Vec<String>> {
+    table(&decode(response))
+}
+
+fn table(response: &ConflictsResponse) -> Vec<Vec<String>> {
     let mut lines = Vec::new();
-    for item in answer["items"].as_array().into_iter().flatten() {
-        let text = |key: &str| item[key].as_str().unwrap_or_default();
-        let name = format!("{}/{}", text("kind").to_lowercase(), text("name"));
-        for conflict in item["conflicts"].as_array().into_iter().flatten() {
-            let path = dotted(conflict["path"].as_str().unwrap_or_default());
-            for loser in conflict["losers"].as_array().into_iter().flatten() {
-                let of = |value: &Value, key: &str| value[key].as_str().unwrap_or_default().to_owned();
+    for item in &response.items {
+        let name = format!("{}/{}", item.kind.to_lowercase(), item.name);
+        for conflict in &item.conflicts {
+            let path = dotted(&conflict.path);
+            for loser in &conflict.losers {
                 lines.push(vec![
                     name.clone(),
                     path.clone(),
-                    of(conflict, "kind"),
-                    conflict["winner"]["value"].to_string(),
-                    of(&conflict["winner"], "by"),
+                    conflict.kind.to_string(),
+                    written_value(&conflict.winner).to_string(),
+                    conflict.winner.by.clone().unwrap_or_default(),
                     lost(loser),
-                    of(loser, "by"),
-                    of(loser, "time"),
-                    short(&of(loser, "event")),
+                    loser.by.clone().unwrap_or_default(),
+                    loser.time.clone().unwrap_or_default(),
+                    short(&loser.event),
                 ]);
             }
         }
     }
-    for mask in answer["masked"].as_array().into_iter().flatten() {
-        let [site, path, object] =
-            ["site", "path", "object"].map(|key| mask[key].as_str().unwrap_or_default());
-        let (name, won, lost) =
-            (format!("override/{site}.local"), mask["local"].to_string(), mask["hidden"].to_string());
-        lines.push([&name, path, "Masked", &won, site, &lost, object, "-", "-"].map(str::to_owned).to_vec());
+    for mask in &response.masked {
+        let name = format!("override/{}.local", mask.site);
+        let (won, lost) = (mask.local.to_string(), mask.hidden.to_string());
+        let line = [&name, &mask.path, "Masked", &won, &mask.site, &lost, &mask.object, "-", "-"];
+        lines.push(line.map(str::to_owned).to_vec());
     }
     if !lines.is_empty() {
         let header = ["NAME", "PATH", "KIND", "WON", "BY", "LOST", "BY", "TIME", "EVENT"];
@@ -250,12 +259,19 @@ pub(in crate::cli::commands) fn lines(answer: &Value) -> Vec<Vec<String>> {
 }
 
 /// Returns the lost value, or `(removed)` if the lost change removed the field.
-pub(in crate::cli::commands) fn lost(loser: &Value) -> String {
-    if loser["removed"] == true { "(removed)".to_owned() } else { loser["value"].to_string() }
+pub(in crate::cli::commands) fn lost(loser: &AttributedWrite) -> String {
+    if loser.removed { "(removed)".to_owned() } else { written_value(loser).to_string() }
+}
+
+/// Returns the value of a write; null if it has none.
+pub(super) fn written_value(write: &AttributedWrite) -> &Value {
+    write.value.as_ref().unwrap_or(&Value::Null)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -1,10 +1,11 @@
 //! `revert` undoes one event, or a whole command, by writing new events.
 
 use clap::Args;
-use driftless_model::request::RequestPath;
+use driftless_model::v1::provenance::WriteAtPath;
+use driftless_model::v1::revert::{BatchRevertRequest, RevertRequest, RevertResponse};
 use serde_json::Value;
 
-use super::conflicts::lost;
+use super::conflicts::{lost, written_value};
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::CliSession;
 use crate::cli::client::query::batch;
@@ -54,139 +55,131 @@ impl Revert {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
-        let path = self.intent.on(RequestPath::new("/v1/revert").segment(&self.event));
-        let path = path
-            .with_some("force", self.force.then_some("true"))
-            .with_some("maxSites", self.max_sites.as_deref());
-        let path = path.with_some("all", self.all.then_some("true"));
+        let request = RevertRequest {
+            event: self.event.clone(),
+            reason: self.intent.reason.clone(),
+            dry_run: self.intent.dry_run().is_some(),
+            force: self.force,
+            max_sites: self.max_sites.clone(),
+        };
         if self.all {
-            return self.run_all(session, path, &output).await;
+            return self.run_all(session, request, &output).await;
         }
-        let answer = session.post(&path, &Value::Null).await?;
+        let response = session.call(&request).await?;
         if !output.wants_table() {
-            return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
+            return print::out_as(&output, &render_objects(&[response.json], true, &output, false)?);
         }
-        skipped_path_lines(&answer)
+        skipped_path_lines(&response)
             .iter()
-            .chain(&cleared_conflict_lines(&answer))
+            .chain(&cleared_conflict_lines(&response))
             .for_each(|line| note(line));
-        if answer["changed"].as_array().is_none_or(Vec::is_empty) {
+        if response.changed.is_empty() {
             note("Later changes have replaced all of it. Nothing was changed.");
             return Err(CliError::AlreadyReported(1));
         }
-        if answer["inBatch"] == true {
+        if response.in_batch == Some(true) {
             note("This reverts one resource. Add --all for all that the same command changed.");
         }
-        print_affected_sites(&answer);
-        self.print_result(&answer)
+        if let Some(sites) = response.sites {
+            print_affected_sites(sites);
+        }
+        self.print_result(&response)
     }
 
     async fn run_all(
         &self,
         session: &CliSession,
-        path: RequestPath,
+        revert: RevertRequest,
         output: &OutputFormat,
     ) -> Result<(), CliError> {
-        // An older hub ignores `all`, and would revert one resource. Only its answer tells.
-        let trial =
-            RequestPath::new("/v1/revert").segment(&self.event).with("all", "true").with("dryRun", "All");
-        if session.post(&trial.with_some("maxSites", self.max_sites.as_deref()), &Value::Null).await?["items"]
-            .is_null()
-        {
+        // An older hub ignores `all`, and would revert one resource. Only its response tells.
+        let trial = RevertRequest { reason: None, dry_run: true, force: false, ..revert.clone() };
+        if session.call(&BatchRevertRequest { revert: trial, batch: None }).await?.items.is_none() {
             return Err(CliError::Refused("this node is too old for --all. Nothing was changed.".to_owned()));
         }
-        let answer =
-            session.post(&path.with_some("batch", batch(usize::MAX)?.as_deref()), &Value::Null).await?;
+        let response = session.call(&BatchRevertRequest { revert, batch: batch(usize::MAX)? }).await?;
         if !output.wants_table() {
-            return print::out_as(output, &render_objects(&[answer], true, output, false)?);
+            return print::out_as(output, &render_objects(&[response.json], true, output, false)?);
         }
-        let items = answer["items"].as_array().map_or(&[][..], Vec::as_slice);
+        let items = response.items.as_deref().unwrap_or_default();
         let mut reverted = 0;
         for item in items {
             skipped_path_lines(item)
                 .iter()
                 .chain(&cleared_conflict_lines(item))
                 .for_each(|line| note(&format!("{}: {line}", named(item))));
-            if let Some(why) = item["refused"].as_str() {
+            if let Some(why) = &item.refused {
                 note(&format!("{} stays: {why}", named(item)));
-            } else if item["changed"].as_array().is_some_and(|changed| !changed.is_empty()) {
+            } else if !item.changed.is_empty() {
                 reverted += 1;
                 self.print_result(item)?;
             }
         }
         note(&format!("{reverted} of {} changes reverted{}.", items.len(), self.intent.suffix()));
-        print_affected_sites(&answer);
+        print_affected_sites(response.sites);
         if reverted > 0 && reverted == items.len() { Ok(()) } else { Err(CliError::AlreadyReported(1)) }
     }
 
     /// Prints the result of reverting one resource, with a diff in a dry run.
-    fn print_result(&self, answer: &Value) -> Result<(), CliError> {
+    fn print_result(&self, response: &RevertResponse) -> Result<(), CliError> {
         if self.intent.dry_run().is_some() {
-            print::out(&unified(
-                "now",
-                "reverted",
-                &comparable_yaml(&answer["before"]),
-                &comparable_yaml(&answer["after"]),
-            ))?;
+            let [before, after] = [&response.before, &response.after]
+                .map(|resource| comparable_yaml(resource.as_ref().unwrap_or(&Value::Null)));
+            print::out(&unified("now", "reverted", &before, &after))?;
         }
         print::out(&format!(
             "{} reverted {}{}{}\n",
-            named(answer),
-            short(answer["reverts"].as_str().unwrap_or_default()),
-            answer["event"].as_str().map(|event| format!(" by {}", short(event))).unwrap_or_default(),
+            named(response),
+            short(&response.reverts),
+            response.event.as_deref().map(|event| format!(" by {}", short(event))).unwrap_or_default(),
             self.intent.suffix(),
         ))
     }
 }
 
-fn print_affected_sites(answer: &Value) {
-    if let Some(sites) = answer["sites"].as_u64() {
-        let sites = if sites == 1 { "1 site".to_owned() } else { format!("{sites} sites") };
-        note(&format!("This changes the configuration of {sites}."));
-    }
+fn print_affected_sites(sites: usize) {
+    let sites = if sites == 1 { "1 site".to_owned() } else { format!("{sites} sites") };
+    note(&format!("This changes the configuration of {sites}."));
 }
 
 /// Returns a line for each value that had lost a conflict to the reverted event. The revert clears these conflicts.
-fn cleared_conflict_lines(answer: &Value) -> Vec<String> {
-    let line = |value: &Value| {
-        let text = |key: &str| value[key].as_str().unwrap_or_default();
-        let path = match text("path") {
-            "" => named(answer),
-            path => dotted(path),
-        };
-        let what = lost(value);
+fn cleared_conflict_lines(response: &RevertResponse) -> Vec<String> {
+    let line = |WriteAtPath { path, write }: &WriteAtPath| {
+        let path = display_path(response, path);
+        let what = lost(write);
         let what = if what.starts_with('(') { what } else { format!("({what})") };
-        let by = text("by");
-        let time = text("time");
-        let event = short(text("event"));
+        let by = write.by.as_deref().unwrap_or_default();
+        let time = write.time.as_deref().unwrap_or_default();
+        let event = short(&write.event);
         format!("{path} {what} by {by} at {time}, event {event}, was a conflict; now only the history has it")
     };
-    answer["settled"].as_array().into_iter().flatten().map(line).collect()
+    response.settled.iter().flatten().map(line).collect()
 }
 
-fn named(answer: &Value) -> String {
-    let text = |key: &str| answer[key].as_str().unwrap_or_default().to_owned();
-    format!("{}/{}", text("kind").to_lowercase(), text("name"))
+fn named(response: &RevertResponse) -> String {
+    format!("{}/{}", response.kind.to_lowercase(), response.name)
+}
+
+/// Returns a JSON pointer as a dotted path, or the name of the resource if the pointer is empty.
+fn display_path(response: &RevertResponse, pointer: &str) -> String {
+    if pointer.is_empty() { named(response) } else { dotted(pointer) }
 }
 
 /// Returns a line for each path that was not reverted because it has been changed since.
-fn skipped_path_lines(answer: &Value) -> Vec<String> {
-    let all = answer["left"].as_array().into_iter().flatten();
-    let others = all.filter(|left| !left["path"].as_str().is_some_and(|path| path.contains(LAST_APPLIED)));
-    let line = |left: &Value| {
-        let path = match left["path"].as_str().unwrap_or_default() {
-            "" => named(answer),
-            path => dotted(path),
-        };
-        let by = match left["by"].as_str() {
+fn skipped_path_lines(response: &RevertResponse) -> Vec<String> {
+    let others = response.left.iter().filter(|left| !left.path.contains(LAST_APPLIED));
+    let line = |WriteAtPath { path, write }: &WriteAtPath| {
+        let path = display_path(response, path);
+        let by = match &write.by {
             Some(by) => format!(
                 "was written since by {by} at {}, event {}",
-                left["time"].as_str().unwrap_or("an unknown time"),
-                short(left["event"].as_str().unwrap_or_default())
+                write.time.as_deref().unwrap_or("an unknown time"),
+                short(&write.event)
             ),
             None => "was removed since".to_owned(),
         };
-        let value = if left["value"].is_null() { String::new() } else { format!(" ({})", left["value"]) };
+        let value = written_value(write);
+        let value = if value.is_null() { String::new() } else { format!(" ({value})") };
         format!("{path}{value} {by}")
     };
     others.map(line).collect()
@@ -194,18 +187,19 @@ fn skipped_path_lines(answer: &Value) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use driftless_model::decode;
     use serde_json::json;
 
     use super::*;
 
     #[test]
     fn skipped_paths_name_their_author() {
-        let answer = json!({"kind": "Profile", "name": "base", "left": [
+        let response = json!({"kind": "Profile", "name": "base", "left": [
             {"path": "/spec/values/x", "value": 5, "by": "ada", "time": "T", "event": "0123456789abcdef"},
             {"path": "/spec/values/y"},
         ]});
         assert_eq!(
-            skipped_path_lines(&answer),
+            skipped_path_lines(&decode(&response)),
             [
                 "spec.values.x (5) was written since by ada at T, event 0123456789ab",
                 "spec.values.y was removed since",

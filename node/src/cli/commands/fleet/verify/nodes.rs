@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use driftless_core::capability::Capability;
+use driftless_model::decode;
 use driftless_model::v1::digest::{DigestReadBack, DigestRequest};
 use driftless_model::v1::status::{FleetRole, NodeStatus, NodeStatusRequest};
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::cli::arguments::Global;
@@ -47,6 +49,28 @@ pub(super) enum VerifyDepth {
     Cached,
     /// Digests and store contents, read back now.
     Read,
+}
+
+/// The fields of an entry of `demo.json` that are needed to reach its node.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct DemoNodeAccess {
+    name: String,
+    kubeconfig: String,
+}
+
+/// The names of a kubeconfig's contexts.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct KubeconfigContextNames {
+    current_context: String,
+    contexts: Vec<KubeconfigContextName>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct KubeconfigContextName {
+    name: Option<String>,
 }
 
 impl VerifyDepth {
@@ -156,11 +180,12 @@ pub(super) fn of_demo(file: &Path, first: Option<String>) -> Result<Vec<Compared
     })?;
     let mut nodes = Vec::new();
     for entry in listed {
-        let (Some(name), Some(kubeconfig)) = (entry["name"].as_str(), entry["kubeconfig"].as_str()) else {
+        let DemoNodeAccess { name, kubeconfig } = decode(&entry);
+        if name.is_empty() || kubeconfig.is_empty() {
             return Err(CliError::Refused(format!("{shown}: a node without name or kubeconfig")));
-        };
+        }
         let global = Global { kubeconfig: Some(PathBuf::from(kubeconfig)), ..Global::default() };
-        let node = ComparedNode { name: name.to_owned(), session: Some(CliSession::open(&global)?) };
+        let node = ComparedNode { name, session: Some(CliSession::open(&global)?) };
         let is_first =
             node.session.as_ref().is_some_and(|session| Some(session.client.server()) == first.as_deref());
         if is_first { nodes.insert(0, node) } else { nodes.push(node) }
@@ -170,14 +195,9 @@ pub(super) fn of_demo(file: &Path, first: Option<String>) -> Result<Vec<Compared
 
 /// Returns a node for each context of a kubeconfig, the current one first.
 fn of_contexts(global: &Global) -> Result<Vec<ComparedNode>, CliError> {
-    let config = kubeconfig::in_use(global)?;
-    let current = global.context.as_deref().or(config["current-context"].as_str()).unwrap_or_default();
-    let mut names: Vec<&str> = config["contexts"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|context| context["name"].as_str())
-        .collect();
+    let config: KubeconfigContextNames = decode(&kubeconfig::in_use(global)?);
+    let current = global.context.as_deref().unwrap_or(&config.current_context);
+    let mut names: Vec<&str> = config.contexts.iter().filter_map(|context| context.name.as_deref()).collect();
     names.sort_by_key(|name| (*name != current, *name));
     if names.len() < 2 {
         return Err(CliError::Usage(

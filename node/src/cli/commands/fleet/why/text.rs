@@ -1,6 +1,9 @@
 //! Human-readable formatting of the responses of `why` and `why-not`.
 
-use serde_json::Value;
+use driftless_model::v1::provenance::AttributedWrite;
+use driftless_model::v1::why::{
+    ContributionLayer, OutdatedProfileRevision, ValueContribution, WhyNotReason, WhyNotResponse, WhyResponse,
+};
 
 use crate::cli::commands::history::conflicts::lost;
 use crate::cli::output::short::{dotted, short};
@@ -9,104 +12,83 @@ use crate::cli::output::short::{dotted, short};
 const LEAVES_MAX: usize = 20;
 
 /// Explains the origin of a value.
-pub(super) fn why(answer: &Value) -> String {
-    let path = text(&answer["path"]);
-    let site = text(&answer["site"]);
-    let mut out = match answer["isSet"].as_bool() {
-        Some(false) => format!("{path} of site/{site} is removed\n"),
-        _ => format!("{path} of site/{site} is {}\n", answer["value"]),
+pub(super) fn why(response: &WhyResponse) -> String {
+    let WhyResponse { site, explanation, .. } = response;
+    let path = &explanation.path;
+    let mut out = if explanation.is_set {
+        format!("{path} of site/{site} is {}\n", explanation.value)
+    } else {
+        format!("{path} of site/{site} is removed\n")
     };
-    out.push_str(&format!("  by       {}\n", contribution(&answer["source"])));
-    writer(&mut out, &answer["source"]);
-    for (word, key) in [("beats", "shadowed"), ("denied", "denied")] {
-        for other in items(&answer[key]) {
-            out.push_str(&format!("  {word:<8} {} by {}\n", other["value"], contribution(other)));
-            writer(&mut out, other);
+    out.push_str(&format!("  by       {}\n", contribution(&explanation.source)));
+    push_provenance(&mut out, &explanation.source);
+    for (word, others) in [("beats", &explanation.shadowed), ("denied", &explanation.denied)] {
+        for other in others {
+            out.push_str(&format!("  {word:<8} {} by {}\n", other.value, contribution(other)));
+            push_provenance(&mut out, other);
         }
     }
-    if answer["ambiguous"] == true {
+    if explanation.ambiguous {
         out.push_str(
             "  Ambiguous: profiles of the same priority write different values here; the later name won\n",
         );
     }
-    for (name, variable) in answer["variables"].as_object().into_iter().flatten() {
+    for (name, variable) in &explanation.variables {
         match variable {
-            Value::Null => out.push_str(&format!("  ${{{name}}} has no value\n")),
-            found => {
-                let source = text(&found["source"]);
-                out.push_str(&format!("  ${{{name}}} is {}, from {source}\n", found["value"]));
-                writer(&mut out, found);
+            None => out.push_str(&format!("  ${{{name}}} has no value\n")),
+            Some(variable) => {
+                out.push_str(&format!("  ${{{name}}} is {}, from {}\n", variable.value, variable.source));
+                push_writer(&mut out, variable.writer.as_ref());
             }
         }
     }
-    for pinned in items(&answer["pinned"]) {
-        let [name, revision, newest] = ["name", "revision", "newest"].map(|key| text(&pinned[key]));
+    for OutdatedProfileRevision { name, revision, newest, .. } in &response.pinned {
         out.push_str(&format!(
             "  The site gets profile/{name} at revision {revision}, not the newest, {newest}: a pin or a rollout holds it there\n"
         ));
     }
-    let leaves: Vec<&Value> = items(&answer["leaves"]).collect();
+    let leaves = &explanation.leaves;
     if !leaves.is_empty() {
-        let shown = leaves.iter().take(LEAVES_MAX).map(|leaf| text(leaf)).collect::<Vec<_>>().join(", ");
+        let shown = leaves[..leaves.len().min(LEAVES_MAX)].join(", ");
         let more = leaves.len().saturating_sub(LEAVES_MAX);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         out.push_str(&format!("  Below it: {shown}{more}; ask for each\n"));
     }
-    let as_of = answer["asOf"].as_str().unwrap_or("an unknown time");
-    out.push_str(&format!("As {} knows it, as of {as_of}\n", text(&answer["node"])));
+    let as_of = response.as_of.as_deref().unwrap_or("an unknown time");
+    out.push_str(&format!("As {} knows it, as of {as_of}\n", response.node));
     out
 }
 
 /// Explains why a profile does not apply.
-pub(super) fn why_not(answer: &Value) -> String {
-    let profile = text(&answer["profile"]);
-    let site = text(&answer["site"]);
-    let verb = if answer["matches"] == true { "applies" } else { "does not apply" };
-    let why = match answer["reason"].as_str() {
-        Some("Matches") => return format!("profile/{profile} applies to site/{site}\n"),
-        Some("Selector") => format!("its selector wants {}", text(&answer["message"])),
-        _ => text(&answer["message"]),
+pub(super) fn why_not(response: &WhyNotResponse) -> String {
+    let WhyNotResponse { profile, site, message, .. } = response;
+    let verb = if response.matches { "applies" } else { "does not apply" };
+    let why = match response.reason {
+        WhyNotReason::Matches => return format!("profile/{profile} applies to site/{site}\n"),
+        WhyNotReason::Selector => format!("its selector wants {message}"),
+        _ => message.clone(),
     };
     format!("profile/{profile} {verb} to site/{site}: {why}\n")
 }
 
-fn contribution(found: &Value) -> String {
-    let layer = match found["layer"].as_str() {
-        Some("SelectorOverride") => ", an override with a selector",
-        Some("SiteOverride") => ", an override of the site",
-        Some("LocalOverride") => ", written at the site",
-        Some("Enforced") => ", which enforces it",
+fn contribution(contribution: &ValueContribution) -> String {
+    let ValueContribution { kind, name, priority, revision, .. } = contribution;
+    let layer = match contribution.layer {
+        ContributionLayer::SelectorOverride => ", an override with a selector",
+        ContributionLayer::SiteOverride => ", an override of the site",
+        ContributionLayer::LocalOverride => ", written at the site",
+        ContributionLayer::Enforced => ", which enforces it",
         _ => "",
     };
-    format!(
-        "{}/{}{layer} (priority {}, revision {})",
-        text(&found["kind"]).to_lowercase(),
-        text(&found["name"]),
-        found["priority"],
-        text(&found["revision"])
-    )
+    format!("{}/{name}{layer} (priority {priority}, revision {revision})", kind.to_lowercase())
 }
 
 /// Adds the author of a value, and the concurrent values that no operator has acknowledged.
-fn writer(out: &mut String, found: &Value) {
-    let attribution = |value: &Value| {
-        let reason = match value["reason"].as_str() {
-            None | Some("") => String::new(),
-            Some(reason) => format!(": {reason}"),
-        };
-        format!(
-            "{} at {}, event {}{reason}",
-            text(&value["by"]),
-            text(&value["time"]),
-            short(&text(&value["event"]))
-        )
-    };
-    if found["writer"].is_object() {
-        out.push_str(&format!("           written by {}\n", attribution(&found["writer"])));
-    }
-    for conflict in items(&found["conflicts"]) {
-        for loser in items(&conflict["losers"]) {
-            let at = dotted(&text(&conflict["path"]));
+fn push_provenance(out: &mut String, contribution: &ValueContribution) {
+    push_writer(out, contribution.writer.as_ref());
+    for conflict in contribution.conflicts.iter().flatten() {
+        for loser in &conflict.losers {
+            let at = dotted(&conflict.path);
             out.push_str(&format!(
                 "           concurrent, not acknowledged: {at} {} by {}\n",
                 lost(loser),
@@ -116,20 +98,24 @@ fn writer(out: &mut String, found: &Value) {
     }
 }
 
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
+fn push_writer(out: &mut String, writer: Option<&AttributedWrite>) {
+    if let Some(writer) = writer {
+        out.push_str(&format!("           written by {}\n", attribution(writer)));
+    }
 }
 
-fn text(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Null => "unknown".to_owned(),
-        other => other.to_string(),
-    }
+fn attribution(write: &AttributedWrite) -> String {
+    let [by, time] = [&write.by, &write.time].map(|text| text.as_deref().unwrap_or("unknown"));
+    let reason = match write.reason.as_deref() {
+        None | Some("") => String::new(),
+        Some(reason) => format!(": {reason}"),
+    };
+    format!("{by} at {time}, event {}{reason}", short(&write.event))
 }
 
 #[cfg(test)]
 mod tests {
+    use driftless_model::decode;
     use serde_json::json;
 
     use super::*;
@@ -137,7 +123,7 @@ mod tests {
     #[test]
     fn explanation_names_layer_writer_and_shadowed_values() {
         let writer = |by: &str, value: i64| json!({"by": by, "time": "T", "event": "0123456789abcdef", "reason": "INC-42", "value": value});
-        let answer = json!({
+        let response = json!({
             "path": "pos.replicas", "site": "store-17", "value": 4, "isSet": true, "node": "hub-eu-1", "asOf": "T",
             "source": {"layer": "SiteOverride", "kind": "Override", "name": "store-17.replicas", "priority": 100,
                        "revision": "abc", "value": 4, "writer": writer("user/mia", 4),
@@ -146,7 +132,7 @@ mod tests {
             "variables": {"till_count": {"value": 2, "source": "default"}},
         });
         assert_eq!(
-            why(&answer),
+            why(&decode(&response)),
             "pos.replicas of site/store-17 is 4\n  \
                by       override/store-17.replicas, an override of the site (priority 100, revision abc)\n           \
                         written by user/mia at T, event 0123456789ab: INC-42\n           \
@@ -159,9 +145,9 @@ mod tests {
 
     #[test]
     fn a_profile_says_which_term_failed() {
-        let answer = json!({"profile": "a", "site": "b", "matches": false, "reason": "Selector", "message": "label x=1, found \"2\""});
+        let response = json!({"profile": "a", "site": "b", "matches": false, "reason": "Selector", "message": "label x=1, found \"2\""});
         assert_eq!(
-            why_not(&answer),
+            why_not(&decode(&response)),
             "profile/a does not apply to site/b: its selector wants label x=1, found \"2\"\n"
         );
     }

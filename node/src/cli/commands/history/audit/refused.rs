@@ -1,8 +1,7 @@
 //! `audit refused` lists events and sessions that a node refused from its peers.
 
 use clap::Args;
-use driftless_model::request::RequestPath;
-use serde_json::Value;
+use driftless_model::v1::audit::{AuditRefusal, AuditRefusalsRequest, AuditRefusalsResponse};
 
 use crate::cli::client::context::CliSession;
 use crate::cli::failure::CliError;
@@ -36,17 +35,21 @@ impl AuditRefused {
     pub(super) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
-        let answer = session.get(&RequestPath::new("/v1/audit/refused")).await?;
+        let response = session.call(&AuditRefusalsRequest).await?;
         if !output.wants_table() {
-            return print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?);
+            return print::out_as(
+                &output,
+                &render_objects(&[response.json], true, &output, self.no_headers)?,
+            );
         }
-        let lines = lines(&answer);
+        let lines = lines(&response);
         if lines.len() == 1 {
             crate::cli::output::note::note("Nothing was refused since the node started.");
             return Ok(());
         }
         print::out(&align(if self.no_headers { &lines[1..] } else { &lines }))?;
-        if let Some(unlisted) = answer["unlisted"].as_u64().filter(|unlisted| *unlisted > 0) {
+        let unlisted = response.unlisted;
+        if unlisted > 0 {
             crate::cli::output::note::note(&format!("{unlisted} older refusals are not listed any more."));
         }
         Ok(())
@@ -54,28 +57,33 @@ impl AuditRefused {
 }
 
 /// Returns a header and a line for each refusal.
-fn lines(answer: &Value) -> Vec<Vec<String>> {
+fn lines(response: &AuditRefusalsResponse) -> Vec<Vec<String>> {
     let header = ["LAST", "TIMES", "PEER", "AUTHOR", "WHAT", "REASON", "MESSAGE"].map(str::to_owned);
-    let line = |row: &Value| {
-        let text = |key: &str| row[key].as_str().unwrap_or("-").to_owned();
-        let author = match row["authorProven"].as_bool() {
-            Some(false) => format!("?{}", text("author")),
-            _ => text("author"),
+    let line = |row: &AuditRefusal| {
+        let [author, scope, name] =
+            [&row.author, &row.scope, &row.name].map(|text| text.as_deref().unwrap_or("-"));
+        let author = if row.author_proven == Some(false) { format!("?{author}") } else { author.to_owned() };
+        let what = match (&row.kind, row.namespace.as_deref()) {
+            (None, _) => scope.to_owned(),
+            (Some(kind), None | Some("")) => format!("{}/{name}", kind.to_lowercase()),
+            (Some(kind), Some(namespace)) => format!("{namespace}:{}/{name}", kind.to_lowercase()),
         };
-        let what = match (row["kind"].as_str(), row["namespace"].as_str()) {
-            (None, _) => text("scope"),
-            (Some(kind), None | Some("")) => format!("{}/{}", kind.to_lowercase(), text("name")),
-            (Some(kind), Some(namespace)) => format!("{namespace}:{}/{}", kind.to_lowercase(), text("name")),
-        };
-        let times = row["times"].as_u64().unwrap_or_default().to_string();
-        vec![text("last"), times, text("peer"), author, what, text("reason"), text("message")]
+        vec![
+            row.last.clone(),
+            row.times.to_string(),
+            row.peer.clone(),
+            author,
+            what,
+            row.reason.clone(),
+            row.message.clone(),
+        ]
     };
-    let rows = answer["items"].as_array().into_iter().flatten();
-    std::iter::once(header.to_vec()).chain(rows.map(line)).collect()
+    std::iter::once(header.to_vec()).chain(response.items.iter().map(line)).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use driftless_model::decode;
     use serde_json::json;
 
     use super::*;
@@ -89,7 +97,7 @@ mod tests {
         };
         let session = json!({"last": "t", "times": 1, "peer": "default/s.n1", "author": null, "authorProven": null,
                              "scope": null, "kind": null, "reason": "Revoked", "message": "m"});
-        let lines = lines(&json!({"items": [row(true), row(false), session]}));
+        let lines = lines(&decode(&json!({"items": [row(true), row(false), session]})));
         assert_eq!(lines[1], ["t", "3", "default/s.n1", "eu-1", "default:profile/base", "NotAllowed", "m"]);
         assert_eq!(lines[2][3], "?eu-1");
         assert_eq!(lines[3], ["t", "1", "default/s.n1", "-", "-", "Revoked", "m"]);

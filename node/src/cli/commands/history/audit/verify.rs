@@ -1,8 +1,13 @@
 //! `audit verify` checks the events that a node stores for tampering.
 
 use clap::Args;
-use driftless_model::request::RequestPath;
-use serde_json::Value;
+use driftless_model::v1::audit_verify::{
+    AuditVerifyFailure, AuditVerifyFinding, AuditVerifyLine, AuditVerifyLineType, AuditVerifyRequest,
+    AuditVerifyTotals,
+};
+use driftless_model::{decode, encode};
+use serde::Serialize;
+use serde_json::{Map, Value};
 
 use crate::cli::client::ClientRequest;
 use crate::cli::client::context::CliSession;
@@ -38,47 +43,56 @@ pub struct AuditVerify {
     pub no_headers: bool,
 }
 
+/// The output of `-o json`: the totals and the findings, each as the node sent it.
+#[derive(Serialize)]
+struct AuditVerifyOutput<'a> {
+    #[serde(flatten)]
+    totals: Option<&'a Map<String, Value>>,
+    found: &'a [Value],
+}
+
 impl AuditVerify {
     /// Runs the check, and returns whether it has findings.
     pub(super) async fn run(self, session: &CliSession) -> Result<bool, CliError> {
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
-        let query = RequestPath::new("/v1/audit/verify").with_some("prefix", self.prefix.as_deref());
-        let mut lines = session.client.lines(ClientRequest::get(query.as_str())).await?;
+        let path = AuditVerifyRequest { prefix: self.prefix.clone().unwrap_or_default() }.path();
+        let mut lines = session.client.lines(ClientRequest::get(path.as_str())).await?;
         let mut findings = vec![];
         let mut events = None;
-        let mut done = loop {
-            let Some(mut line) = lines.next().await? else {
+        let done = loop {
+            let Some(line) = lines.next().await? else {
                 return Err(CliError::Refused("the node stopped before it had read everything".to_owned()));
             };
-            let object = line["object"].take();
-            match line["type"].as_str() {
-                Some("FINDING") => findings.push(object),
-                Some("DONE") => break object,
-                Some("PROGRESS") => {
+            let AuditVerifyLine { r#type, object, .. } = decode(&line);
+            match r#type {
+                AuditVerifyLineType::Finding => findings.push(object),
+                AuditVerifyLineType::Done => break object,
+                AuditVerifyLineType::Progress => {
                     // The first progress report precedes any reading.
-                    let read = object["events"].as_u64();
-                    if events.replace(read).is_some_and(|before| before != read) {
-                        crate::cli::output::note::note(&progress(&object));
+                    let totals: AuditVerifyTotals = decode(&object);
+                    if events.replace(totals.events).is_some_and(|before| before != totals.events) {
+                        crate::cli::output::note::note(&progress(&totals));
                     }
                 }
                 _ => {
-                    let message = object["message"].as_str().unwrap_or("no reason given");
+                    let failure: AuditVerifyFailure = decode(&object);
+                    let message = failure.message.as_deref().unwrap_or("no reason given");
                     return Err(CliError::Refused(format!("the node could not go on: {message}")));
                 }
             }
         };
-        let is_wrong = done["findings"].as_u64() != Some(0);
+        let totals: AuditVerifyTotals = decode(&done);
         if output.wants_table() {
-            self.print(&findings, &done)?;
+            self.print(&findings.iter().map(decode).collect::<Vec<_>>(), &totals)?;
         } else {
-            done["found"] = findings.into();
-            print::out_as(&output, &render_objects(&[done], true, &output, self.no_headers)?)?;
+            let result = encode(&AuditVerifyOutput { totals: done.as_object(), found: &findings });
+            print::out_as(&output, &render_objects(&[result], true, &output, self.no_headers)?)?;
         }
-        Ok(is_wrong)
+        Ok(totals.findings != Some(0))
     }
 
-    fn print(&self, findings: &[Value], done: &Value) -> Result<(), CliError> {
+    fn print(&self, findings: &[AuditVerifyFinding], totals: &AuditVerifyTotals) -> Result<(), CliError> {
         if !findings.is_empty() {
             let header = ["FINDING", "SCOPE", "DOCUMENT", "AUTHOR", "PLACES", "POSITION", "MESSAGE"];
             let mut lines: Vec<Vec<String>> = findings.iter().map(line).collect();
@@ -87,52 +101,55 @@ impl AuditVerify {
             }
             print::out(&align(&lines))?;
         }
-        let count = |key: &str| done[key].as_u64().unwrap_or(0);
         crate::cli::output::note::note(&format!(
             "{}: {} events ({} void) in {} chains of {} scopes, {} signatures, {} statements of keys, {} documents: {}",
-            done["node"].as_str().unwrap_or_default(),
-            count("events"),
-            count("void"),
-            count("chains"),
-            count("scopes"),
-            count("signatures"),
-            count("statements"),
-            count("documents"),
-            match count("findings") {
+            totals.node,
+            totals.events,
+            totals.void,
+            totals.chains,
+            totals.scopes,
+            totals.signatures,
+            totals.statements,
+            totals.documents,
+            match totals.findings.unwrap_or(0) {
                 0 => "nothing is wrong.".to_owned(),
                 total => format!("{total} findings, {} of them shown.", findings.len()),
             }
         ));
-        if count("documentsLeft") > 0 {
+        if totals.documents_left > 0 {
             crate::cli::output::note::note(&format!(
                 "{} documents were not compared: events are missing, or they changed all the time.",
-                count("documentsLeft")
+                totals.documents_left
             ));
         }
         Ok(())
     }
 }
 
-fn progress(object: &Value) -> String {
-    let count = |key: &str| object[key].as_u64().unwrap_or(0);
+fn progress(totals: &AuditVerifyTotals) -> String {
     format!(
         "{} of {} scopes, {} events, {} documents, {} findings ...",
-        count("scopes"),
-        count("scopesTotal"),
-        count("events"),
-        count("documents"),
-        count("findings")
+        totals.scopes,
+        totals.scopes_total,
+        totals.events,
+        totals.documents,
+        totals.findings.unwrap_or(0)
     )
 }
 
-fn line(finding: &Value) -> Vec<String> {
-    let text = |key: &str| finding[key].as_str().unwrap_or("-").to_owned();
-    let number = |key: &str| finding[key].as_u64().map(|number| number.to_string());
-    let places = match (number("from"), number("to")) {
-        (Some(from), Some(to)) if from != to => format!("{from}-{to}"),
-        (Some(from), _) => from,
-        (None, _) => "-".to_owned(),
-    };
-    let position = number("position").unwrap_or_else(|| "-".to_owned());
-    vec![text("kind"), text("scope"), text("document"), text("author"), places, position, text("message")]
+fn line(finding: &AuditVerifyFinding) -> Vec<String> {
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let sequence_numbers = finding.from.map(|from| match finding.to {
+        Some(to) if from != to => format!("{from}-{to}"),
+        _ => from.to_string(),
+    });
+    vec![
+        finding.kind.clone(),
+        finding.scope.clone(),
+        or_dash(finding.document.clone()),
+        or_dash(finding.author.clone()),
+        or_dash(sequence_numbers),
+        or_dash(finding.position.map(|position| position.to_string())),
+        finding.message.clone(),
+    ]
 }
