@@ -3,7 +3,7 @@
 use driftless_core::document::{ConflictKind, DocumentState, RegisterConflict, Stamped};
 use driftless_core::ids::EventId;
 use driftless_format::time::rfc3339;
-use driftless_model::v1::conflicts::{PathConflict, PathConflictKind};
+use driftless_model::v1::conflicts::{AttributedConflict, AttributedConflictKind};
 use driftless_model::v1::provenance::AttributedWrite;
 use serde_json::Value;
 
@@ -41,17 +41,17 @@ pub fn is_related(path: &str, pointer: &str) -> bool {
 }
 
 /// Returns a conflict with the provenance of each value. A losing removal appears as a loser without a value.
-pub fn attributed_conflict(state: &DocumentState, conflict: &RegisterConflict) -> PathConflict {
+pub fn attributed_conflict(state: &DocumentState, conflict: &RegisterConflict) -> AttributedConflict {
     let removals = conflict
         .removals
         .iter()
         .map(|stamp| AttributedWrite { removed: true, ..attributed_event(state, &stamp.id) });
-    PathConflict {
+    AttributedConflict {
         path: conflict.path.clone(),
         kind: match conflict.kind {
-            ConflictKind::Concurrent => PathConflictKind::Concurrent,
-            ConflictKind::Shadowed => PathConflictKind::Shadowed,
-            ConflictKind::DeletedUnder => PathConflictKind::DeletedUnder,
+            ConflictKind::Concurrent => AttributedConflictKind::Concurrent,
+            ConflictKind::Shadowed => AttributedConflictKind::Shadowed,
+            ConflictKind::DeletedUnder => AttributedConflictKind::DeletedUnder,
         },
         winner: attributed_value(state, &conflict.winner),
         losers: conflict.losers.iter().map(|loser| attributed_value(state, loser)).chain(removals).collect(),

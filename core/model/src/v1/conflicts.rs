@@ -64,7 +64,7 @@ pub struct ConflictedDocument {
     /// The name of the document.
     pub name: String,
     /// The conflicts; never empty.
-    pub conflicts: Vec<PathConflict>,
+    pub conflicts: Vec<AttributedConflict>,
     /// Fields of later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -73,11 +73,11 @@ pub struct ConflictedDocument {
 /// The writes that compete at one path.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct PathConflict {
+pub struct AttributedConflict {
     /// The JSON pointer at which the losers wrote.
     pub path: String,
     /// The reason for the loss.
-    pub kind: PathConflictKind,
+    pub kind: AttributedConflictKind,
     /// The write that all nodes show: at this path, at a deeper one, or the deletion.
     pub winner: AttributedWrite,
     /// The losing values, followed by the losing removals.
@@ -89,7 +89,7 @@ pub struct PathConflict {
 
 open_enum! {
     /// The reason why a write lost.
-    pub enum PathConflictKind {
+    pub enum AttributedConflictKind {
         /// A concurrent write at the same path won.
         Concurrent,
         /// A concurrent write at a deeper path hides the value.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::conflicts::PathConflict;
+use super::conflicts::AttributedConflict;
 use super::provenance::{AttributedWrite, decode_flattened};
 use crate::UnknownFields;
 use crate::request::{ApiRequest, RequestPath};
@@ -119,7 +119,7 @@ pub struct ValueContribution {
     pub writer: Option<AttributedWrite>,
     /// The unacknowledged conflicts at, above or below the pointer; `None` if the node lacks the document's state.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub conflicts: Option<Vec<PathConflict>>,
+    pub conflicts: Option<Vec<AttributedConflict>>,
     /// Fields of later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,
