@@ -1,7 +1,7 @@
 //! Declarative shapes of resources, and the check of a value against a shape.
 //!
 //! Shapes are static tables. Validation, `explain` and the OpenAPI documents all use them. The check does not
-//! stop at the first error and reports at most [`super::errors::ERRORS_MAX`]. It descends only as far as the tables do. The
+//! stop at the first error and reports at most `ERRORS_MAX`. It descends only as far as the tables do. The
 //! module `values` checks free-form trees.
 
 use serde_json::{Map, Value};
