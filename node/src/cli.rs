@@ -17,16 +17,12 @@ mod commands;
 mod data_dir;
 mod demo;
 mod failure;
-mod manifest;
+pub(crate) mod manifest;
 pub mod output;
 mod whole_file;
 
 #[doc(hidden)]
-pub use driftless_format::{import, yaml};
-#[doc(hidden)]
-pub use manifest::arguments as values;
-#[doc(hidden)]
-pub use output::{jsonpath, table};
+pub use crate::compat::cli::*;
 
 use std::process::ExitCode;
 

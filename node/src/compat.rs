@@ -17,6 +17,13 @@ pub(crate) mod root {
     }
 }
 
+pub(crate) mod cli {
+    pub use driftless_format::{import, yaml};
+
+    pub use crate::cli::manifest::arguments as values;
+    pub use crate::cli::output::{jsonpath, table};
+}
+
 pub(crate) mod cli_args {
     pub use crate::cli::args::{CliCommand as Command, ManifestFiles as Files};
 }

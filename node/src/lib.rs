@@ -13,6 +13,7 @@
 //! - [`edge::Edge`] runs a site's node inside another program, and [`store`] keeps that program's own data.
 //! - [`daemon`] runs hubs and edges, and [`cluster`] reconciles a site's Kubernetes cluster.
 //! - [`content`] stores the blobs of releases, [`api`] is the HTTP API, and [`cli`] is the command line.
+//! - [`client`] calls the API of a node from another program.
 //! - [`identity`] manages keys, certificates and tokens for all of them.
 //!
 //! The replica is in the crate `driftless-core`, and the replication protocol in `driftless-sync`.
@@ -31,6 +32,7 @@ mod compat;
 pub mod telemetry;
 
 pub use driftless_api as api;
+pub use driftless_client as client;
 pub use driftless_cluster as cluster;
 pub use driftless_content as content;
 pub use driftless_daemon as daemon;

@@ -3,6 +3,8 @@
 //! Output is JSON, which kubectl accepts as YAML. Input may be any YAML, because `kubectl config` rewrites files as
 //! YAML.
 
+pub(crate) mod document;
+
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -11,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use driftless_format::yaml::{self, YamlError};
 use serde_json::{Value, json};
 
+use self::document::KubeconfigDocument;
 use super::certificate::pem;
 use super::{ApiCertificate, Credential, NodeIdentity, NodeRole, files};
 
@@ -160,20 +163,7 @@ pub fn parse_kubeconfig(
     base: &Path,
     context: Option<&str>,
 ) -> Result<ClientConfig, KubeconfigError> {
-    let current = config["current-context"].as_str().filter(|name| !name.is_empty());
-    let context = context.or(current).ok_or(KubeconfigError::NoContext)?;
-    let context = KubeconfigEntry::find(config, "contexts", "context", context)?;
-    let cluster = KubeconfigEntry::find(config, "clusters", "cluster", context.required("cluster")?)?;
-    let user = KubeconfigEntry::find(config, "users", "user", context.required("user")?)?;
-    let ca_pem = cluster.content("certificate-authority-data", "certificate-authority", base)?;
-    Ok(ClientConfig {
-        server: cluster.required("server")?.to_owned(),
-        ca_pem: ca_pem.ok_or_else(|| cluster.error("certificate-authority-data", "is missing"))?,
-        client_cert_pem: user.content("client-certificate-data", "client-certificate", base)?,
-        client_key_pem: user.content("client-key-data", "client-key", base)?,
-        token: user.text("token")?.map(str::to_owned),
-        namespace: context.text("namespace")?.unwrap_or(DEFAULT_NAMESPACE).to_owned(),
-    })
+    KubeconfigDocument::of(config).select(context)?.client_config(base)
 }
 
 impl std::fmt::Debug for ClientConfig {
@@ -183,60 +173,6 @@ impl std::fmt::Debug for ClientConfig {
             .field("server", server)
             .field("namespace", namespace)
             .finish_non_exhaustive()
-    }
-}
-
-/// A named entry of the list of contexts, clusters or users.
-struct KubeconfigEntry<'a> {
-    section: &'static str,
-    name: &'a str,
-    value: &'a Value,
-}
-
-impl<'a> KubeconfigEntry<'a> {
-    fn find(
-        config: &'a Value,
-        list: &str,
-        section: &'static str,
-        name: &'a str,
-    ) -> Result<Self, KubeconfigError> {
-        let entries = config[list].as_array().map_or(&[][..], Vec::as_slice);
-        match entries.iter().find(|entry| entry["name"] == *name) {
-            Some(entry) => Ok(Self { section, name, value: &entry[section] }),
-            None => Err(KubeconfigError::Absent { section, name: name.to_owned() }),
-        }
-    }
-
-    fn text(&self, key: &'static str) -> Result<Option<&'a str>, KubeconfigError> {
-        match &self.value[key] {
-            Value::Null => Ok(None),
-            Value::String(text) if text.is_empty() => Ok(None),
-            Value::String(text) => Ok(Some(text)),
-            _ => Err(self.error(key, "is not a string")),
-        }
-    }
-
-    fn required(&self, key: &'static str) -> Result<&'a str, KubeconfigError> {
-        self.text(key)?.ok_or_else(|| self.error(key, "is missing"))
-    }
-
-    /// Reads PEM from the entry itself, in base64, or from a file that the entry names.
-    fn content(
-        &self,
-        data: &'static str,
-        file: &'static str,
-        base: &Path,
-    ) -> Result<Option<String>, KubeconfigError> {
-        let bytes = match (self.text(data)?, self.text(file)?) {
-            (Some(text), _) => STANDARD.decode(text).map_err(|_| self.error(data, "is not base64"))?,
-            (None, Some(path)) => read(&base.join(path))?,
-            (None, None) => return Ok(None),
-        };
-        String::from_utf8(bytes).map(Some).map_err(|_| self.error(data, "is not PEM"))
-    }
-
-    fn error(&self, key: &'static str, problem: &'static str) -> KubeconfigError {
-        KubeconfigError::Value { section: self.section, name: self.name.to_owned(), key, problem }
     }
 }
 
@@ -313,7 +249,8 @@ mod tests {
         for (pointer, value, message) in [
             ("/contexts/0/context/user", json!("x"), "no user \"x\""),
             ("/contexts/0/context/cluster", json!(null), "cluster: is missing"),
-            ("/clusters/0/cluster/server", json!(7), "server: is not text"),
+            ("/clusters/0/cluster/server", json!(7), "server: is not a string"),
+            ("/contexts/0/context/namespace", json!(17), "namespace: is not a string"),
             ("/clusters/0/cluster/certificate-authority-data", json!("%"), "is not base64"),
             ("/users/0/user", json!({ "client-key": "absent.key" }), "absent.key"),
         ] {

@@ -73,6 +73,10 @@ pub use self::enrolment::node_side::{JoinError, JoiningNode};
 pub use self::enrolment::rekey::{RetireRequest, finish_key_rotation};
 pub use self::enrolment::renewal::{RenewalError, RenewalGrant, RenewalRequest, grant_renewal};
 pub use self::key::{BadSignature, ParseKeyError, SIGNATURE_BYTES, SecretKey, is_public_key, verify};
+pub use self::kubeconfig::document::{
+    ExecPluginConfig, ExecPluginVariable, KubeconfigCluster, KubeconfigContext, KubeconfigDocument,
+    KubeconfigEntry, KubeconfigSection, KubeconfigSelection, KubeconfigString, KubeconfigUser,
+};
 pub use self::kubeconfig::{
     ADMIN_KUBECONFIG, ClientConfig, KubeconfigError, admin_context, kubeconfig, parse_kubeconfig,
     read_kubeconfig, write_admin_kubeconfig,

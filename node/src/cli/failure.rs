@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 
+use driftless_client::kubeconfig::LoadKubeconfigError;
 use driftless_format::import::ImportError;
 use driftless_format::yaml::{InputError, YamlError};
 use driftless_identity::{AuthorityError, IdentityError, KubeconfigError};
@@ -46,6 +47,9 @@ pub(super) enum CliError {
     /// A kubeconfig is missing or damaged. Nothing was sent.
     #[error(transparent)]
     Kubeconfig(#[from] KubeconfigError),
+    /// The kubeconfigs cannot be loaded, or yield no credentials. Nothing was sent.
+    #[error(transparent)]
+    Credentials(#[from] LoadKubeconfigError),
     /// A data directory's identity is missing or damaged. It was not changed.
     #[error(transparent)]
     Identity(#[from] IdentityError),

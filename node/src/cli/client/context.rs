@@ -1,16 +1,13 @@
 //! Selection of the node, credentials and namespace for a command, with helpers for common requests.
 
+use driftless_client::ListResourcesError;
 use driftless_model::request::{ApiRequest, Decoded, RequestPath};
 use serde_json::Value;
 
 use super::{ClientRequest, NodeClient, kubeconfig};
 use crate::cli::arguments::Global;
 use crate::cli::failure::CliError;
-
-/// The page size of lists, in resources.
-const PAGE: &str = "1000";
-/// Maximum number of pages of one list. A hub is designed for 150,000 documents, and a page has at least 500.
-const PAGES_MAX: usize = 2_000;
+use crate::cli::output::note::note;
 
 /// A client of the chosen node, with a default namespace.
 pub(in crate::cli) struct CliSession {
@@ -23,11 +20,13 @@ pub(in crate::cli) struct CliSession {
 impl CliSession {
     /// Opens the session that the options and the environment select. It does not connect yet.
     pub(in crate::cli) fn open(global: &Global) -> Result<Self, CliError> {
-        let files = kubeconfig::in_use(global)?;
-        let (config, route) =
-            kubeconfig::credentials(files, global.context.as_deref(), global.server.as_deref())?;
+        let (config, route) = kubeconfig::credentials(global)?;
         let namespace = global.namespace.clone().unwrap_or_else(|| config.namespace.clone());
-        Ok(Self { client: NodeClient::through(&config, route)?, namespace })
+        let client = NodeClient::through(&config, route)?;
+        Ok(Self {
+            client: client.with_warning_handler(|warning| note(&format!("Warning: {warning}"))),
+            namespace,
+        })
     }
 
     /// Opens a session with another node, with unchanged credentials.
@@ -94,10 +93,7 @@ impl CliSession {
             .await?)
     }
 
-    /// Reads a whole collection, as a list or a table.
-    ///
-    /// The request is paginated, so the node never buffers the response for a whole fleet. The result has the first
-    /// page's resource version, and a watch from that version reports every later change.
+    /// Reads a whole collection, as a list or a table; see [`NodeClient::list`].
     pub(in crate::cli) async fn list(&self, path: &RequestPath, as_table: bool) -> Result<Value, CliError> {
         self.list_with(path, as_table, Some).await
     }
@@ -107,25 +103,12 @@ impl CliSession {
         &self,
         path: &RequestPath,
         as_table: bool,
-        mut keep: impl FnMut(Value) -> Option<Value>,
+        keep: impl FnMut(Value) -> Option<Value>,
     ) -> Result<Value, CliError> {
-        let parts = if as_table { "rows" } else { "items" };
-        let (mut first, mut kept, mut from) = (None, vec![], None);
-        for _ in 0..PAGES_MAX {
-            let path = path.clone().with("limit", PAGE).with_some("continue", from.as_deref());
-            let mut page = self.client.json(ClientRequest::get(path.as_str()).as_table(as_table)).await?;
-            from = next_page(&mut page);
-            let Some(Value::Array(more)) = page.get_mut(parts).map(Value::take) else {
-                return Err(CliError::unexpected_response("list", format!("a page of it has no {parts}")));
-            };
-            kept.extend(more.into_iter().filter_map(&mut keep));
-            let whole = first.get_or_insert(page);
-            if from.is_none() {
-                whole[parts] = Value::Array(kept);
-                return Ok(whole.take());
-            }
-        }
-        Err(CliError::unexpected_response("list", format!("it exceeds the limit of {PAGES_MAX} pages")))
+        self.client.list_with(path, as_table, keep).await.map_err(|error| match error {
+            ListResourcesError::Request(error) => error.into(),
+            malformed => CliError::unexpected_response("list", malformed.to_string()),
+        })
     }
 
     /// Reads a resource; `None` if it does not exist.
@@ -136,12 +119,4 @@ impl CliSession {
             Err(failure) => Err(failure),
         }
     }
-}
-
-/// Removes and returns a page's `continue` token, and also removes its `remainingItemCount`.
-fn next_page(page: &mut Value) -> Option<String> {
-    let metadata = page.get_mut("metadata")?.as_object_mut()?;
-    metadata.remove("remainingItemCount");
-    let token = metadata.remove("continue")?.as_str().map(str::to_owned)?;
-    Some(token).filter(|token| !token.is_empty())
 }

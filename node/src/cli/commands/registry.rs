@@ -75,11 +75,7 @@ impl RegistryCommand {
             Self::Settings(args) => args,
             Self::Mirror(mirror) => return mirror.run(&session).await,
         };
-        let (access, _) = kubeconfig::credentials(
-            kubeconfig::in_use(global)?,
-            global.context.as_deref(),
-            global.server.as_deref(),
-        )?;
+        let (access, _) = kubeconfig::credentials(global)?;
         let address = match (&args.site, &args.address) {
             (Some(site), _) => address_of(&session, site).await?,
             (None, address) => address

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use driftless_api::Right;
+use driftless_client::kubeconfig::read_yaml;
 use driftless_fleet::clock::now_ms;
 use driftless_format::yaml::to_yaml;
 use driftless_identity::{AccessToken, NodeIdentity, admin_context, kubeconfig, spool_issued_record};
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 use super::token::from_file;
 use crate::cli::arguments::Global;
 use crate::cli::client::NodeClient;
-use crate::cli::client::kubeconfig::{in_use, read_yaml};
+use crate::cli::client::kubeconfig::in_use;
 use crate::cli::failure::CliError;
 use crate::cli::output::print;
 

@@ -8,7 +8,7 @@ use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use tokio::net::TcpStream;
 use tower_service::Service as _;
 
-use super::endpoint::Endpoint;
+use crate::endpoint::Endpoint;
 
 /// A kubeconfig's connection settings for a node: its TLS server name and proxy.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -46,7 +46,7 @@ impl Proxy {
 
 impl ConnectionRoute {
     /// Opens a TCP connection to a node, through the proxy if there is one. The error message includes all causes.
-    pub(super) async fn dial(&self, endpoint: &Endpoint) -> Result<TcpStream, String> {
+    pub(crate) async fn dial(&self, endpoint: &Endpoint) -> Result<TcpStream, String> {
         let Some(proxy) = &self.proxy else {
             let address = (endpoint.host(), endpoint.port());
             return TcpStream::connect(address).await.map_err(|error| error.to_string());

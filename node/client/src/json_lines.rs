@@ -4,7 +4,8 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use serde_json::Value;
 
-use super::{ClientError, HttpConnection};
+use crate::ClientError;
+use crate::client::HttpConnection;
 
 /// Longest line, in bytes.
 const LINE_BYTES_MAX: usize = 64 << 20;
@@ -20,7 +21,7 @@ pub struct JsonLineStream {
 }
 
 impl JsonLineStream {
-    pub(super) fn new(server: String, body: Incoming, connection: HttpConnection) -> Self {
+    pub(crate) fn new(server: String, body: Incoming, connection: HttpConnection) -> Self {
         Self { server, body, buffer: Vec::new(), searched: 0, _connection: connection }
     }
 

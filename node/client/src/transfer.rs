@@ -12,7 +12,9 @@ use hyper::body::{Bytes, Frame, Incoming};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::{ClientError, ClientRequest, ClientResponse, HttpConnection, NodeClient, WRITE_OUTCOME_UNKNOWN};
+use crate::client::HttpConnection;
+use crate::error::WRITE_OUTCOME_UNKNOWN;
+use crate::{ClientError, ClientRequest, ClientResponse, NodeClient};
 
 /// Bytes that the client reads from a file at a time.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -81,11 +83,11 @@ impl NodeClient {
             Ok((read > 0).then(|| (Frame::data(Bytes::from(bytes)), (file, progress))))
         });
         let body = Some(("application/octet-stream", StreamBody::new(frames).boxed_unsync()));
-        let ask = ClientRequest { method: Method::POST, ..ClientRequest::get(path) };
+        let request = ClientRequest { method: Method::POST, ..ClientRequest::get(path) };
         let mut sender = self.connect().await?;
         sender.ready().await.map_err(|error| self.broken(error, ""))?;
         let answer = async {
-            let response = sender.send_request(self.request_with(&ask, body)).await;
+            let response = sender.send_request(self.request_with(&request, body)).await;
             let (parts, body) =
                 response.map_err(|error| self.broken(error, WRITE_OUTCOME_UNKNOWN))?.into_parts();
             let bytes = self.collect(body, WRITE_OUTCOME_UNKNOWN).await?;

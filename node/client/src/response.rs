@@ -2,11 +2,13 @@
 
 use std::fmt;
 
+use driftless_model::decode;
 use hyper::header::WARNING;
 use hyper::{HeaderMap, StatusCode};
+use serde::Deserialize;
 use serde_json::Value;
 
-use super::ClientError;
+use crate::ClientError;
 
 /// A successful response from a node's API.
 #[derive(Debug, Clone)]
@@ -32,7 +34,7 @@ pub struct ClientErrorStatus {
 
 impl ClientResponse {
     /// Parses a response. Any non-success status becomes an error.
-    pub(super) fn read(
+    pub(crate) fn read(
         server: &str,
         status: StatusCode,
         headers: HeaderMap,
@@ -53,19 +55,32 @@ impl ClientResponse {
 
 impl ClientErrorStatus {
     /// Parses an error response, even if its body is not a `Status`.
-    pub(super) fn read(status: StatusCode, bytes: &[u8]) -> Self {
-        let body: Value = serde_json::from_slice(bytes).unwrap_or_default();
-        let text = |key: &str| body[key].as_str().map(str::to_owned);
-        let of_registry = body["errors"][0]["message"].as_str().map(str::to_owned);
+    pub(crate) fn read(status: StatusCode, bytes: &[u8]) -> Self {
+        let body: ErrorResponseBody = decode(&serde_json::from_slice(bytes).unwrap_or_default());
+        let of_registry = body.errors.into_iter().next().map(|error| error.message);
         let shown = || String::from_utf8_lossy(bytes).chars().take(500).collect::<String>();
+        let message = body.message.or(of_registry).filter(|message| !message.is_empty());
         Self {
             code: status.as_u16(),
-            reason: text("reason").unwrap_or_default(),
-            message: text("message")
-                .or(of_registry)
-                .unwrap_or_else(|| format!("{status}: {}", shown().trim())),
+            reason: body.reason,
+            message: message.unwrap_or_else(|| format!("{status}: {}", shown().trim())),
         }
     }
+}
+
+/// The body of an error response: a Kubernetes `Status`, or the error list of the OCI distribution specification.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ErrorResponseBody {
+    reason: String,
+    message: Option<String>,
+    errors: Vec<OciErrorEntry>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct OciErrorEntry {
+    message: String,
 }
 
 impl fmt::Display for ClientErrorStatus {
@@ -78,7 +93,7 @@ impl fmt::Display for ClientErrorStatus {
 }
 
 /// Calls `take` with the text of each `Warning` header (RFC 7234, code 299), as Kubernetes servers send them.
-pub(super) fn warnings(headers: &HeaderMap, take: &mut dyn FnMut(&str)) {
+pub(crate) fn warnings(headers: &HeaderMap, take: &mut dyn FnMut(&str)) {
     for value in headers.get_all(WARNING) {
         let text = String::from_utf8_lossy(value.as_bytes());
         let quoted = text.split_once('"').and_then(|(_, rest)| rest.rsplit_once('"'));

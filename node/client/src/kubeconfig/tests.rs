@@ -25,8 +25,11 @@ fn access(cluster: &Value, user: &Value) -> Result<(ClientConfig, ConnectionRout
     let mut cluster = cluster.clone();
     cluster["certificate-authority"] = json!("certs/ca.pem");
     write(&file, "hub", &cluster, user);
-    let config = read_all(&[file]).map_err(|failure| failure.report().unwrap())?;
-    credentials(config, None, None).map_err(|failure| failure.report().unwrap())
+    let config = read_all(&[file]).unwrap();
+    credentials(&config, None, None).map_err(|error| match std::error::Error::source(&error) {
+        Some(source) => format!("{error}: {source}"),
+        None => error.to_string(),
+    })
 }
 
 #[test]
@@ -41,33 +44,14 @@ fn files_are_merged_and_the_first_wins() {
     });
     let config = read_all(&files).unwrap();
     assert_eq!(config["current-context"], "a");
-    assert_eq!(entry(&mut config.clone(), "user", "shared").unwrap()["token"], "a");
+    let users = KubeconfigDocument::of(&config).users;
+    let shared: Vec<_> = users.iter().filter(|user| user.name == "shared").collect();
+    assert_eq!((shared.len(), shared[0].value.token.as_str()), (1, Some("a")));
     for name in ["a", "b"] {
-        let (access, _) = credentials(config.clone(), Some(name), None).unwrap();
+        let (access, _) = credentials(&config, Some(name), None).unwrap();
         assert_eq!(access.server, format!("https://{name}"));
         assert_eq!(access.ca_pem, format!("root of {name}"), "a path is relative to its own file");
     }
-}
-
-#[test]
-fn given_files_precede_those_of_the_local_node_and_of_kubectl() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, own, absent] = ["a", "b", "own", "absent"].map(|name| dir.path().join(name));
-    for file in [&a, &b] {
-        std::fs::write(file, "{}").unwrap();
-    }
-    let both = PathBuf::from(std::env::join_paths([&absent, &a, &b]).unwrap());
-    let files = |global: &Global| chosen(global, own.clone(), &both).map_err(|failure| failure.report());
-    let none = Global::default();
-    let given = Global { kubeconfig: Some(both.clone()), ..Global::default() };
-    let missing = Global { kubeconfig: Some(absent.clone()), ..Global::default() };
-    let node = Global { data_dir: Some(dir.path().to_owned()), ..Global::default() };
-    assert_eq!(files(&none).unwrap(), [a.clone(), b.clone()]);
-    assert!(files(&node).unwrap_err().unwrap().contains("no node to talk to"));
-    std::fs::write(&own, "{}").unwrap();
-    assert_eq!((files(&none).unwrap(), files(&node).unwrap()), (vec![own.clone()], vec![own.clone()]));
-    assert_eq!(files(&given).unwrap(), [a, b]);
-    assert_eq!(files(&missing).unwrap(), [absent]);
 }
 
 #[test]

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use super::ClientError;
+use crate::ClientError;
 
 /// The parts of an `https` URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Endpoint {
+pub(crate) struct Endpoint {
     url: String,
     host: String,
     port: u16,
@@ -15,7 +15,7 @@ pub(super) struct Endpoint {
 
 impl Endpoint {
     /// Parses `https://HOST[:PORT][/BASE]`. A bare `HOST:PORT` means https. An IPv6 address may name a zone.
-    pub(super) fn parse(text: &str) -> Result<Self, ClientError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, ClientError> {
         let wrong = |why| ClientError::Url { url: text.to_owned(), why };
         let (scheme, rest) = text.split_once("://").unwrap_or(("https", text));
         if !scheme.eq_ignore_ascii_case("https") {
@@ -48,36 +48,36 @@ impl Endpoint {
         Ok(Self { url, host, port, base })
     }
 
-    pub(super) fn url(&self) -> &str {
+    pub(crate) fn url(&self) -> &str {
         &self.url
     }
 
-    pub(super) fn host(&self) -> &str {
+    pub(crate) fn host(&self) -> &str {
         &self.host
     }
 
-    pub(super) fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.port
     }
 
     /// Returns the host without its IPv6 zone id, which is meaningful only on this machine.
-    pub(super) fn server_name(&self) -> &str {
+    pub(crate) fn server_name(&self) -> &str {
         self.host.split('%').next().unwrap_or_default()
     }
 
     /// Returns the host and port as they appear in the `Host` header.
-    pub(super) fn authority(&self) -> String {
+    pub(crate) fn authority(&self) -> String {
         authority_of(self.server_name(), self.port)
     }
 
     /// Returns whether the host is the local machine, by name or loopback address.
-    pub(super) fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         let name = self.server_name();
         name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     }
 
     /// Returns an API path below the URL's base.
-    pub(super) fn path(&self, path: &str) -> String {
+    pub(crate) fn path(&self, path: &str) -> String {
         format!("{}{path}", self.base)
     }
 }
