@@ -7,7 +7,9 @@ use driftless_api::Right;
 use driftless_client::kubeconfig::read_yaml;
 use driftless_fleet::clock::now_ms;
 use driftless_format::yaml::to_yaml;
-use driftless_identity::{AccessToken, NodeIdentity, admin_context, kubeconfig, spool_issued_record};
+use driftless_identity::{
+    AccessToken, KubeconfigDocument, NodeIdentity, admin_context, kubeconfig, spool_issued_record,
+};
 use serde_json::{Value, json};
 
 use super::token::from_file;
@@ -63,12 +65,14 @@ impl Kubeconfig {
         if let Some(server) = &global.server {
             name_server(&mut own, global.context.as_deref(), &NodeClient::address(server)?);
         }
+        let document = KubeconfigDocument::of(&own);
         let config = match (&self.user, &self.token) {
-            (Some(user), _) => of_user(global, user, &self.roles, &own)?,
-            (None, Some(token)) => of_token(global, &from_file(token)?, &own)?,
+            (Some(user), _) => of_user(global, user, &self.roles, &document)?,
+            (None, Some(token)) => of_token(global, &from_file(token)?, &document)?,
             (None, None) => own,
         };
-        let server = config["clusters"][0]["cluster"]["server"].as_str().unwrap_or_default();
+        let created = KubeconfigDocument::of(&config);
+        let server = server_of(&created, None).unwrap_or_default();
         let is_for_others = self.user.is_some() || self.token.is_some();
         if is_for_others && global.server.is_none() && NodeClient::is_local(server) {
             crate::cli::output::note::note(&format!(
@@ -83,7 +87,7 @@ impl Kubeconfig {
             CliError::Refused(format!("{} is no kubeconfig: {why}. It was not changed.", target.display()))
         })?;
         replace(&target, &to_yaml(&merged))?;
-        let context = config["current-context"].as_str().unwrap_or_default();
+        let context = created.current_context;
         crate::cli::output::note::note(&format!("context {context} is in {}", target.display()));
         Ok(())
     }
@@ -91,20 +95,28 @@ impl Kubeconfig {
 
 /// Sets the server address of a context's cluster. The current context is the default.
 fn name_server(config: &mut Value, context: Option<&str>, server: &str) {
-    let current = context.or(config["current-context"].as_str()).unwrap_or_default().to_owned();
-    let mut contexts = config["contexts"].as_array().into_iter().flatten();
-    let cluster = contexts.find(|context| context["name"] == current.as_str());
-    let cluster = cluster.map(|context| context["context"]["cluster"].clone()).unwrap_or_default();
-    for entry in config["clusters"].as_array_mut().into_iter().flatten() {
-        if entry["name"] == cluster {
-            entry["cluster"]["server"] = json!(server);
-        }
+    let document = KubeconfigDocument::of(config);
+    let Ok(cluster) = document.cluster_of(context) else { return };
+    // The file is edited as JSON, so that it keeps the fields of other tools.
+    if let Some(index) = document.clusters.iter().position(|entry| entry.name == cluster.name) {
+        config["clusters"][index]["cluster"]["server"] = json!(server);
     }
 }
 
-/// Issues a user certificate from a hub's data directory, and returns a kubeconfig with the same address as the hub's
-/// own.
-fn of_user(global: &Global, user: &str, roles: &[String], own: &Value) -> Result<Value, CliError> {
+/// Returns the server address of a context's cluster. The current context is the default.
+fn server_of<'a>(config: &'a KubeconfigDocument, context: Option<&str>) -> Result<&'a str, CliError> {
+    let cluster = config.cluster_of(context)?;
+    Ok(cluster.value.server.non_empty().ok_or_else(|| cluster.error("server", "is missing"))?)
+}
+
+/// Issues a user certificate from a hub's data directory, and returns a kubeconfig with the address of the context in
+/// use.
+fn of_user(
+    global: &Global,
+    user: &str,
+    roles: &[String],
+    own: &KubeconfigDocument,
+) -> Result<Value, CliError> {
     let known =
         |role: &&String| Right::of_role(role.split_once('@').map_or(role, |(name, _)| name)).is_none();
     if let Some(unknown) = roles.iter().find(known) {
@@ -114,12 +126,12 @@ fn of_user(global: &Global, user: &str, roles: &[String], own: &Value) -> Result
         CliError::Usage("--user needs the data directory of a hub: --data-dir DIR".to_owned())
     })?;
     let node = NodeIdentity::load(dir).map_err(|error| CliError::Refused(error.to_string()))?;
+    let server = server_of(own, global.context.as_deref())?;
     let credential = node.issue_operator(user, roles, now_ms() / 1_000);
     let credential = credential.map_err(|error| CliError::Refused(error.to_string()))?;
     spool_issued_record(dir, &node.fleet, &credential).map_err(|source| {
         CliError::io("tell the hub of the certificate in", dir.display().to_string(), source)
     })?;
-    let server = own["clusters"][0]["cluster"]["server"].as_str().unwrap_or_default();
     let mut config = kubeconfig(&format!("{}-{user}", admin_context(&node)), &node, &credential, server);
     if let Some(namespace) = namespace_for(global, roles) {
         config["contexts"][0]["context"]["namespace"] = json!(namespace);
@@ -136,23 +148,20 @@ fn namespace_for(global: &Global, roles: &[String]) -> Option<String> {
 }
 
 /// Makes a kubeconfig with an access token for the node of the kubeconfig in use.
-fn of_token(global: &Global, token: &str, own: &Value) -> Result<Value, CliError> {
+fn of_token(global: &Global, token: &str, own: &KubeconfigDocument) -> Result<Value, CliError> {
     let AccessToken { name: user, roles, .. } =
         AccessToken::parse(token).map_err(|error| CliError::Refused(error.to_string()))?;
-    let find = |list: &str, name: &str| {
-        own[list].as_array().into_iter().flatten().find(|entry| entry["name"] == name).cloned()
+    let current = global.context.as_deref().unwrap_or(&own.current_context);
+    let (Ok(context), Ok(cluster)) = (own.context(Some(current)), own.cluster_of(Some(current))) else {
+        return Err(CliError::Refused(format!("the kubeconfig in use has no context {current:?} of a node")));
     };
-    let current = global.context.as_deref().or(own["current-context"].as_str()).unwrap_or_default();
-    let context = find("contexts", current).map(|context| context["context"].clone()).unwrap_or_default();
-    let cluster = find("clusters", context["cluster"].as_str().unwrap_or_default()).ok_or_else(|| {
-        CliError::Refused(format!("the kubeconfig in use has no context {current:?} of a node"))
-    })?;
     let name = format!("{current}-{user}");
-    let namespace = namespace_for(global, &roles).map_or(context["namespace"].clone(), Value::String);
-    let context = json!({"cluster": cluster["name"], "user": name, "namespace": namespace});
+    let namespace = namespace_for(global, &roles);
+    let namespace = namespace.as_deref().map_or_else(|| context.value.namespace.clone(), Into::into);
+    let context = json!({"cluster": cluster.name, "user": name, "namespace": namespace});
     Ok(json!({
         "apiVersion": "v1", "kind": "Config", "preferences": {},
-        "clusters": [cluster],
+        "clusters": [{"name": cluster.name, "cluster": cluster.value}],
         "users": [{"name": name, "user": {"token": token}}],
         "contexts": [{"name": name, "context": context}],
         "current-context": name,
@@ -240,6 +249,23 @@ mod tests {
         assert_eq!(own["clusters"][1]["cluster"]["server"], "https://us");
         name_server(&mut own, Some("us"), "https://hub-us:7421");
         assert_eq!(own["clusters"][1]["cluster"]["server"], "https://hub-us:7421");
+    }
+
+    #[test]
+    fn user_kubeconfig_names_the_cluster_of_the_context_in_use() {
+        let dir = tempfile::tempdir().unwrap();
+        NodeIdentity::create_fleet(dir.path(), "us", "us", &[], now_ms() / 1_000).unwrap();
+        let mut own = merge(config("eu", "https://eu"), &config("us", "https://us")).unwrap();
+        own["current-context"] = json!("us");
+        let server = |context: Option<&str>| {
+            let context = context.map(str::to_owned);
+            let global = Global { data_dir: Some(dir.path().to_owned()), context, ..Global::default() };
+            let created = of_user(&global, "mia", &["viewer".to_owned()], &KubeconfigDocument::of(&own));
+            created.ok().map(|created| created["clusters"][0]["cluster"]["server"].clone())
+        };
+        assert_eq!(server(None), Some(json!("https://us")));
+        assert_eq!(server(Some("eu")), Some(json!("https://eu")));
+        assert_eq!(server(Some("absent")), None);
     }
 
     #[test]
