@@ -90,8 +90,8 @@ pub use self::tls::{
 };
 pub use self::token::access::{ACCESS_PREFIX, ACCESS_SECONDS_MAX, AccessError, AccessToken, NodeKind};
 pub use self::token::join::{
-    JoinToken, MintError, ParseTokenError, ParseTokenIdError, SitePattern, TokenError, TokenId, TokenPurpose,
-    TokenRecord, TokenRecordError, TokenSpec, is_address,
+    JOIN_USES_MAX, JoinToken, MintError, ParseTokenError, ParseTokenIdError, SitePattern, TokenError,
+    TokenId, TokenPurpose, TokenRecord, TokenRecordError, TokenSpec, is_address,
 };
 
 #[doc(hidden)]

@@ -34,7 +34,7 @@ const TOKEN_CHARS_MAX: usize = 8 * 1_024;
 /// Maximum length of a body, in bytes. It bounds labels and addresses together.
 const BODY_BYTES_MAX: usize = 4 * 1_024;
 /// Maximum number of joins with one token. It bounds the hub's record of the token.
-const USES_MAX: u32 = 1_000;
+pub const JOIN_USES_MAX: u32 = 1_000;
 /// Maximum number of addresses in a token.
 const ADDRESSES_MAX: usize = 16;
 
@@ -369,7 +369,7 @@ fn check_spec(spec: &TokenSpec, now: u64) -> Result<(), MintError> {
         }
     };
     check(is_label(&spec.region), "region", &spec.region, LABEL)?;
-    check((1..=USES_MAX).contains(&spec.uses), "uses", &spec.uses, "1 to 1000")?;
+    check((1..=JOIN_USES_MAX).contains(&spec.uses), "uses", &spec.uses, "1 to 1000")?;
     check(spec.expires > now, "expiry", &spec.expires, "later than now")?;
     let count = spec.addresses.len();
     check((1..=ADDRESSES_MAX).contains(&count), "number of addresses", &count, "1 to 16")?;

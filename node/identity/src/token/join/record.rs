@@ -3,7 +3,7 @@
 use driftless_core::ids::Author;
 use serde::{Deserialize, Serialize};
 
-use super::{TokenId, TokenSpec, USES_MAX};
+use super::{JOIN_USES_MAX, TokenId, TokenSpec};
 use crate::key::hex_text;
 
 /// Length of the public key prefix, in bytes, by which a token record recognises a node's retry.
@@ -92,7 +92,7 @@ impl TokenRecord {
             rest.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or(TokenRecordError)?;
         let head: TokenRecordHeader = serde_json::from_slice(head).map_err(|_| TokenRecordError)?;
         let (used_by, rest) = users.as_chunks::<KEY_PREFIX_BYTES>();
-        let fits = used_by.len() <= head.spec.uses as usize && head.spec.uses <= USES_MAX;
+        let fits = used_by.len() <= head.spec.uses as usize && head.spec.uses <= JOIN_USES_MAX;
         if rest.is_empty() && fits {
             Ok(Self { head, used_by: used_by.to_vec() })
         } else {

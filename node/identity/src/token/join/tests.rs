@@ -139,9 +139,9 @@ fn patterns_match_whole_names() {
 #[test]
 fn token_record_round_trips() {
     let dir = tempfile::tempdir().unwrap();
-    let spec = TokenSpec { uses: USES_MAX, ..store_spec() };
+    let spec = TokenSpec { uses: JOIN_USES_MAX, ..store_spec() };
     let (_, mut record) = JoinToken::mint(&hub(dir.path()), spec, NOW, [9; 16]).unwrap();
-    for n in 0..USES_MAX {
+    for n in 0..JOIN_USES_MAX {
         let mut key = [0; 32];
         key[..4].copy_from_slice(&n.to_le_bytes());
         assert!(record.record_use(&Author(key)));

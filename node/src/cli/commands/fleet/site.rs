@@ -4,7 +4,9 @@ use std::io::{BufRead as _, IsTerminal as _, Read as _};
 
 use clap::Subcommand;
 use driftless_core::name::Kind;
+use driftless_identity::JOIN_USES_MAX;
 use driftless_model::v1::authority::{DecommissionRequest, DecommissionedSite, RevokeKeysRequest};
+use driftless_model::v1::tokens::CreateTokenRequest;
 
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::CliResourceType;
@@ -75,7 +77,7 @@ impl SiteCommand {
             Self::Replace { name, uses, ttl, reason } => {
                 // A revocation cannot be undone, so the token's arguments are checked before it.
                 let token = Create::of_site(name.clone(), uses, ttl);
-                token.request(&session.namespace)?;
+                check_limits(&token.request(&session.namespace)?)?;
                 // A token creates its site, so a misspelt name would create a new one.
                 let site = CliResourceType::of_kind(Kind::Site).path(Some(&session.namespace), Some(&name));
                 session.get(&site).await?;
@@ -126,6 +128,18 @@ impl SiteCommand {
     }
 }
 
+/// Rejects a join token's lifetime or number of uses if the hub would reject it.
+fn check_limits(request: &CreateTokenRequest) -> Result<(), CliError> {
+    let CreateTokenRequest::Join(join) = request else { return Ok(()) };
+    if join.ttl_seconds == Some(0) {
+        return Err(CliError::Usage("--ttl must be at least 1s. Nothing was revoked.".to_owned()));
+    }
+    if join.uses.is_some_and(|uses| !(1..=JOIN_USES_MAX).contains(&uses)) {
+        return Err(CliError::Usage(format!("--uses must be 1 to {JOIN_USES_MAX}. Nothing was revoked.")));
+    }
+    Ok(())
+}
+
 /// Prompts for confirmation at the terminal, and fails unless the answer is "yes".
 fn confirm(sites: &[String]) -> Result<(), CliError> {
     crate::cli::output::note::note(&format!(
@@ -142,5 +156,25 @@ fn confirm(sites: &[String]) -> Result<(), CliError> {
     match answer.trim().eq_ignore_ascii_case("yes") {
         true => Ok(()),
         false => Err(CliError::Refused("the answer was not yes. Nothing was changed.".to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn replace_rejects_token_limits_that_the_hub_would_reject() {
+        for (uses, ttl, is_valid) in [
+            (1, "1s", true),
+            (1_000, "24h", true),
+            (1, "0s", false),
+            (0, "24h", false),
+            (1_001, "24h", false),
+        ] {
+            let request = Create::of_site("store-17".to_owned(), uses, ttl.to_owned()).request("default");
+            assert_eq!(request.and_then(|request| check_limits(&request)).is_ok(), is_valid, "{uses} {ttl}");
+        }
     }
 }
