@@ -1,12 +1,15 @@
 //! Parses indexes and manifests of the OCI image specification 1.1, and their Docker equivalents.
 
+pub(crate) mod document;
 mod reference;
 
 use std::collections::BTreeSet;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::Digest;
+use self::document::{DescriptorPlatform, ManifestDescriptor, ManifestDocument};
+use crate::{Digest, DigestError};
 
 pub use reference::{DEFAULT_REGISTRY, Reference, ReferenceError, is_repository, is_tag};
 
@@ -50,63 +53,35 @@ pub struct Descriptor {
 /// distinguished.
 pub type Platforms = BTreeSet<String>;
 
-/// A parsed OCI image index or manifest.
+/// The blobs of an OCI image index or manifest in a release, where every digest is SHA-256.
 #[derive(Debug, Clone, Default, Deserialize)]
+#[serde(try_from = "ManifestDocument<IgnoredAny>")]
 pub struct OciManifest {
-    #[serde(default)]
     manifests: Option<Vec<OciIndexEntry>>,
     config: Option<Descriptor>,
-    #[serde(default)]
     layers: Option<Vec<Descriptor>>,
 }
 
-#[derive(Debug, Clone, Deserialize)]
-#[serde(from = "EntryFields")]
+#[derive(Debug, Clone)]
 struct OciIndexEntry {
     descriptor: Descriptor,
-    platform: Option<Platform>,
+    platform: Option<DescriptorPlatform>,
     /// If this entry is an attestation, the digest of the image in the same index to which it applies.
     attests: Option<String>,
-}
-
-/// Serialised form of an [`OciIndexEntry`]. It avoids `#[serde(flatten)]`, which would buffer unknown fields at many
-/// times their size.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct EntryFields {
-    #[serde(default)]
-    media_type: String,
-    digest: Digest,
-    size: Option<u64>,
-    platform: Option<Platform>,
-    annotations: Option<EntryAnnotations>,
-}
-
-#[derive(Deserialize)]
-struct EntryAnnotations {
-    /// BuildKit ties an attestation to one image of an index by this annotation.
-    #[serde(rename = "vnd.docker.reference.digest")]
-    attests: Option<String>,
-}
-
-impl From<EntryFields> for OciIndexEntry {
-    fn from(EntryFields { media_type, digest, size, platform, annotations }: EntryFields) -> Self {
-        let attests = annotations.and_then(|annotations| annotations.attests);
-        Self { descriptor: Descriptor { media_type, digest, size }, platform, attests }
-    }
-}
-
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-struct Platform {
-    os: String,
-    architecture: String,
 }
 
 impl Descriptor {
     /// Returns whether the blob is a manifest or index, which references other blobs.
     pub fn is_manifest(&self) -> bool {
         MANIFESTS.contains(&&*self.media_type)
+    }
+
+    fn of(child: &ManifestDescriptor) -> Result<Self, DigestError> {
+        Ok(Self {
+            media_type: child.media_type.clone(),
+            digest: child.digest.as_str().parse()?,
+            size: child.size,
+        })
     }
 
     /// Returns whether only its publisher may distribute the blob, as with old base layers of Windows.
@@ -128,10 +103,7 @@ pub(crate) fn is_signature_tag(tag: &str) -> bool {
 impl OciManifest {
     /// Parses an OCI index or manifest, or returns why the bytes are invalid.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let manifest: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-        if manifest.manifests.is_none() && manifest.config.is_none() {
-            return Err("it has neither manifests nor a config".to_owned());
-        }
+        let manifest = Self::try_from(ManifestDocument::parse(bytes)?).map_err(|error| error.to_string())?;
         if manifest.children(&Platforms::new()).any(|child| child.media_type.len() > MEDIA_TYPE_BYTES_MAX) {
             return Err(format!("a media type has more than {MEDIA_TYPE_BYTES_MAX} bytes"));
         }
@@ -161,9 +133,29 @@ impl OciManifest {
     }
 }
 
+impl TryFrom<ManifestDocument<IgnoredAny>> for OciManifest {
+    type Error = DigestError;
+
+    fn try_from(document: ManifestDocument<IgnoredAny>) -> Result<Self, DigestError> {
+        let entries = |list: Vec<_>| list.into_iter().map(OciIndexEntry::of).collect::<Result<_, _>>();
+        let blobs = |list: Vec<_>| list.iter().map(Descriptor::of).collect::<Result<_, _>>();
+        Ok(Self {
+            manifests: document.manifests.map(entries).transpose()?,
+            config: document.config.as_ref().map(Descriptor::of).transpose()?,
+            layers: document.layers.map(blobs).transpose()?,
+        })
+    }
+}
+
 impl OciIndexEntry {
+    fn of(entry: ManifestDescriptor) -> Result<Self, DigestError> {
+        let descriptor = Descriptor::of(&entry)?;
+        let attests = entry.annotations.and_then(|annotations| annotations.attests);
+        Ok(Self { descriptor, platform: entry.platform, attests })
+    }
+
     fn platform(&self) -> Option<String> {
-        let Platform { os, architecture } = self.platform.as_ref()?;
+        let DescriptorPlatform { os, architecture } = self.platform.as_ref()?;
         (!["", "unknown"].contains(&&**architecture)).then(|| format!("{os}/{architecture}"))
     }
 }

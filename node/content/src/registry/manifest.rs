@@ -1,16 +1,17 @@
-//! Parses the fields of a manifest that the registry needs.
+//! The registry's view of a manifest: the blobs that it references, and its entry in the referrers API.
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{AnyDigest, RepositoryKey, RepositoryLink};
+use crate::oci::document::{ManifestDescriptor, ManifestDocument};
 use crate::oci::is_foreign;
 
 /// The parts of a manifest or an index that concern a registry.
 #[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(from = "ManifestDocument<BTreeMap<String, String>>")]
 pub struct RegistryManifest {
     /// The manifest's own `mediaType` field.
     pub media_type: Option<String>,
@@ -25,10 +26,9 @@ pub struct RegistryManifest {
 
 /// A descriptor in a manifest.
 #[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(from = "ManifestDescriptor")]
 pub struct ChildDescriptor {
     /// Media type of the referenced blob.
-    #[serde(default)]
     pub media_type: String,
     /// Digest of the referenced blob.
     pub digest: AnyDigest,
@@ -37,11 +37,7 @@ pub struct ChildDescriptor {
 impl RegistryManifest {
     /// Parses an OCI manifest or index, or returns why the bytes are invalid.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let outline: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-        if outline.manifests.is_none() && outline.config.is_none() {
-            return Err("it has neither manifests nor a config".to_owned());
-        }
-        Ok(outline)
+        ManifestDocument::parse(bytes).map(Self::from)
     }
 
     /// Lists the manifests and blobs that this manifest references, each with its repository key. Foreign layers are
@@ -66,13 +62,46 @@ impl RegistryManifest {
 
     /// Returns the manifest's descriptor for a response of the OCI referrers API.
     pub fn as_referrer(&self, link: &RepositoryLink, size: usize) -> Value {
-        let mut entry = json!({"mediaType": link.media_type, "digest": link.digest, "size": size});
-        if let Some(artifact_type) = self.artifact_type() {
-            entry["artifactType"] = json!(artifact_type);
+        json!(ReferrerDescriptor {
+            media_type: link.media_type.as_deref(),
+            digest: &link.digest,
+            size,
+            artifact_type: self.artifact_type(),
+            annotations: self.annotations.as_ref(),
+        })
+    }
+}
+
+/// An entry in the index that the referrers API returns.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ReferrerDescriptor<'a> {
+    media_type: Option<&'a str>,
+    digest: &'a AnyDigest,
+    size: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    artifact_type: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    annotations: Option<&'a BTreeMap<String, String>>,
+}
+
+impl From<ManifestDocument<BTreeMap<String, String>>> for RegistryManifest {
+    fn from(document: ManifestDocument<BTreeMap<String, String>>) -> Self {
+        let children = |list: Vec<ManifestDescriptor>| list.into_iter().map(ChildDescriptor::from).collect();
+        Self {
+            media_type: document.media_type,
+            subject: document.subject.map(ChildDescriptor::from),
+            artifact_type: document.artifact_type,
+            annotations: document.annotations,
+            manifests: document.manifests.map(children),
+            config: document.config.map(ChildDescriptor::from),
+            layers: document.layers.map(children),
         }
-        if let Some(annotations) = &self.annotations {
-            entry["annotations"] = json!(annotations);
-        }
-        entry
+    }
+}
+
+impl From<ManifestDescriptor> for ChildDescriptor {
+    fn from(ManifestDescriptor { media_type, digest, .. }: ManifestDescriptor) -> Self {
+        Self { media_type, digest }
     }
 }
