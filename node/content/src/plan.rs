@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::blobs::{BlobError, BlobStore, RetentionPriority};
 use crate::oci::{Descriptor, Platforms};
@@ -98,7 +98,7 @@ pub enum Trust {
 }
 
 /// Download status of one blob of a release.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ReleaseBlob {
     /// The blob.

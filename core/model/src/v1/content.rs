@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::UnknownFields;
-use crate::request::{ApiRequest, RequestPath};
+use crate::request::{ApiRequest, Method, RequestPath};
 
 /// `GET /v1/content/{namespace}`.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -105,6 +105,29 @@ pub struct ContentQuotaUsage {
 pub struct BlobOffer {
     /// The digests of the blobs that the client can push, such as `sha256:2cf2…`.
     pub digests: Vec<String>,
+}
+
+/// `POST /v1/content/{namespace}`: asks which of the offered blobs a hub lacks.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct BlobOfferRequest {
+    /// The namespace to which the blobs would be pushed.
+    pub namespace: String,
+    /// The offered blobs.
+    pub offer: BlobOffer,
+}
+
+impl ApiRequest for BlobOfferRequest {
+    type Response = BlobOfferResponse;
+
+    const METHOD: Method = Method::Post;
+
+    fn path(&self) -> RequestPath {
+        RequestPath::new("/v1/content").segment(&self.namespace)
+    }
+
+    fn body(&self) -> Option<Value> {
+        Some(crate::encode(&self.offer))
+    }
 }
 
 /// The response to a [`BlobOffer`].

@@ -1,9 +1,11 @@
 //! Selection of the node, credentials and namespace for a command, with helpers for common requests.
 
 use driftless_client::ListResourcesError;
+use driftless_core::name::Kind;
 use driftless_model::request::{ApiRequest, Decoded, RequestPath};
 use serde_json::Value;
 
+use super::resource_names::CliResourceType;
 use super::{ClientRequest, NodeClient, kubeconfig};
 use crate::cli::arguments::Global;
 use crate::cli::failure::CliError;
@@ -109,6 +111,21 @@ impl CliSession {
             ListResourcesError::Request(error) => error.into(),
             malformed => CliError::unexpected_response("list", malformed.to_string()),
         })
+    }
+
+    /// Returns all resources of a kind, in one namespace or in all.
+    pub(in crate::cli) async fn items(
+        &self,
+        kind: Kind,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Value>, CliError> {
+        let mut items = vec![];
+        let take = |item| {
+            items.push(item);
+            None
+        };
+        self.list_with(&CliResourceType::of_kind(kind).path(namespace, None), false, take).await?;
+        Ok(items)
     }
 
     /// Reads a resource; `None` if it does not exist.

@@ -2,7 +2,9 @@
 
 use driftless_api::{GROUP, GROUP_VERSION, SERVED, ServedKind};
 use driftless_core::name::Kind;
+use driftless_model::decode;
 use driftless_model::request::RequestPath;
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::cli::failure::CliError;
@@ -178,11 +180,11 @@ pub(in crate::cli) fn parse_of_kind(argument: &str, kind: Kind) -> Result<String
 pub(in crate::cli) fn of_manifest(
     manifest: &Value,
 ) -> Result<(CliResourceType, Option<String>, String), String> {
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    let Some(version) = text(&manifest["apiVersion"]) else {
+    let header: ManifestHeader = decode(manifest);
+    let Some(version) = Some(header.api_version).filter(|version| !version.is_empty()) else {
         return Err(format!("apiVersion is missing; write apiVersion: {GROUP_VERSION}"));
     };
-    let Some(kind) = text(&manifest["kind"]) else {
+    let Some(kind) = Some(header.kind).filter(|kind| !kind.is_empty()) else {
         return Err("kind is missing".to_owned());
     };
     if version != GROUP_VERSION {
@@ -193,10 +195,28 @@ pub(in crate::cli) fn of_manifest(
             SERVED.iter().filter(|served| served.writable).map(|served| served.kind.name()).collect();
         return Err(format!("kind {kind:?} is not known; it is one of {}", known.join(", ")));
     };
-    let Some(name) = text(&manifest["metadata"]["name"]).filter(|name| !name.is_empty()) else {
+    let ManifestName { name, namespace } = header.metadata;
+    if name.is_empty() {
         return Err(format!("metadata.name of this {kind} is missing"));
-    };
-    Ok((CliResourceType::of(served), text(&manifest["metadata"]["namespace"]), name))
+    }
+    Ok((CliResourceType::of(served), namespace.as_str().map(str::to_owned), name))
+}
+
+/// The fields that identify a manifest. An import reads them from each resource, so the rest is not decoded.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ManifestHeader {
+    api_version: String,
+    kind: String,
+    metadata: ManifestName,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ManifestName {
+    name: String,
+    /// The namespace as the user wrote it, which may not be a string.
+    namespace: Value,
 }
 
 impl From<(CliResourceType, String)> for ResourceArgument {

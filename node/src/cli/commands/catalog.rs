@@ -12,12 +12,15 @@ mod workloads;
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use driftless_content::release::PINNED;
+use driftless_content::plan::ReleaseBlob;
+use driftless_content::release::{Artifact, PINNED};
 use driftless_content::{Digest, Hasher};
 use driftless_core::name::Kind;
 use driftless_format::size::human_size;
-use driftless_model::request::RequestPath;
+use driftless_model::request::{Decoded, RequestPath};
+use driftless_model::v1::content::{ReleaseContentRequest, StoredReleaseContent};
 use indicatif::{ProgressBar, ProgressStyle};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::cli::arguments::Intent;
@@ -111,19 +114,22 @@ async fn fetch(session: &CliSession, digest: Digest, output: PathBuf) -> Result<
 async fn list(session: &CliSession, release: Option<String>, output: Option<String>) -> Result<(), CliError> {
     let output = OutputFormat::parse(output.as_deref().unwrap_or_default())?;
     let release = release.map(|release| parse_of_kind(&release, Kind::Release)).transpose()?;
-    let mut answer = session.get(&content(session).with_some("release", release.as_deref())).await?;
-    if let Some(release) = &release {
-        let none = || CliError::Refused(format!("this node knows no content of release {release}"));
-        answer = answer["items"].get(0).cloned().ok_or_else(none)?;
+    let request = ReleaseContentRequest { namespace: session.namespace.clone(), release };
+    let Decoded { body: list, mut json } = session.call(&request).await?;
+    if let Some(release) = &request.release {
+        if list.items.is_empty() {
+            return Err(CliError::Refused(format!("this node knows no content of release {release}")));
+        }
+        json = json["items"][0].take();
     }
     if !output.wants_table() {
-        return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
+        return print::out_as(&output, &render_objects(&[json], true, &output, false)?);
     }
-    if release.is_none() && items(&answer["items"]).next().is_none() {
+    let Some(first) = list.items.first() else {
         note::note(&format!("This node knows no content in namespace {}.", session.namespace));
         return Ok(());
-    }
-    print::out(&if release.is_some() { blobs_text(&answer) } else { releases_text(&answer) })
+    };
+    print::out(&if request.release.is_some() { blobs_text(first)? } else { releases_text(&list.items) })
 }
 
 async fn pin(session: &CliSession, release: &str, pins: bool, intent: &Intent) -> Result<(), CliError> {
@@ -135,31 +141,45 @@ async fn pin(session: &CliSession, release: &str, pins: bool, intent: &Intent) -
     print::out(&format!("{} {done}{}\n", releases.reported(&name), intent.suffix()))
 }
 
-fn releases_text(answer: &Value) -> String {
-    let rows = items(&answer["items"]).map(|release| {
-        let here = match text(&release["state"]) {
+fn releases_text(releases: &[StoredReleaseContent]) -> String {
+    let rows = releases.iter().map(|release| {
+        let here = match release.state.as_str() {
             state @ ("Complete" | "Invalid") => state.to_owned(),
-            state => format!("{state} {}%", release["percent"]),
+            state => format!("{state} {}%", release.percent),
         };
-        let hubs = format!("{} ({})", text(&release["replication"]), items(&release["hubs"]).count());
-        let [name, need, message] = ["name", "need", "message"].map(|field| text(&release[field]).to_owned());
-        vec![name, size(&release["bytes"]), here, need, hubs, message]
+        let hubs = format!("{} ({})", release.replication, release.hubs.len());
+        vec![
+            release.name.clone(),
+            human_size(release.bytes),
+            here,
+            release.need.clone(),
+            hubs,
+            release.message.clone(),
+        ]
     });
     table(&["NAME", "SIZE", "HERE", "KEPT AS", "HUBS", "MESSAGE"], rows)
 }
 
-fn blobs_text(release: &Value) -> String {
-    let rows = items(&release["blobs"]).map(|blob| {
-        let artifact = items(&release["artifacts"]).find(|artifact| artifact["digest"] == blob["digest"]);
-        let named = artifact.and_then(|artifact| artifact.get("name").or(artifact.get("url")));
+fn blobs_text(release: &StoredReleaseContent) -> Result<String, CliError> {
+    let artifacts: Vec<Artifact> = decode_each(&release.artifacts)?;
+    let blobs: Vec<ReleaseBlob> = decode_each(release.blobs.as_deref().unwrap_or_default())?;
+    let rows = blobs.iter().map(|ReleaseBlob { descriptor, is_held, held_bytes }| {
+        let artifact = artifacts.iter().find(|artifact| artifact.descriptor.digest == descriptor.digest);
+        let name = artifact.and_then(|artifact| artifact.name.as_ref().or(artifact.url.as_ref()));
         vec![
-            text(&blob["digest"]).to_owned(),
-            size(blob.get("size").unwrap_or(&blob["heldBytes"])),
-            (if blob["isHeld"] == true { "yes" } else { "no" }).to_owned(),
-            text(named.unwrap_or(&blob["mediaType"])).to_owned(),
+            descriptor.digest.to_string(),
+            human_size(descriptor.size.unwrap_or(*held_bytes)),
+            (if *is_held { "yes" } else { "no" }).to_owned(),
+            name.unwrap_or(&descriptor.media_type).clone(),
         ]
     });
-    table(&["DIGEST", "SIZE", "HERE", "WHAT"], rows)
+    Ok(table(&["DIGEST", "SIZE", "HERE", "WHAT"], rows))
+}
+
+/// Reads the artifacts or blobs of a release, which the model leaves as JSON because their digests are validated.
+fn decode_each<T: DeserializeOwned>(values: &[Value]) -> Result<Vec<T>, CliError> {
+    let decoded = values.iter().map(T::deserialize).collect::<Result<_, _>>();
+    decoded.map_err(|error| CliError::unexpected_response("the list of content", error.to_string()))
 }
 
 fn table(heads: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
@@ -175,16 +195,4 @@ fn progress_bar(bytes: u64) -> ProgressBar {
 
 fn content(session: &CliSession) -> RequestPath {
     RequestPath::new("/v1/content").segment(&session.namespace)
-}
-
-fn size(bytes: &Value) -> String {
-    human_size(bytes.as_u64().unwrap_or_default())
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

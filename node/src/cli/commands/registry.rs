@@ -7,14 +7,15 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use driftless_content::oci::{DEFAULT_REGISTRY, Reference};
+use driftless_content::release::ReleaseContent;
 use driftless_core::name::{Kind, is_label};
 use driftless_fleet::hubs::site_addresses::{self, ADDRESSES};
 use driftless_format::time::{parse_duration, rfc3339};
-use serde_json::json;
+use driftless_model::v1::tokens::{AccessTokenRequest, CreateTokenRequest};
 
 use self::settings::{RegistryClient, RegistryClientSettings};
 use super::access::pull_user::pull_user;
-use super::access::token::from_file;
+use super::access::token::{from_file, text_of};
 use crate::cli::arguments::Global;
 use crate::cli::client::context::CliSession;
 use crate::cli::client::kubeconfig;
@@ -22,7 +23,6 @@ use crate::cli::client::resource_names::CliResourceType;
 use crate::cli::failure::CliError;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
-use driftless_model::request::RequestPath;
 
 /// Default port of a node's HTTP API.
 const API_PORT: u16 = 7421;
@@ -125,18 +125,20 @@ impl RegistrySettingsArgs {
         let ttl_ms = parse_duration(&self.ttl)
             .ok_or_else(|| CliError::Usage(format!("--ttl: {:?} is not a duration such as 90d", self.ttl)))?;
         let user = pull_user(&session.namespace, self.site.as_ref().unwrap_or(&session.namespace));
-        let request = json!({"user": user, "roles": [format!("viewer@{}", session.namespace)], "ttlSeconds": ttl_ms / 1_000});
-        let answer = session.post(&RequestPath::new("/v1/tokens"), &request).await.inspect_err(|_| {
+        let request = CreateTokenRequest::Access(AccessTokenRequest {
+            user: user.clone(),
+            roles: vec![format!("viewer@{}", session.namespace)],
+            ttl_seconds: Some(ttl_ms / 1_000),
+            at: None,
+        });
+        let created = session.call(&request).await.inspect_err(|_| {
             note("The client needs an access token. Run this at a hub as an administrator, or give one with --token.");
         })?;
-        let until = answer["expires"]
-            .as_u64()
+        let until = created
+            .expires
             .map_or("an unknown time".to_owned(), |seconds| rfc3339(seconds.saturating_mul(1_000)));
         note(&format!("The settings contain a token for {user}, valid until {until}."));
-        answer["token"]
-            .as_str()
-            .map(str::to_owned)
-            .ok_or_else(|| CliError::unexpected_response("token create", "it has no token"))
+        text_of(&created).map(str::to_owned)
     }
 }
 
@@ -155,15 +157,9 @@ async fn address_of(session: &CliSession, site: &str) -> Result<String, CliError
 
 /// Returns the registries of all images in the namespace's releases, plus Docker Hub.
 async fn registries(session: &CliSession) -> Result<BTreeSet<String>, CliError> {
-    let releases = session
-        .list(&CliResourceType::of_kind(Kind::Release).path(Some(&session.namespace), None), false)
-        .await?;
-    let releases = releases["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(driftless_content::release::ReleaseContent::read);
-    let of_release = |release: driftless_content::release::ReleaseContent| -> Vec<String> {
+    let releases = session.items(Kind::Release, Some(&session.namespace)).await?;
+    let releases = releases.iter().filter_map(ReleaseContent::read);
+    let of_release = |release: ReleaseContent| -> Vec<String> {
         release.images().filter_map(|(url, _)| Some(url.parse::<Reference>().ok()?.registry)).collect()
     };
     Ok(releases.flat_map(of_release).chain([DEFAULT_REGISTRY.to_owned()]).collect())

@@ -5,14 +5,16 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use driftless_identity::{ADMIN_KUBECONFIG, NodeIdentity};
-use driftless_model::request::RequestPath;
+use driftless_model::v1::status::FleetRole;
+use driftless_model::v1::tokens::{CreateTokenRequest, JoinTokenRequest};
 use futures_util::StreamExt as _;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::child::{NodeProcess, ReadyAddresses};
 use super::plan::{DemoListEntry, DemoPlan, DemoRole, PlannedNode};
 use crate::cli::arguments::Global;
 use crate::cli::client::context::CliSession;
+use crate::cli::commands::access::token::text_of;
 use crate::cli::failure::CliError;
 
 /// Maximum number of edges that start concurrently.
@@ -203,17 +205,16 @@ fn arguments(planned: &PlannedNode, hubs: &[String]) -> Vec<OsString> {
 
 async fn token(hub: &PlannedNode, planned: &PlannedNode) -> Result<String, CliError> {
     let session = session(&hub.data_dir)?;
-    let request = match &planned.site {
-        None => json!({"role": "hub", "region": planned.region}),
-        Some(site) => {
-            let mut labels = json!({"class": "store"});
-            if planned.is_canary {
-                labels["canary"] = json!("true");
-            }
-            json!({"role": "edge", "site": site, "region": planned.region, "labels": labels})
-        }
-    };
-    let answer: Value = session.post(&RequestPath::new("/v1/tokens"), &request).await?;
-    let token = answer["token"].as_str().map(str::to_owned);
-    token.ok_or_else(|| CliError::unexpected_response("token create", "it has no token"))
+    let canary = planned.is_canary.then_some(("canary", "true"));
+    let labels =
+        [("class", "store")].into_iter().chain(canary).map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let is_edge = planned.site.is_some();
+    let request = CreateTokenRequest::Join(JoinTokenRequest {
+        role: if is_edge { FleetRole::Edge } else { FleetRole::Hub },
+        site: planned.site.clone(),
+        region: Some(planned.region.clone()),
+        labels: is_edge.then(|| labels.collect()),
+        ..Default::default()
+    });
+    text_of(&session.call(&request).await?.body).map(str::to_owned)
 }

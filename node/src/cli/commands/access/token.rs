@@ -229,7 +229,7 @@ pub(in crate::cli::commands) fn from_file(text: &str) -> Result<String, CliError
     Ok(read.trim().to_owned())
 }
 
-fn text_of(created: &CreatedToken) -> Result<&str, CliError> {
+pub(in crate::cli) fn text_of(created: &CreatedToken) -> Result<&str, CliError> {
     Some(created.token.as_str())
         .filter(|token| !token.is_empty())
         .ok_or_else(|| CliError::unexpected_response("token create", "it has no token"))

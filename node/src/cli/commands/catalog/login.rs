@@ -1,5 +1,6 @@
 //! Lookup of the registry credentials stored by `docker login`, `podman login` and `helm registry login`.
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -9,11 +10,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use driftless_content::oci::{DEFAULT_REGISTRY, Reference};
 use driftless_format::limit::{self, FILE_BYTES_MAX};
+use driftless_model::decode;
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
-use super::text;
 use crate::cli::failure::CliError;
 
 /// The name under which Docker keeps the login of its default registry.
@@ -29,6 +31,32 @@ pub(super) enum Login {
     Password(String),
     /// A refresh token of OAuth 2.
     Token(String),
+}
+
+/// The credential settings of Docker's `config.json`, whose format Podman and Helm share.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct DockerConfig {
+    auths: BTreeMap<String, DockerAuthEntry>,
+    /// The credential helper for each registry.
+    cred_helpers: BTreeMap<String, Option<String>>,
+    /// The credential helper for all other registries.
+    creds_store: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct DockerAuthEntry {
+    auth: String,
+    identitytoken: String,
+}
+
+/// The output of `docker-credential-NAME get`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct CredentialHelperResponse {
+    username: String,
+    secret: String,
 }
 
 impl Login {
@@ -51,7 +79,7 @@ pub(super) fn of(reference: &Reference, given: Option<&Path>) -> Result<Option<L
             bytes => bytes.map_err(failed)?,
         };
         let config: Value = serde_json::from_slice(&bytes).map_err(|error| failed(error.into()))?;
-        if let Some(login) = in_config(&config, reference)? {
+        if let Some(login) = in_config(&decode(&config), reference)? {
             return Ok(Some(login));
         }
     }
@@ -72,9 +100,10 @@ fn files() -> impl Iterator<Item = PathBuf> {
     files.into_iter().flatten()
 }
 
-fn in_config(config: &Value, reference: &Reference) -> Result<Option<Login>, CliError> {
+fn in_config(config: &DockerConfig, reference: &Reference) -> Result<Option<Login>, CliError> {
     let server = if reference.registry == DEFAULT_REGISTRY { DEFAULT_KEY } else { &reference.registry };
-    if let Some(helper) = config["credHelpers"][server].as_str().or(config["credsStore"].as_str())
+    if let Some(helper) =
+        config.cred_helpers.get(server).and_then(Option::as_ref).or(config.creds_store.as_ref())
         && let Some(login) = from_helper(helper, server)?
     {
         return Ok(Some(login));
@@ -85,10 +114,10 @@ fn in_config(config: &Value, reference: &Reference) -> Result<Option<Login>, Cli
         Some((_, rest)) => key == server || rest.split('/').next() == Some(&*reference.registry),
         None => name.starts_with(&format!("{key}/")),
     };
-    let entries = config["auths"].as_object().into_iter().flatten();
-    let entry = entries.filter(|(key, _)| fits(key)).max_by_key(|(key, _)| key.len()).map(|(_, entry)| entry);
-    let field = |name| entry.map(|entry| text(&entry[name]).to_owned()).filter(|value| !value.is_empty());
-    Ok(field("identitytoken").map(Login::Token).or(field("auth").map(Login::Password)))
+    let found = config.auths.iter().filter(|(key, _)| fits(key)).max_by_key(|(key, _)| key.len());
+    let Some((_, entry)) = found else { return Ok(None) };
+    let non_empty = |text: &String| (!text.is_empty()).then(|| text.clone());
+    Ok(non_empty(&entry.identitytoken).map(Login::Token).or(non_empty(&entry.auth).map(Login::Password)))
 }
 
 /// Gets the credentials for `server` from a Docker credential helper. A helper that has none exits with an error,
@@ -103,7 +132,8 @@ fn from_helper(helper: &str, server: &str) -> Result<Option<Login>, CliError> {
         |_| failed(io::Error::other(format!("it exceeds the limit of {} s", HELPER_TIMEOUT.as_secs())));
     let Some(output) = output.map_err(late)?.map_err(failed)? else { return Ok(None) };
     let response: Value = serde_json::from_slice(&output).map_err(|error| failed(error.into()))?;
-    Ok(match (text(&response["Username"]), text(&response["Secret"])) {
+    let response: CredentialHelperResponse = decode(&response);
+    Ok(match (response.username.as_str(), response.secret.as_str()) {
         (_, "") => None,
         ("<token>", token) => Some(Login::Token(token.to_owned())),
         (user, password) => Some(Login::Password(STANDARD.encode(format!("{user}:{password}")))),
@@ -152,7 +182,8 @@ mod tests {
             ("r.example:5000/a", None),
             ("empty.example/a", None),
         ] {
-            let found = in_config(&config, &image.parse().unwrap()).unwrap().and_then(|login| login.basic());
+            let found =
+                in_config(&decode(&config), &image.parse().unwrap()).unwrap().and_then(|login| login.basic());
             assert_eq!(found, login.map(|login| format!("Basic {login}")), "{image}");
         }
     }

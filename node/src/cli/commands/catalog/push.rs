@@ -12,13 +12,15 @@ use driftless_core::name::{Document, Kind};
 use driftless_fleet::hubs::content::UNDER_REPLICATED;
 use driftless_format::import::name_suffix;
 use driftless_format::size::human_size;
-use serde::Deserialize as _;
+use driftless_model::v1::content::{
+    BlobOffer, BlobOfferRequest, ReleaseContentRequest, StoredReleaseContent,
+};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::gather::{Blob, Gathered, PushSpec, ReleasedImage, gather};
 use super::images::upload_blob;
-use super::{content, items, progress_bar, size, text};
+use super::{content, decode_each, progress_bar};
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::CliResourceType;
@@ -115,15 +117,15 @@ impl Push {
         if there.is_none() {
             session.post(&self.intent.on(collection), &wanted).await?;
         }
-        let held = wait_until_stored(session, &name).await?;
+        let stored = wait_until_stored(session, &name).await?;
         self.make_app(session).await?;
         print::out(&format!(
             "{} {verb}: {}, {} sent\n",
             releases.reported(&name),
-            size(&held["bytes"]),
+            human_size(stored.bytes),
             human_size(sent)
         ))?;
-        if held["replication"] == UNDER_REPLICATED {
+        if stored.replication == UNDER_REPLICATED {
             note::note("Only this hub holds it yet. `driftless catalog list` shows when another one does.");
         }
         Ok(())
@@ -179,14 +181,12 @@ async fn known(
     platforms: &Platforms,
 ) -> Result<BTreeMap<String, ReleasedImage>, CliError> {
     let mut known = BTreeMap::<String, ReleasedImage>::new();
-    for release in items(&session.get(&content(session)).await?["items"]) {
-        let unknown = |error: serde_json::Error| {
-            CliError::unexpected_response("the list of content", error.to_string())
-        };
-        let artifacts = Vec::<Artifact>::deserialize(&release["artifacts"]).map_err(unknown)?;
-        let held = Platforms::deserialize(&release["platforms"]).map_err(unknown)?;
+    let request = ReleaseContentRequest { namespace: session.namespace.clone(), release: None };
+    for release in session.call(&request).await?.body.items {
+        let artifacts: Vec<Artifact> = decode_each(&release.artifacts)?;
+        let held: Platforms = release.platforms.into_iter().collect();
         let has_platforms = held.is_empty() || (!platforms.is_empty() && platforms.is_subset(&held));
-        let is_held = has_platforms && release["state"] == "Complete";
+        let is_stored = has_platforms && release.state == "Complete";
         for image in
             artifacts.iter().filter(|found| found.descriptor.is_manifest() && found.subject.is_none())
         {
@@ -197,7 +197,7 @@ async fn known(
             };
             let signs = |found: &&Artifact| found.subject == Some(image.descriptor.digest);
             let signatures = artifacts.iter().filter(signs).cloned().collect();
-            known.insert(url, ReleasedImage { image: image.clone(), signatures, is_stored: is_held });
+            known.insert(url, ReleasedImage { image: image.clone(), signatures, is_stored });
         }
     }
     Ok(known)
@@ -220,21 +220,24 @@ async fn send(session: &CliSession, mut blobs: BTreeMap<Digest, Blob>) -> Result
 }
 
 async fn missing(session: &CliSession, digests: &[Digest]) -> Result<Vec<Digest>, CliError> {
-    let answer = session.post(&content(session), &json!({"digests": digests})).await?;
-    Vec::deserialize(&answer["missing"])
-        .map_err(|error| CliError::unexpected_response("a push", error.to_string()))
+    let offer = BlobOffer { digests: digests.iter().map(Digest::to_string).collect() };
+    let response = session.call(&BlobOfferRequest { namespace: session.namespace.clone(), offer }).await?;
+    let missing = response.missing.iter().map(|digest| digest.parse::<Digest>()).collect::<Result<_, _>>();
+    missing.map_err(|error| CliError::unexpected_response("a push", error.to_string()))
 }
 
 /// Waits until the hub has recorded that it stores the release's complete content, and returns the release's state.
-async fn wait_until_stored(session: &CliSession, name: &str) -> Result<Value, CliError> {
+async fn wait_until_stored(session: &CliSession, name: &str) -> Result<StoredReleaseContent, CliError> {
+    let request =
+        ReleaseContentRequest { namespace: session.namespace.clone(), release: Some(name.to_owned()) };
     let ends = Instant::now() + COMPLETION_TIMEOUT;
     loop {
-        let release = session.get(&content(session).with("release", name)).await?["items"][0].clone();
-        if release["state"] == "Complete" && items(&release["hubs"]).next().is_some() {
+        let release = session.call(&request).await?.body.items.into_iter().next().unwrap_or_default();
+        if release.state == "Complete" && !release.hubs.is_empty() {
             return Ok(release);
         }
-        if Instant::now() >= ends || release["state"] == "Invalid" {
-            let why = text(&release["message"]);
+        if Instant::now() >= ends || release.state == "Invalid" {
+            let why = release.message;
             return Err(CliError::TimedOut(format!(
                 "release {name} exists, but the hub does not hold all its content. {why}"
             )));

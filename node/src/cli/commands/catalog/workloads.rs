@@ -10,7 +10,6 @@ use driftless_format::limit;
 use driftless_format::yaml::{INPUT_BYTES_MAX, YamlStrictness, each_document};
 use serde_json::Value;
 
-use super::items;
 use crate::cli::failure::CliError;
 
 /// Lists of a pod whose elements have an `image`.
@@ -78,6 +77,10 @@ fn collect(value: &Value, names: &mut BTreeSet<String>) {
     names.extend(containers.chain(volumes).filter_map(Value::as_str).map(str::to_owned));
     let below = value.as_object().into_iter().flat_map(|map| map.values()).chain(items(value));
     below.for_each(|value| collect(value, names));
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]

@@ -16,7 +16,6 @@ use serde_json::Value;
 
 use crate::cli::arguments::Global;
 use crate::cli::client::context::CliSession;
-use crate::cli::client::resource_names::CliResourceType;
 use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
 use crate::cli::output::{OutputFormat, print, render_objects};
@@ -125,24 +124,24 @@ async fn nodes(session: &CliSession, namespace: Option<&str>) -> Result<Vec<Node
         NodeRow { role, namespace, name: node.name, version: node.version, lacks }
     };
     // A revoked node's status is not deleted, so use enrolments and revocations to decide which nodes to list.
-    let revocations = items(session, Kind::Revocation, None).await?;
+    let revocations = session.items(Kind::Revocation, None).await?;
     let revoked: BTreeSet<String> = revocations.iter().map(|it| RevocationSpec::of(it).key).collect();
     let is_enrolled = |node: &&Value| !revoked.contains(&EnrolledKeySpec::of(node).key);
-    let hubs = items(session, Kind::Hub, None).await?;
+    let hubs = session.items(Kind::Hub, None).await?;
     let hubs: BTreeSet<_> = hubs.iter().filter(is_enrolled).map(identity).collect();
-    let members = items(session, Kind::Member, namespace).await?;
+    let members = session.items(Kind::Member, namespace).await?;
     let members = members.iter().filter(is_enrolled).map(identity);
     let sites: BTreeSet<_> = members
         .filter_map(|(namespace, name)| Some((namespace, name.split_once('.')?.0.to_owned())))
         .collect();
 
     let mut rows = vec![];
-    for status in &items(session, Kind::HubStatus, None).await? {
+    for status in &session.items(Kind::HubStatus, None).await? {
         if let Some((_, name)) = hubs.get(&identity(status)) {
             rows.push(row("hub", None, NodeVersion::of_hub(name, &status["spec"])));
         }
     }
-    for status in &items(session, Kind::SiteStatus, namespace).await? {
+    for status in &session.items(Kind::SiteStatus, namespace).await? {
         if let Some((namespace, site)) = sites.get(&identity(status)) {
             rows.extend(
                 NodeVersion::of_site(site, &status["status"])
@@ -151,11 +150,6 @@ async fn nodes(session: &CliSession, namespace: Option<&str>) -> Result<Vec<Node
         }
     }
     Ok(rows)
-}
-
-async fn items(session: &CliSession, kind: Kind, namespace: Option<&str>) -> Result<Vec<Value>, CliError> {
-    let mut list = session.list(&CliResourceType::of_kind(kind).path(namespace, None), false).await?;
-    Ok(list["items"].as_array_mut().map(std::mem::take).unwrap_or_default())
 }
 
 /// Returns the namespace and the name of a resource.

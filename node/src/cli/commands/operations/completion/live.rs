@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use clap::{Command, FromArgMatches as _};
 use driftless_api::SERVED;
+use driftless_model::decode;
+use driftless_model::meta::Resource;
+use serde::Deserialize;
 
 use crate::cli::arguments::Global;
 use crate::cli::client::context::CliSession;
@@ -58,6 +61,19 @@ struct CompletionContext {
     subcommands: Vec<String>,
 }
 
+/// The part of a Kubernetes Table that names its resources.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct CompletionTable {
+    rows: Vec<CompletionTableRow>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct CompletionTableRow {
+    object: Resource,
+}
+
 impl CompletionContext {
     /// Finds the argument that takes the word after `words`.
     fn after(command: Command, words: Vec<String>) -> Option<Self> {
@@ -107,8 +123,8 @@ impl CompletionContext {
         // The rows of a table carry only metadata, however large the resources are.
         let table = tokio::time::timeout(LIST_TIMEOUT, session.list(&path, true)).await;
         let table = table.map_err(|late| CliError::io("list", resource.plural, late.into()))??;
-        let rows = table["rows"].as_array().into_iter().flatten();
-        let names = rows.filter_map(|row| row["object"]["metadata"]["name"].as_str());
+        let rows = decode::<CompletionTable>(&table).rows;
+        let names = rows.into_iter().map(|row| row.object.metadata.name).filter(|name| !name.is_empty());
         Ok(names.map(|name| format!("{prefix}{name}")).collect())
     }
 }
