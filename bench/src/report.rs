@@ -5,15 +5,20 @@
 pub(crate) mod document;
 pub(crate) mod environment;
 pub(crate) mod plot;
+mod result_file;
 pub(crate) mod samples;
 
 use std::path::Path;
 
 use anyhow::Context as _;
-use serde_json::{Value, json};
+use driftless_model::decode;
+use serde_json::json;
 
 use crate::report::environment::Environment;
 use crate::report::plot::Plot;
+use crate::report::result_file::{
+    BenchResultFile, FigureRecord, PlotRecord, SectionRecord, TableRecord, TableRowRecord,
+};
 use crate::report::samples::{Interval, Samples};
 
 /// Confidence level of the interval reported around a median of rounds.
@@ -72,9 +77,9 @@ impl ResultTable {
         }
     }
 
-    fn json(&self) -> Value {
-        let rows = self.rows.iter().map(|(name, values)| json!({"name": name, "values": values}));
-        json!({"title": self.title, "columns": self.columns, "rows": rows.collect::<Vec<_>>()})
+    fn record(&self) -> TableRecord {
+        let rows = self.rows.iter().cloned().map(|(name, values)| TableRowRecord { name, values });
+        TableRecord { title: self.title.clone(), columns: self.columns.clone(), rows: rows.collect() }
     }
 }
 
@@ -176,9 +181,8 @@ impl Section {
 
     /// Writes `NAME.json`, with the command and the environment, and `NAME-PLOT.svg` into a directory.
     pub(crate) fn write(&self, dir: &Path, command: &str, environment: &Environment) -> anyhow::Result<()> {
-        let mut section = self.json();
-        section["command"] = command.into();
-        let report = json!({"environment": environment.json(), "section": section});
+        let report =
+            json!(BenchResultFile { environment: environment.clone(), section: self.record(command) });
         write(&dir.join(format!("{}.json", self.name)), &(serde_json::to_string_pretty(&report)? + "\n"))?;
         self.plots.iter().try_for_each(|plot| write(&dir.join(self.file(plot)), &plot.svg()))
     }
@@ -187,24 +191,23 @@ impl Section {
         format!("{}-{}.svg", self.name, plot.name)
     }
 
-    fn json(&self) -> Value {
-        let figures = self.figures.iter().map(|Figure { what, value, unit, interval }| {
-            let mut figure = json!({"what": what, "value": value, "unit": unit});
-            if let Some(Interval { low, high, confidence }) = interval {
-                figure["interval"] = json!({"low": low, "high": high, "confidence": confidence});
-            }
-            figure
+    fn record(&self, command: &str) -> SectionRecord {
+        let figures = self.figures.iter().map(|figure| FigureRecord {
+            what: figure.what.clone(),
+            value: Some(figure.value),
+            unit: figure.unit.to_owned(),
+            interval: figure.interval,
         });
-        let tables = self.tables.iter().map(ResultTable::json);
-        let plots = self.plots.iter().map(|plot| {
-            let mut shown = plot.json();
-            shown["file"] = self.file(plot).into();
-            shown
-        });
-        json!({
-            "name": self.name, "about": self.about, "figures": figures.collect::<Vec<_>>(),
-            "tables": tables.collect::<Vec<_>>(), "plots": plots.collect::<Vec<_>>(),
-        })
+        let plots =
+            self.plots.iter().map(|plot| PlotRecord { file: self.file(plot), ..decode(&plot.json()) });
+        SectionRecord {
+            name: self.name.clone(),
+            about: self.about.clone(),
+            command: command.to_owned(),
+            figures: figures.collect(),
+            tables: self.tables.iter().map(ResultTable::record).collect(),
+            plots: plots.collect(),
+        }
     }
 }
 
@@ -273,7 +276,7 @@ mod tests {
         section.distribution("size", &[7.0].into_iter().collect(), "B");
         section.distribution("second", &[5.0].into_iter().collect(), "ms");
         section.distribution("never observed", &Samples::default(), "ms");
-        let json = section.json();
+        let json = json!(section.record(""));
         assert_eq!(json["tables"].as_array().map(Vec::len), Some(2));
         assert_eq!(json["tables"][0]["title"], "spread, in ms");
         assert_eq!(json["tables"][0]["rows"][0]["values"], json!([3.0, 1.0, 1.0, 2.0, 4.0, 4.0, 4.0]));
@@ -284,7 +287,7 @@ mod tests {
     fn median_of_rounds_has_confidence_interval() {
         let mut section = Section::new("rates", "");
         section.rounds("rate", &[4.0, 1.0, 3.0, 2.0, 5.0].into_iter().collect(), "1/s");
-        let json = section.json();
+        let json = json!(section.record(""));
         assert_eq!(json["figures"][0]["value"], 3.0);
         assert_eq!(json["figures"][0]["interval"], json!({"low": 1.0, "high": 5.0, "confidence": 0.9375}));
         assert_eq!(format_interval(section.figures[0].interval.expect("of rounds")), "1 to 5, 94 %");

@@ -9,5 +9,6 @@ pub(crate) mod pair;
 pub(crate) mod prober;
 pub(crate) mod process;
 pub(crate) mod progress;
+pub(crate) mod protocol;
 pub(crate) mod relay;
 pub(crate) mod workload;

@@ -38,9 +38,7 @@ async fn run(options: &BenchOptions) -> anyhow::Result<Section> {
     let edge_dir = options.edge_scratch()?;
     let mut hub = BenchHub::start(hub_dir.path()).await?;
     let filled = hub.fill(documents).await?;
-    let number = |name: &str| filled[name].as_f64().with_context(|| format!("{name} in {filled}"));
-    let events = number("events")? as u64;
-    let configuration = number("configuration")? as u64;
+    let (events, configuration) = (filled.events, filled.configuration_events);
 
     let relay = Relay::over(hub.quic(), Some(LINK))?;
     let started = Instant::now();
@@ -82,9 +80,9 @@ async fn run(options: &BenchOptions) -> anyhow::Result<Section> {
     section.figure("events of the catalog that came before it", ahead as f64, "");
     section.figure("everything complete", complete.as_secs_f64(), "s");
     let bytes = passed.bytes() as f64;
-    let json = number("jsonCompressed")?;
-    let (groups, overhead) =
-        (number("groups")?, EVENT_BYTES * events as f64 + GROUP_BYTES * number("groups")?);
+    let json = filled.compressed_json_bytes as f64;
+    let groups = filled.groups as f64;
+    let overhead = EVENT_BYTES * events as f64 + GROUP_BYTES * groups;
     section.figure("events", events as f64, "");
     section.figure("signature groups", groups, "");
     section.figure("the documents as JSON, compressed with zstd", json, "B");

@@ -19,10 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
-use serde_json::Value;
+use driftless_model::decode;
 
-use super::samples::Interval;
-use super::{cell, format_interval, format_number};
+use super::environment::Environment;
+use super::result_file::{BenchResultFile, FigureRecord, PlotRecord, SectionRecord, TableRecord};
+use super::{cell, format_interval};
 use crate::report;
 
 const TEMPLATE: &str = include_str!("../../BENCHMARKS.template.md");
@@ -36,7 +37,7 @@ pub(crate) fn write(results: &Path, to: &Path) -> anyhow::Result<()> {
     let figures = to.join("figures");
     std::fs::create_dir_all(&figures).with_context(|| format!("making {}", figures.display()))?;
     for result in results_by_name.values() {
-        for file in list(&result["section"]["plots"]).iter().filter_map(|plot| plot["file"].as_str()) {
+        for PlotRecord { file, .. } in &result.section.plots {
             // Read before writing: source and target may be the same file, which a copy would truncate.
             let from = results.join(file);
             let shown = figures.join(file);
@@ -49,7 +50,7 @@ pub(crate) fn write(results: &Path, to: &Path) -> anyhow::Result<()> {
 }
 
 /// Results by section name, as written by [`crate::report::Section::write`].
-type Results = BTreeMap<String, Value>;
+type Results = BTreeMap<String, BenchResultFile>;
 
 fn read(dir: &Path) -> anyhow::Result<Results> {
     let mut results = Results::new();
@@ -60,9 +61,9 @@ fn read(dir: &Path) -> anyhow::Result<Results> {
         }
         let reading = || format!("reading {}", path.display());
         let text = std::fs::read_to_string(&path).with_context(reading)?;
-        let result: Value = serde_json::from_str(&text).with_context(reading)?;
-        let name = result["section"]["name"].as_str().with_context(reading)?.to_owned();
-        results.insert(name, result);
+        let result: BenchResultFile = decode(&serde_json::from_str(&text).with_context(reading)?);
+        ensure!(!result.section.name.is_empty(), "{} has no section name", path.display());
+        results.insert(result.section.name.clone(), result);
     }
     Ok(results)
 }
@@ -88,21 +89,21 @@ fn expanded(directive: &str, results: &Results) -> anyhow::Result<String> {
     let (name, figure) = argument.split_once(':').unwrap_or((argument, ""));
     ensure!(!name.is_empty(), "the directive needs a section name");
     let Some(result) = results.get(name) else { return Ok(MISSING.to_owned()) };
-    let section = &result["section"];
+    let section = &result.section;
     Ok(match verb {
         "command" => command(result),
-        "about" => capitalised(text(section, "about")),
+        "about" => capitalised(&section.about),
         "figures" => figures(section),
-        "tables" => list(&section["tables"]).iter().map(table).collect::<Vec<_>>().join("\n\n"),
-        "plots" => list(&section["plots"]).iter().map(plot).collect::<Vec<_>>().join("\n\n"),
+        "tables" => section.tables.iter().map(table).collect::<Vec<_>>().join("\n\n"),
+        "plots" => section.plots.iter().map(plot).collect::<Vec<_>>().join("\n\n"),
         "value" => {
-            let found =
-                list(&section["figures"]).iter().find(|found| text(found, "what").trim() == figure.trim());
+            let found = section.figures.iter().find(|found| found.what.trim() == figure.trim());
             found.map_or_else(|| MISSING.to_owned(), value)
         }
         "cell" => {
             let (row, column) = figure.trim().rsplit_once(" / ").context("expected ROW / COLUMN")?;
-            list(&section["tables"])
+            section
+                .tables
                 .iter()
                 .find_map(|table| cell_of(table, row, column))
                 .unwrap_or_else(|| MISSING.to_owned())
@@ -116,22 +117,13 @@ fn environment(results: &Results) -> String {
     let machines: BTreeSet<String> = results
         .values()
         .map(|result| {
-            let of = |key| text(&result["environment"], key);
-            let cpus = result["environment"]["cpus"].as_u64().unwrap_or_default();
-            format!(
-                "{cpus} CPUs ({}), {}, Linux {}, {}, profile {}",
-                of("cpu"),
-                of("filesystem"),
-                of("kernel"),
-                of("rustc"),
-                of("profile")
-            )
+            let Environment { cpus, cpu, filesystem, kernel, rustc, profile, .. } = &result.environment;
+            format!("{cpus} CPUs ({cpu}), {filesystem}, Linux {kernel}, {rustc}, profile {profile}")
         })
         .collect();
     let mut environment = machines.into_iter().collect::<Vec<_>>().join("; ") + ".";
-    let smoke = |result: &Value| {
-        text(&result["section"], "command").contains("--quick")
-            || text(&result["environment"], "profile") != "release"
+    let smoke = |result: &BenchResultFile| {
+        result.section.command.contains("--quick") || result.environment.profile != "release"
     };
     let doubtful: Vec<&str> =
         results.iter().filter(|(_, result)| smoke(result)).map(|(name, _)| name.as_str()).collect();
@@ -144,26 +136,25 @@ fn environment(results: &Results) -> String {
     environment
 }
 
-fn command(result: &Value) -> String {
-    let section = &result["section"];
-    let environment = &result["environment"];
-    let speed = environment["signatureMicroseconds"].as_f64();
+fn command(result: &BenchResultFile) -> String {
+    let section = &result.section;
+    let environment = &result.environment;
+    let speed = Some(environment.signature_us).filter(|us| *us > 0.0);
     format!(
         "`{}`, {}, load {}{}",
-        text(section, "command"),
-        text(environment, "date").split('T').next().unwrap_or_default(),
-        text(environment, "load").split(' ').next().unwrap_or_default(),
+        section.command,
+        environment.date.split('T').next().unwrap_or_default(),
+        environment.load.split(' ').next().unwrap_or_default(),
         speed.map_or_else(String::new, |us| format!(", a signature check {us:.0} µs")),
     )
 }
 
 /// Renders a section's figures as a Markdown table. If all labels have the form `RUN: WHAT`, each run gets its own
 /// column.
-fn figures(section: &Value) -> String {
-    let figures = list(&section["figures"]);
-    let whole = |figure| text(figure, "what").trim();
-    let of_runs: Option<Vec<_>> = figures.iter().map(|figure| whole(figure).split_once(": ")).collect();
-    let places = of_runs.unwrap_or_else(|| figures.iter().map(|figure| ("", whole(figure))).collect());
+fn figures(section: &SectionRecord) -> String {
+    let figures = &section.figures;
+    let of_runs: Option<Vec<_>> = figures.iter().map(|figure| figure.what.trim().split_once(": ")).collect();
+    let places = of_runs.unwrap_or_else(|| figures.iter().map(|figure| ("", figure.what.trim())).collect());
     let mut runs: Vec<&str> = places.iter().map(|(run, _)| *run).collect();
     runs.dedup();
     let mut seen = BTreeSet::new();
@@ -180,55 +171,38 @@ fn figures(section: &Value) -> String {
     lines.into_iter().chain(rows).collect::<Vec<_>>().join("\n")
 }
 
-fn value(figure: &Value) -> String {
-    let unit = text(figure, "unit");
+fn value(figure: &FigureRecord) -> String {
+    let unit = &figure.unit;
     let space = if unit.is_empty() { "" } else { " " };
-    format!("{}{space}{unit}", cell(figure["value"].as_f64()))
+    format!("{}{space}{unit}", cell(figure.value))
 }
 
-fn interval(figure: &Value) -> String {
-    let of = |key: &str| figure["interval"][key].as_f64();
-    match (of("low"), of("high"), of("confidence")) {
-        (Some(low), Some(high), Some(confidence)) => {
-            format!(" ({})", format_interval(Interval { low, high, confidence }))
-        }
-        _ => String::new(),
-    }
+fn interval(figure: &FigureRecord) -> String {
+    figure.interval.map_or_else(String::new, |interval| format!(" ({})", format_interval(interval)))
 }
 
-fn table(table: &Value) -> String {
-    let columns: Vec<&str> = list(&table["columns"]).iter().filter_map(Value::as_str).collect();
-    let rows = list(&table["rows"]).iter().map(|row| {
-        let values: Vec<String> = list(&row["values"])
-            .iter()
-            .map(|value| value.as_f64().map_or_else(|| cell(None), format_number))
-            .collect();
-        format!("| {} | {} |", text(row, "name"), values.join(" | "))
+fn table(table: &TableRecord) -> String {
+    let columns = &table.columns;
+    let rows = table.rows.iter().map(|row| {
+        let values: Vec<String> = row.values.iter().copied().map(cell).collect();
+        format!("| {} | {} |", row.name, values.join(" | "))
     });
     let head = [
-        format!("{}:\n", capitalised(text(table, "title"))),
+        format!("{}:\n", capitalised(&table.title)),
         format!("| | {} |", columns.join(" | ")),
         format!("| --- |{}", " ---: |".repeat(columns.len())),
     ];
     head.into_iter().chain(rows).collect::<Vec<_>>().join("\n")
 }
 
-fn cell_of(table: &Value, row: &str, column: &str) -> Option<String> {
-    let column = list(&table["columns"]).iter().position(|name| name == column)?;
-    let row = list(&table["rows"]).iter().find(|found| text(found, "name") == row)?;
-    Some(cell(row["values"][column].as_f64()))
+fn cell_of(table: &TableRecord, row: &str, column: &str) -> Option<String> {
+    let column = table.columns.iter().position(|name| name == column)?;
+    let row = table.rows.iter().find(|found| found.name == row)?;
+    Some(cell(row.values.get(column).copied().flatten()))
 }
 
-fn plot(plot: &Value) -> String {
-    format!("![{}](figures/{})", text(plot, "title"), text(plot, "file"))
-}
-
-fn text<'a>(value: &'a Value, key: &str) -> &'a str {
-    value[key].as_str().unwrap_or_default()
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
+fn plot(plot: &PlotRecord) -> String {
+    format!("![{}](figures/{})", plot.title, plot.file)
 }
 
 fn capitalised(text: &str) -> String {

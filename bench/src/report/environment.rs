@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use driftless_core::store::MemoryStore;
 use driftless_core::testing;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use super::samples::Samples;
 
@@ -16,19 +16,21 @@ const CHECKS: usize = 501;
 const MESSAGE: &[u8] = b"one of many";
 
 /// Machine, software versions and date of a benchmark run. Unavailable values are `unknown`.
-#[derive(Debug)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Environment {
-    cpus: usize,
-    cpu: String,
-    kernel: String,
-    rustc: String,
-    profile: &'static str,
-    filesystem: String,
-    load: String,
-    date: String,
-    arguments: String,
+    pub(super) cpus: usize,
+    pub(super) cpu: String,
+    pub(super) kernel: String,
+    pub(super) rustc: String,
+    pub(super) profile: String,
+    pub(super) filesystem: String,
+    pub(super) load: String,
+    pub(super) date: String,
+    pub(super) arguments: String,
     /// Calibration of the machine's current speed: microseconds per Ed25519 verification.
-    signature_us: f64,
+    #[serde(rename = "signatureMicroseconds")]
+    pub(super) signature_us: f64,
 }
 
 impl Environment {
@@ -41,22 +43,13 @@ impl Environment {
             cpu: cpu().unwrap_or_else(unknown),
             kernel: first_line("/proc/sys/kernel/osrelease").unwrap_or_else(unknown),
             rustc: rustc.map(|text| text.trim().to_owned()).unwrap_or_else(unknown),
-            profile: if cfg!(debug_assertions) { "dev" } else { "release" },
+            profile: if cfg!(debug_assertions) { "dev" } else { "release" }.to_owned(),
             filesystem: filesystem(dir).unwrap_or_else(unknown),
             load: first_line("/proc/loadavg").unwrap_or_else(unknown),
             date: jiff::Timestamp::now().to_string(),
             arguments: std::env::args().skip(1).collect::<Vec<_>>().join(" "),
             signature_us: signature_us(),
         }
-    }
-
-    /// Returns the environment as JSON.
-    pub(crate) fn json(&self) -> Value {
-        json!({
-            "cpus": self.cpus, "cpu": self.cpu, "kernel": self.kernel, "rustc": self.rustc,
-            "profile": self.profile, "filesystem": self.filesystem, "load": self.load, "date": self.date,
-            "arguments": self.arguments, "signatureMicroseconds": self.signature_us,
-        })
     }
 }
 

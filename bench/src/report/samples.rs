@@ -11,7 +11,7 @@ pub(crate) struct Samples(Vec<f64>);
 const ROUNDS_MAX: usize = 1_000;
 
 /// A confidence interval for the true median.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Interval {
     pub(crate) low: f64,
     pub(crate) high: f64,

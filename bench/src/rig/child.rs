@@ -7,16 +7,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use clap::Subcommand;
 use driftless::api::{Backend as _, NodeOperation};
 use driftless::daemon::{Daemon, HubOptions, start_hub};
 use driftless_core::name::{Scope, ScopeKind};
 use driftless_core::store::StoreError;
+use driftless_model::v1::status::FleetRole;
+use driftless_model::v1::tokens::JoinTokenRequest;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::common::{ANY, print_reply};
+use super::protocol::{BenchHubCommand, BurstResult, ChildReady, CorpusSize};
 use super::workload;
 use crate::measurements::join::corpus;
 use crate::measurements::swarm::parts;
@@ -94,10 +97,10 @@ pub(crate) fn run(role: ChildRole) -> anyhow::Result<()> {
 async fn hub(listen: SocketAddr, dir: &Path) -> anyhow::Result<()> {
     let options = HubOptions { name: Some("hub-1".to_owned()), listen, api: ANY, ..HubOptions::new(dir) };
     let daemon = Arc::new(start_hub(options).await?);
-    print_reply(json!({"quic": daemon.quic_address().to_string()})).await?;
+    print_reply(json!(ChildReady { quic: daemon.quic_address() })).await?;
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
-        let reply = execute(&daemon, &serde_json::from_str(&line)?).await?;
+        let reply = execute(&daemon, serde_json::from_str(&line)?).await?;
         print_reply(reply).await?;
     }
     stop(daemon).await
@@ -109,39 +112,38 @@ async fn stop(daemon: Arc<Daemon>) -> anyhow::Result<()> {
 }
 
 /// Executes one JSON command from the parent process, and returns the reply.
-async fn execute(hub: &Arc<Daemon>, command: &Value) -> anyhow::Result<Value> {
-    let number = |name: &str| command[name].as_u64().with_context(|| format!("{name} in {command}"));
-    match command["do"].as_str() {
-        Some("token") => {
-            let request = json!({"role": "edge", "site": command["site"]});
-            let minted =
-                hub.runtime().operate(NodeOperation::TokenCreate { request, by: "bench".to_owned() }).await;
-            minted.map_err(|error| anyhow::anyhow!("no token: {error:?}"))
+async fn execute(hub: &Arc<Daemon>, command: BenchHubCommand) -> anyhow::Result<Value> {
+    let edge = JoinTokenRequest { role: FleetRole::Edge, ..Default::default() };
+    Ok(match command {
+        BenchHubCommand::SiteToken { site } => {
+            token(hub, JoinTokenRequest { site: Some(site), ..edge }).await?
         }
-        Some("tokens") => {
-            let request = json!({"role": "edge", "newSites": SITES, "uses": number("uses")?});
-            let minted =
-                hub.runtime().operate(NodeOperation::TokenCreate { request, by: "bench".to_owned() }).await;
-            minted.map_err(|error| anyhow::anyhow!("no token: {error:?}"))
+        BenchHubCommand::NewSitesToken { uses } => {
+            token(hub, JoinTokenRequest { new_sites: Some(SITES.to_owned()), uses: Some(uses), ..edge })
+                .await?
         }
-        Some("make") => {
-            for profile in 0..usize::try_from(number("profiles")?)? {
+        BenchHubCommand::CreateProfiles { profiles } => {
+            for profile in 0..profiles {
                 write(hub, workload::make(profile)).await?;
             }
-            events(hub).await
+            events(hub).await?.into()
         }
-        Some("fill") => fill(hub, usize::try_from(number("documents")?)?).await,
-        Some("change") => {
-            let profile = usize::try_from(number("profile")?)?;
-            let value = number("value")?;
+        BenchHubCommand::Fill { documents } => json!(fill(hub, documents).await?),
+        BenchHubCommand::Change { profile, value } => {
             write(hub, workload::change(profile, value)).await?;
-            Ok(json!({}))
+            Value::Null
         }
-        Some("burst") => burst(hub, number("changes")?, number("profiles")?, number("writers")?).await,
-        Some("events") => events(hub).await,
-        Some("synced") => synced(hub).await,
-        _ => bail!("unknown order {command}"),
-    }
+        BenchHubCommand::Burst { changes, profiles, writers } => {
+            json!(burst(hub, changes, profiles, writers).await?)
+        }
+        BenchHubCommand::CountEvents => events(hub).await?.into(),
+        BenchHubCommand::CountSyncedPeers => synced(hub).await?.into(),
+    })
+}
+
+async fn token(hub: &Daemon, request: JoinTokenRequest) -> anyhow::Result<Value> {
+    let operation = NodeOperation::TokenCreate { request: json!(request), by: "bench".to_owned() };
+    hub.runtime().operate(operation).await.map_err(|error| anyhow::anyhow!("no token: {error:?}"))
 }
 
 async fn write(hub: &Daemon, write: driftless_core::replica::DocumentWrite) -> anyhow::Result<()> {
@@ -151,7 +153,7 @@ async fn write(hub: &Daemon, write: driftless_core::replica::DocumentWrite) -> a
 
 /// Creates `documents` documents that every site replicates, using concurrent writers. Returns event counts and their
 /// compressed JSON size.
-async fn fill(hub: &Arc<Daemon>, documents: usize) -> anyhow::Result<Value> {
+async fn fill(hub: &Arc<Daemon>, documents: usize) -> anyhow::Result<CorpusSize> {
     const WRITERS: usize = 16;
     let mut json = vec![];
     let mut tasks = tokio::task::JoinSet::new();
@@ -181,15 +183,13 @@ async fn fill(hub: &Arc<Daemon>, documents: usize) -> anyhow::Result<Value> {
         let configuration = node.replica.vector(&corpus::configuration()).events();
         Ok::<_, StoreError>((events, groups, configuration))
     });
-    let (events, groups, configuration) = counted.await??;
-    let compressed = zstd::bulk::compress(&json, 3)?.len();
-    Ok(
-        json!({"events": events, "groups": groups, "configuration": configuration, "jsonCompressed": compressed}),
-    )
+    let (events, groups, configuration_events) = counted.await??;
+    let compressed_json_bytes = zstd::bulk::compress(&json, 3)?.len();
+    Ok(CorpusSize { events, groups, configuration_events, compressed_json_bytes })
 }
 
 /// Changes profiles round-robin from concurrent writers, each of which waits until its own change is durable.
-async fn burst(hub: &Arc<Daemon>, changes: u64, profiles: u64, writers: u64) -> anyhow::Result<Value> {
+async fn burst(hub: &Arc<Daemon>, changes: u64, profiles: u64, writers: u64) -> anyhow::Result<BurstResult> {
     let next = Arc::new(AtomicU64::new(0));
     let started = Instant::now();
     let mut tasks = tokio::task::JoinSet::new();
@@ -212,23 +212,21 @@ async fn burst(hub: &Arc<Daemon>, changes: u64, profiles: u64, writers: u64) -> 
         done??;
     }
     let seconds = started.elapsed().as_secs_f64();
-    let mut reply = events(hub).await?;
-    reply["seconds"] = seconds.into();
-    Ok(reply)
+    Ok(BurstResult { events: events(hub).await?, seconds })
 }
 
 /// Returns the number of profile events that the hub stores.
-async fn events(hub: &Daemon) -> anyhow::Result<Value> {
+async fn events(hub: &Daemon) -> anyhow::Result<u64> {
     let scope = Scope::profiles("default");
     let events = hub.runtime().owner.read_async(move |node| node.replica.vector(&scope).events()).await?;
-    Ok(json!({"events": events}))
+    Ok(events)
 }
 
 /// Returns the number of connected peers with no replication lag.
-async fn synced(hub: &Daemon) -> anyhow::Result<Value> {
+async fn synced(hub: &Daemon) -> anyhow::Result<usize> {
     let count = hub.runtime().owner.read_async(|node| {
         let peers = node.engine.peers();
         peers.iter().filter(|peer| peer.session.is_some() && peer.lag_events == 0).count()
     });
-    Ok(json!({"peers": count.await?}))
+    Ok(count.await?)
 }

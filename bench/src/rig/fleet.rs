@@ -8,13 +8,17 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use driftless::daemon::{Daemon, HubOptions, start_edge, start_hub};
 use driftless_core::name::Scope;
-use serde_json::{Value, json};
+use driftless_model::decode;
+use driftless_model::v1::peers::{PeerLinkState, PeerList};
+use driftless_model::v1::tokens::CreatedToken;
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
 use super::common::{ANY, edge_options};
 use super::operator::AdminClient;
+use super::protocol::{BenchHubCommand, BurstResult, ChildReady, CorpusSize};
 
 /// Timeout for a child process to reply or exit, and for edges to sync.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -50,7 +54,7 @@ impl JsonLinesChild {
     }
 
     /// Reads the child's next JSON reply.
-    pub(crate) async fn reply(&mut self) -> anyhow::Result<Value> {
+    pub(crate) async fn reply<T: DeserializeOwned>(&mut self) -> anyhow::Result<T> {
         let line = timeout(WAIT_TIMEOUT, self.replies.next_line())
             .await
             .context("a child that does not answer")??;
@@ -162,9 +166,9 @@ pub(crate) async fn wait_in_sync(program: &Path, hub_dir: &Path, peers: usize) -
             let mut command = Command::new(program);
             let output = command.args(["peers", "-o", "json", "--data-dir"]).arg(hub_dir).output().await?;
             ensure!(output.status.success(), "driftless peers: {}", String::from_utf8_lossy(&output.stderr));
-            let answer: Value = serde_json::from_slice(&output.stdout)?;
-            let rows = answer["peers"].as_array().context("peers")?;
-            let ready = rows.iter().filter(|row| row["state"] == "InSync" && row["lagEvents"] == 0);
+            let list: PeerList = decode(&serde_json::from_slice(&output.stdout)?);
+            let links = list.peers.iter().map(|peer| &peer.link);
+            let ready = links.filter(|link| link.state == PeerLinkState::InSync && link.lag_events == 0);
             if ready.count() >= peers {
                 return anyhow::Ok(());
             }
@@ -190,8 +194,7 @@ impl BenchHub {
     /// Starts a hub that listens for QUIC at an address.
     pub(crate) async fn start_at(dir: &Path, quic: SocketAddr) -> anyhow::Result<Self> {
         let mut process = JsonLinesChild::start(&["hub", &quic.to_string()], dir)?;
-        let ready = process.reply().await?;
-        let quic = ready["quic"].as_str().context("an address")?.parse()?;
+        let ChildReady { quic } = process.reply().await?;
         Ok(Self { process, quic })
     }
 
@@ -207,30 +210,30 @@ impl BenchHub {
 
     /// Returns a join token for an edge of `site`.
     pub(crate) async fn token(&mut self, site: &str) -> anyhow::Result<String> {
-        let minted = self.command(json!({"do": "token", "site": site})).await?;
-        Ok(minted["token"].as_str().context("a token")?.to_owned())
+        Ok(self.command::<CreatedToken>(BenchHubCommand::SiteToken { site: site.to_owned() }).await?.token)
     }
 
     /// Returns a join token that `uses` edges of new sites can use.
     pub(crate) async fn token_for_many(&mut self, uses: usize) -> anyhow::Result<String> {
-        let minted = self.command(json!({"do": "tokens", "uses": uses})).await?;
-        Ok(minted["token"].as_str().context("a token")?.to_owned())
+        Ok(self
+            .command::<CreatedToken>(BenchHubCommand::NewSitesToken { uses: uses.try_into()? })
+            .await?
+            .token)
     }
 
     /// Creates profiles, and returns the total number of profile events.
     pub(crate) async fn create_profiles(&mut self, profiles: usize) -> anyhow::Result<u64> {
-        let made = self.command(json!({"do": "make", "profiles": profiles})).await?;
-        made["events"].as_u64().context("a number of events")
+        self.command(BenchHubCommand::CreateProfiles { profiles }).await
     }
 
     /// Creates documents of several kinds that every site replicates, and returns their event counts and size.
-    pub(crate) async fn fill(&mut self, documents: usize) -> anyhow::Result<Value> {
-        self.command(json!({"do": "fill", "documents": documents})).await
+    pub(crate) async fn fill(&mut self, documents: usize) -> anyhow::Result<CorpusSize> {
+        self.command(BenchHubCommand::Fill { documents }).await
     }
 
     /// Changes a field of a profile, and waits until the change is durable.
     pub(crate) async fn change(&mut self, profile: usize, value: u64) -> anyhow::Result<()> {
-        self.command(json!({"do": "change", "profile": profile, "value": value})).await.map(drop)
+        self.command(BenchHubCommand::Change { profile, value }).await
     }
 
     /// Makes `changes` changes to profiles, round-robin, from concurrent writers. Returns the total number of profile
@@ -241,20 +244,20 @@ impl BenchHub {
         profiles: usize,
         writers: u64,
     ) -> anyhow::Result<(u64, f64)> {
-        let order = json!({"do": "burst", "changes": changes, "profiles": profiles, "writers": writers});
-        let done = self.command(order).await?;
-        Ok((done["events"].as_u64().context("events")?, done["seconds"].as_f64().context("seconds")?))
+        let command = BenchHubCommand::Burst { changes, profiles: profiles as u64, writers };
+        let BurstResult { events, seconds } = self.command(command).await?;
+        Ok((events, seconds))
     }
 
     /// Returns the number of profile events that the hub stores.
     pub(crate) async fn events(&mut self) -> anyhow::Result<u64> {
-        self.command(json!({"do": "events"})).await?["events"].as_u64().context("a number of events")
+        self.command(BenchHubCommand::CountEvents).await
     }
 
     /// Waits until at least `peers` peers have no replication lag.
     pub(crate) async fn wait_synced(&mut self, peers: u64) -> anyhow::Result<()> {
         let synced = async {
-            while self.command(json!({"do": "synced"})).await?["peers"].as_u64() < Some(peers) {
+            while self.command::<u64>(BenchHubCommand::CountSyncedPeers).await? < peers {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             anyhow::Ok(())
@@ -272,8 +275,8 @@ impl BenchHub {
         self.process.stop().await
     }
 
-    async fn command(&mut self, order: Value) -> anyhow::Result<Value> {
-        self.process.send_line(&order.to_string()).await?;
+    async fn command<T: DeserializeOwned>(&mut self, command: BenchHubCommand) -> anyhow::Result<T> {
+        self.process.send_line(&serde_json::to_string(&command)?).await?;
         self.process.reply().await
     }
 }

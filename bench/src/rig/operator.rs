@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use anyhow::Context as _;
-use driftless::cli::client::{ClientRequest, NodeClient};
+use driftless::client::{ClientRequest, NodeClient};
 use driftless::identity::{ADMIN_KUBECONFIG, read_kubeconfig};
+use driftless_model::v1::status::FleetRole;
+use driftless_model::v1::tokens::{CreateTokenRequest, JoinTokenRequest};
 use serde_json::{Value, json};
 
 /// API path prefix of the `default` namespace, which all measurements use.
@@ -22,9 +23,21 @@ impl AdminClient {
     }
 
     /// Creates a token as described by `request`, and returns it.
-    pub(crate) async fn token(&self, request: Value) -> anyhow::Result<String> {
-        let minted = self.client.json(ClientRequest::send("POST".parse()?, "/v1/tokens", &request)).await?;
-        Ok(minted["token"].as_str().context("a token")?.to_owned())
+    pub(crate) async fn token(&self, request: CreateTokenRequest) -> anyhow::Result<String> {
+        Ok(self.client.call(&request).await?.body.token)
+    }
+
+    /// Creates a join token for an edge of `site`.
+    pub(crate) async fn edge_token(&self, site: &str) -> anyhow::Result<String> {
+        let request =
+            JoinTokenRequest { role: FleetRole::Edge, site: Some(site.to_owned()), ..Default::default() };
+        self.token(CreateTokenRequest::Join(request)).await
+    }
+
+    /// Creates a join token for a hub.
+    pub(crate) async fn hub_token(&self) -> anyhow::Result<String> {
+        self.token(CreateTokenRequest::Join(JoinTokenRequest { role: FleetRole::Hub, ..Default::default() }))
+            .await
     }
 
     pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
@@ -36,7 +49,7 @@ impl AdminClient {
     }
 
     pub(crate) async fn post(&self, plural: &str, resource: Value) -> anyhow::Result<Value> {
-        // Avoid `json`, which would print a warning for each of the many workload profiles that select no site.
+        // Avoid `json`, which would log a warning for each of the many workload profiles that select no site.
         let created = self
             .client
             .text(ClientRequest::send("POST".parse()?, &format!("{RESOURCES}/{plural}"), &resource))

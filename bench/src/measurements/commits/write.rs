@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use driftless::cli::client::ClientRequest;
+use driftless::client::ClientRequest;
 use driftless::daemon::{HubOptions, start_edge, start_hub};
 use futures_util::future::try_join_all;
 use serde_json::json;
@@ -52,7 +52,7 @@ pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let steps = StepRecorder::record()?;
     let hub = nodes.block_on(start_hub(hub_options()))?;
     let operator = AdminClient::at(&hub_dir)?;
-    let token = client.block_on(operator.token(json!({"role": "edge", "site": site(sites)})))?;
+    let token = client.block_on(operator.edge_token(&site(sites)))?;
     let edge = nodes.block_on(start_edge(edge_options(&scratch.path().join("edge"), Some(token), vec![])))?;
     let edge_thread = edge.runtime().owner.read(|_| std::thread::current().id())?;
     let one_by_one = async |values: std::ops::Range<u64>| {

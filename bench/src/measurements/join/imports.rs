@@ -121,7 +121,7 @@ async fn run(program: &Path, dir: &Path, node: &str, arguments: &[&str]) -> anyh
 }
 
 async fn edge(hub: &HubProgram, program: &Path, dir: &Path) -> anyhow::Result<DaemonProcess> {
-    let token = hub.operator.token(json!({"role": "edge", "site": "lab"})).await?;
+    let token = hub.operator.edge_token("lab").await?;
     let options = driftless::daemon::EdgeOptions {
         join: Some(token),
         api: ANY,

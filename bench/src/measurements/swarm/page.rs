@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::sleep;
@@ -87,13 +88,14 @@ async fn storms(
         visits.push(tokio::try_join!(edges.connect_all(hub, RAMP), send_command(browser, "visit"))?.1);
         filters.push(prober.stop().await?);
     }
-    for (what, field, unit) in [
-        ("first view", "bytes", "B"),
-        ("first view, until drawn", "drawnMs", "ms"),
-        ("a change, until drawn", "changeMs", "ms"),
+    let samples =
+        |field: fn(&BrowserReply) -> Option<f64>| visits.iter().map(field).collect::<Option<Samples>>();
+    for (what, samples, unit) in [
+        ("first view", samples(|visit| visit.bytes), "B"),
+        ("first view, until drawn", samples(|visit| visit.drawn_ms), "ms"),
+        ("a change, until drawn", samples(|visit| visit.change_ms), "ms"),
     ] {
-        let samples: Option<Samples> = visits.iter().map(|visit| visit[field].as_f64()).collect();
-        section.rounds(what, &samples.context(field)?, unit);
+        section.rounds(what, &samples.context(what)?, unit);
     }
     section.distribution("a filter, at a client of the API", &filters.iter().collect(), "ms");
     Ok(())
@@ -109,7 +111,7 @@ async fn many_tabs(
 ) -> anyhow::Result<()> {
     let memory = || anyhow::Ok(resident(pid)?.total as f64 / KIB / KIB);
     section.figure("hub memory before the pages", memory()?, "MiB");
-    let findings = send_command(browser, &format!("open {pages}")).await?["findings"].take();
+    let findings = send_command(browser, &format!("open {pages}")).await?.findings;
     for (what, changes) in [("an idle fleet", false), ("a change each second", true)] {
         send_command(browser, "seen").await?;
         let begun = Instant::now();
@@ -135,17 +137,35 @@ async fn many_tabs(
         let seen = send_command(browser, "seen").await?;
         section.figure(
             format!("{what}, requests in {WATCHED_SECONDS} s"),
-            seen["requests"].as_f64().context("requests")?,
+            seen.requests.context("requests")?,
             "",
         );
-        if seen["errors"] != json!([]) || findings != json!([]) {
-            section.fail(format!("the browser found {} {findings}", seen["errors"]));
+        if seen.errors != json!([]) || findings != json!([]) {
+            section.fail(format!("the browser found {} {findings}", seen.errors));
         }
     }
     Ok(())
 }
 
-async fn send_command(browser: &mut JsonLinesChild, line: &str) -> anyhow::Result<Value> {
+/// The reply of the script that drives the browser. Each command sets only some of the fields.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct BrowserReply {
+    /// The size of the first view of a `visit`.
+    bytes: Option<f64>,
+    /// The time until that view was drawn.
+    drawn_ms: Option<f64>,
+    /// The time until a change during the visit was drawn.
+    change_ms: Option<f64>,
+    /// The list of problems on the pages that `open` loaded.
+    findings: Value,
+    /// The list of errors since the last `seen`.
+    errors: Value,
+    /// The number of requests since the last `seen`.
+    requests: Option<f64>,
+}
+
+async fn send_command(browser: &mut JsonLinesChild, line: &str) -> anyhow::Result<BrowserReply> {
     browser.send_line(line).await?;
     browser.reply().await
 }

@@ -20,6 +20,7 @@ use super::edge::EdgeEndpoint;
 use crate::rig::common::{ANY, print_reply};
 use crate::rig::fleet::{JsonLinesChild, site};
 use crate::rig::process::resident;
+use crate::rig::protocol::ChildReady;
 
 /// Bytes that each side sends to open a stream at both ends, about the size of a sync handshake.
 const HANDSHAKE_BYTES: [u8; 64] = [0x5a; 64];
@@ -49,12 +50,11 @@ pub(super) async fn measure(
     std::os::unix::fs::symlink(hub_dir, pair.path().join("hub"))?;
     std::os::unix::fs::symlink(edges_dir.join(site(0)), pair.path().join("edge"))?;
     let mut tls = JsonLinesChild::start(&["tls", &members.len().to_string()], pair.path())?;
-    let found = tls.reply().await?;
-    let tls_bytes = found["bytes"].as_f64().context("bytes")? / count;
+    let tls_bytes = tls.reply::<f64>().await? / count;
     tls.stop().await?;
 
     let mut bare = JsonLinesChild::start(&["quic"], hub_dir)?;
-    let address: SocketAddr = bare.reply().await?["quic"].as_str().context("an address")?.parse()?;
+    let address: SocketAddr = bare.reply::<ChildReady>().await?.quic;
     let before = resident(bare.pid()?)?.anonymous as f64;
     let mut connecting = JoinSet::new();
     for member in members {
@@ -83,7 +83,7 @@ pub(crate) async fn accept(dir: &Path) -> anyhow::Result<()> {
     let identity = NodeIdentity::load(dir)?;
     let config = quic::server_config(quic_server_config(&identity)?)?;
     let endpoint = quinn::Endpoint::server(config, ANY)?;
-    print_reply(json!({"quic": endpoint.local_addr()?.to_string()})).await?;
+    print_reply(json!(ChildReady { quic: endpoint.local_addr()? })).await?;
     let mut connections = JoinSet::new();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     loop {
@@ -122,7 +122,7 @@ pub(crate) fn handshakes(count: usize, dir: &Path) -> anyhow::Result<Value> {
     }
     let bytes = resident(std::process::id())?.anonymous - before;
     ensure!(kept.len() == count + 1, "all connections must stay alive until their memory is measured");
-    Ok(json!({"bytes": bytes}))
+    Ok(bytes.into())
 }
 
 /// State that a QUIC server retains after a handshake: the TLS connection and the packet keys.

@@ -6,13 +6,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use driftless::api::Backend;
-use driftless::cli::client::ClientRequest;
 use driftless::daemon::{Daemon, EdgeOptions, start_edge};
 use driftless_core::resolve::revision;
 use driftless_core::store::StoreEngine;
 use driftless_fleet::rollout::RolloutPhase;
 use driftless_fleet::rollout::simulation::RolloutScenario;
-use serde_json::{Value, json};
+use driftless_model::request::ApiRequest;
+use driftless_model::resources::rollout::RolloutStatusPhase;
+use driftless_model::v1::rollouts::{RolloutProgress, RolloutProgressRequest, RolloutSiteCounts};
+use driftless_model::v1::status::NodeStatusRequest;
+use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -87,12 +90,14 @@ async fn real(section: &mut Section, options: &BenchOptions, count: usize) -> an
     for ((now, before), whose) in fleet.cpu_seconds()?.into_iter().zip(cpu).zip(["hubs", "edges"]) {
         section.figure(format!("a good change, CPU of all {whose} meanwhile"), now - before, "s");
     }
-    fleet.wait_for_rollout("calm", |progress| progress["phase"] == "Finished").await?;
+    fleet.wait_for_rollout("calm", |progress| progress.phase == RolloutStatusPhase::Finished).await?;
 
     let begun = fleet.roll_out(0, "bad").await?;
-    let is_back = |sites: &Value| sites["updating"] == 0 && sites["failed"] == 0 && sites["updated"] != 0;
+    let is_back = |sites: &RolloutSiteCounts| sites.updating == 0 && sites.failed == 0 && sites.updated != 0;
     fleet
-        .wait_for_rollout("bad", |progress| progress["phase"] == "Undone" && is_back(&progress["sites"]))
+        .wait_for_rollout("bad", |progress| {
+            progress.phase == RolloutStatusPhase::Undone && is_back(&progress.sites)
+        })
         .await?;
     section.figure(
         "a bad change, from its start until its sites are back",
@@ -110,7 +115,7 @@ async fn real(section: &mut Section, options: &BenchOptions, count: usize) -> an
         [(2, "second", "a coordinator without edges"), (1, "third", "a coordinator with half of the edges")]
     {
         let begun = fleet.roll_out(hub, release).await?;
-        fleet.wait_for_rollout(release, |progress| progress["wave"] != "").await?;
+        fleet.wait_for_rollout(release, |progress| !progress.wave.is_empty()).await?;
         // Dropping a program kills it with SIGKILL.
         fleet.hubs.truncate(hub);
         fleet
@@ -125,7 +130,7 @@ async fn real(section: &mut Section, options: &BenchOptions, count: usize) -> an
             begun.elapsed().as_secs_f64(),
             "s",
         );
-        fleet.wait_for_rollout(release, |progress| progress["phase"] == "Finished").await?;
+        fleet.wait_for_rollout(release, |progress| progress.phase == RolloutStatusPhase::Finished).await?;
     }
     let dark = std::mem::take(&mut fleet.offline);
     fleet.add(dark.into_iter()).await?;
@@ -151,8 +156,7 @@ impl RolloutFleet {
     async fn start(options: &BenchOptions, [hub_dir, edge_dir]: [PathBuf; 2]) -> anyhow::Result<Self> {
         let mut fleet = Self { hubs: vec![], edges: vec![], offline: vec![], edge_dir, store: options.store };
         for number in 0..3 {
-            let join =
-                if number == 0 { None } else { Some(fleet.operator().token(json!({"role": "hub"})).await?) };
+            let join = if number == 0 { None } else { Some(fleet.operator().hub_token().await?) };
             fleet.hubs.push(
                 HubProgram::start(&options.program()?, &hub_dir, &format!("hub-{number}"), join).await?,
             );
@@ -184,7 +188,7 @@ impl RolloutFleet {
             let mut hubs: Vec<String> = self.hubs.iter().take(2).map(|hub| hub.quic.clone()).collect();
             let own = number % hubs.len();
             hubs.rotate_left(own);
-            let token = self.hubs[own].operator.token(json!({"role": "edge", "site": site(number)})).await?;
+            let token = self.hubs[own].operator.edge_token(&site(number)).await?;
             let dir = self.edge_dir.join(site(number));
             let options = EdgeOptions {
                 store: self.store,
@@ -238,25 +242,34 @@ impl RolloutFleet {
 
     /// Waits until the first hub has a compliant status report from all `sites` sites.
     async fn wait_for_reports(&self, sites: usize) -> anyhow::Result<()> {
-        self.poll_until("/v1/status", |status| status["drift"]["Compliant"] == sites).await
+        self.poll_until(&NodeStatusRequest, |status| {
+            status.drift.as_ref().is_some_and(|drift| drift.compliant == sites as u64)
+        })
+        .await
     }
 
     async fn wait_for_rollout(
         &self,
         rollout: &str,
-        condition: impl Fn(&Value) -> bool,
+        condition: impl Fn(&RolloutProgress) -> bool,
     ) -> anyhow::Result<()> {
-        self.poll_until(&format!("/v1/rollouts/default/{rollout}"), condition).await
+        let request = RolloutProgressRequest { namespace: "default".to_owned(), name: rollout.to_owned() };
+        self.poll_until(&request, condition).await
     }
 
-    async fn poll_until(&self, path: &str, condition: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+    async fn poll_until<R: ApiRequest>(
+        &self,
+        request: &R,
+        condition: impl Fn(&R::Response) -> bool,
+    ) -> anyhow::Result<()> {
         let begun = Instant::now();
         loop {
-            let answer = self.operator().client.json(ClientRequest::get(path)).await;
-            if answer.as_ref().is_ok_and(&condition) {
+            let response = self.operator().client.call(request).await;
+            if response.as_ref().is_ok_and(|response| condition(&response.body)) {
                 return Ok(());
             }
-            ensure!(begun.elapsed() < WAIT_TIMEOUT, "{path} still answers {answer:?}");
+            let json = response.map(|response| response.json);
+            ensure!(begun.elapsed() < WAIT_TIMEOUT, "{} still answers {json:?}", request.path().as_str());
             sleep(POLL_INTERVAL).await;
         }
     }

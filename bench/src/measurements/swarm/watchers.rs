@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use driftless::cli::client::ClientRequest;
+use driftless::client::resource_path;
+use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -120,12 +121,11 @@ async fn watch(
     operator: &AdminClient,
     events: &Arc<AtomicU64>,
 ) -> anyhow::Result<JoinSet<anyhow::Result<()>>> {
-    let list = operator.get("sites").await?;
-    let version = list["metadata"]["resourceVersion"].as_str().context("the version of a list")?;
-    let path = format!("{RESOURCES}/sites?watch=true&resourceVersion={version}");
+    let path = resource_path("sites", Some("default"), None);
+    let version = operator.client.list::<IgnoredAny>(&path).await?.body.metadata.resource_version;
     let mut watchers = JoinSet::new();
     for _ in 0..WATCHERS {
-        let mut lines = operator.client.lines(ClientRequest::get(&path)).await?;
+        let mut lines = operator.client.watch(&path, &version).await?;
         let events = Arc::clone(events);
         watchers.spawn(async move {
             loop {

@@ -6,11 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use driftless::cli::client::ClientRequest;
+use driftless::client::ClientRequest;
 use driftless::content::Digest;
 use driftless::daemon::{Daemon, ExtraOptions, HubOptions, start_edge_with, start_hub_with};
 use driftless_core::testing::random::Random;
-use serde_json::{Value, json};
+use driftless_model::v1::content::ReleaseContentRequest;
+use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -158,13 +159,13 @@ async fn many(
     bytes: usize,
 ) -> anyhow::Result<()> {
     let centre = HubProgram::start(program, hub_dir, "centre", None).await?;
-    let token = centre.operator.token(json!({"role": "hub"})).await?;
+    let token = centre.operator.hub_token().await?;
     let region = HubProgram::start(program, hub_dir, "region", Some(token)).await?;
     let mut edges = vec![];
     for numbers in (0..count).collect::<Vec<_>>().chunks(JOINS_AT_A_TIME) {
         let mut joining = JoinSet::new();
         for name in numbers.iter().map(|number| site(*number)) {
-            let token = region.operator.token(json!({"role": "edge", "site": name})).await?;
+            let token = region.operator.edge_token(&name).await?;
             let options = edge_options(&edge_dir.join(name), Some(token), vec![region.quic.clone()]);
             joining.spawn(start_edge_with(options, without_free_space_reserve()));
         }
@@ -235,7 +236,7 @@ impl SlowLinkHub {
     }
 
     async fn join(&self) -> anyhow::Result<Daemon> {
-        let token = self.operator.token(json!({"role": "edge", "site": site(0)})).await?;
+        let token = self.operator.edge_token(&site(0)).await?;
         Ok(start_edge_with(edge_options(&self.edge_dir, Some(token), vec![]), without_free_space_reserve())
             .await?)
     }
@@ -290,8 +291,9 @@ async fn deploy_release(operator: &AdminClient, waits_for_content: bool) -> anyh
 }
 
 async fn has_complete_content(node: &AdminClient) -> anyhow::Result<bool> {
-    let list: Value = node.client.json(ClientRequest::get("/v1/content/default")).await?;
-    Ok(list["items"][0]["state"] == "Complete")
+    let list =
+        node.client.call(&ReleaseContentRequest { namespace: "default".to_owned(), release: None }).await?;
+    Ok(list.items.first().is_some_and(|release| release.state == "Complete"))
 }
 
 async fn metric(node: &AdminClient, series: &str) -> anyhow::Result<f64> {

@@ -6,11 +6,12 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use driftless::cli::client::{ClientRequest, NodeClient};
+use driftless::client::{ClientRequest, NodeClient};
 use driftless::content::Digest;
 use driftless::content::oci::{OciManifest, Platforms};
 use driftless::identity::{ADMIN_KUBECONFIG, ClientConfig, read_kubeconfig};
 use driftless_core::testing::random::Random;
+use driftless_model::v1::tokens::{AccessTokenRequest, CreateTokenRequest};
 use serde_json::json;
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
@@ -183,7 +184,12 @@ async fn mirror(
     command.arg("--data-dir").arg(dir.join("hub")).env("SSL_CERT_FILE", dir.join("hub/identity/root.pem"));
     command.args(["registry", "mirror", &format!("{address}/till"), "--tags", "*"]).stdout(Stdio::null());
     ensure!(command.status().await?.success(), "the mirror failed");
-    let token = hub.operator.token(json!({"user": "puller", "roles": ["viewer@default"]})).await?;
+    let puller = AccessTokenRequest {
+        user: "puller".to_owned(),
+        roles: vec!["viewer@default".to_owned()],
+        ..Default::default()
+    };
+    let token = hub.operator.token(CreateTokenRequest::Access(puller)).await?;
     let own = read_kubeconfig(&dir.join("hub").join(ADMIN_KUBECONFIG), None)?;
     let access = ClientConfig { token: Some(token), client_cert_pem: None, client_key_pem: None, ..own };
     Ok(RegistryUnderTest {

@@ -1,7 +1,6 @@
 use serde_json::json;
 
 use super::*;
-use crate::report::environment::Environment;
 use crate::report::plot::{BarSeries, Plot, PlotData, Scale};
 use crate::report::{ResultTable, Section};
 
@@ -51,12 +50,12 @@ fn figures_of_several_runs_get_one_column_each() {
         figure("many: sent", 4.0),
     ];
     assert_eq!(
-        figures(&json!({"figures": all})),
+        figures(&decode(&json!({"figures": all}))),
         "| | few | many |\n| --- | --- | --- |\n| Sent | 1 B | 4 B |\n| Lost | 2 B | - |\n| Late | - | 3 B |"
     );
     all.push(figure("in all", 5.0));
     assert!(
-        figures(&json!({"figures": all})).contains("| Many: late | 3 B |"),
+        figures(&decode(&json!({"figures": all}))).contains("| Many: late | 3 B |"),
         "one that is of no run belongs to none"
     );
 }
@@ -104,8 +103,8 @@ fn plots_are_copied_to_where_the_document_shows_them() {
 
 #[test]
 fn committed_template_has_only_valid_directives() {
-    let document =
-        filled(TEMPLATE, &Results::from([("wire".to_owned(), json!({}))])).expect("a good template");
+    let document = filled(TEMPLATE, &Results::from([("wire".to_owned(), BenchResultFile::default())]))
+        .expect("a good template");
     assert!(!document.contains("{{"));
 }
 

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use driftless::cli::client::ClientRequest;
-use serde_json::{Value, json};
+use driftless::client::ClientRequest;
+use serde_json::Value;
 use tokio::process::Command;
 
 use super::server::{ServerProcess, free_address, retry_until_up};
@@ -79,8 +79,7 @@ impl System for DriftlessSystem {
         let mut arguments = vec!["edge", "--node", "n1", "--listen", &any, "--hub", &hub];
         let token;
         if !self.apis.contains_key(&site) {
-            token =
-                AdminClient::at(&self.dir.join(HUB))?.token(json!({"role": "edge", "site": site})).await?;
+            token = AdminClient::at(&self.dir.join(HUB))?.edge_token(&site).await?;
             arguments.extend(["--join", &token]);
         }
         let (server, operator) = self.node(&site, &arguments).await?;
