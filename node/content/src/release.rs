@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use driftless_core::name::is_label;
 use driftless_format::time::parse_rfc3339;
+use driftless_model::meta::ObjectMeta;
+use driftless_model::resources::release::{ReleaseArtifact, ReleaseResourceSpec, ReleaseResourceStatus};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -77,26 +79,25 @@ impl ReleaseContent {
     /// Parses a `Release` resource, or returns `None` if it is invalid. Without `spec.artifacts`, `spec.digest` is the
     /// only artifact.
     pub fn read(resource: &Value) -> Option<Self> {
-        let [metadata, spec] = [&resource["metadata"], &resource["spec"]];
-        let text = |value: &Value| value.as_str().map(str::to_owned);
-        let mut artifacts =
-            Option::<Vec<Artifact>>::deserialize(&spec["artifacts"]).ok()?.unwrap_or_default();
+        let (metadata, spec) = (ObjectMeta::of(resource), ReleaseResourceSpec::of(resource));
+        if !is_label(&metadata.namespace)
+            || [&metadata.name, &spec.app, &spec.version].iter().any(|text| text.is_empty())
+        {
+            return None;
+        }
+        let mut artifacts: Vec<_> = spec.artifacts.into_iter().map(Artifact::parse).collect::<Option<_>>()?;
         if artifacts.is_empty() {
-            let digest = spec["digest"].as_str()?.parse().ok()?;
+            let digest = spec.digest.parse().ok()?;
             artifacts.push(Descriptor { media_type: String::new(), digest, size: None }.into());
         }
         Some(Self {
-            name: text(&metadata["name"])?,
-            version: AppVersion {
-                namespace: text(&metadata["namespace"]).filter(|namespace| is_label(namespace))?,
-                app: text(&spec["app"])?,
-                version: text(&spec["version"])?,
-            },
-            created_ms: metadata["creationTimestamp"].as_str().and_then(parse_rfc3339).unwrap_or_default(),
+            name: metadata.name,
+            version: AppVersion { namespace: metadata.namespace, app: spec.app, version: spec.version },
+            created_ms: metadata.creation_timestamp.as_deref().and_then(parse_rfc3339).unwrap_or_default(),
             artifacts,
-            platforms: Platforms::deserialize(&spec["platforms"]).unwrap_or_default(),
-            is_pinned: metadata["annotations"][PINNED] == "true",
-            held_by: BTreeMap::deserialize(&resource["status"][HELD_BY]).unwrap_or_default(),
+            platforms: spec.platforms.into_iter().collect(),
+            is_pinned: metadata.annotations.get(PINNED).is_some_and(|value| value == "true"),
+            held_by: ReleaseResourceStatus::of(resource).held_by,
         })
     }
 
@@ -143,6 +144,31 @@ impl ReleaseContent {
         let images =
             self.artifacts.iter().filter(|found| found.descriptor.is_manifest() && found.subject.is_none());
         images.filter_map(|image| Some((image.url.as_deref()?, image.descriptor.digest)))
+    }
+}
+
+impl Artifact {
+    /// Validates an entry of a release's `spec.artifacts`. Returns `None` if one of its digests is invalid.
+    fn parse(entry: ReleaseArtifact) -> Option<Self> {
+        let ReleaseArtifact { media_type, digest, size, url, name, subject, .. } = entry;
+        let descriptor = Descriptor { media_type, digest: digest.parse().ok()?, size };
+        Some(Self { descriptor, url, name, subject: subject.map(|digest| digest.parse()).transpose().ok()? })
+    }
+}
+
+impl From<&Artifact> for ReleaseArtifact {
+    fn from(artifact: &Artifact) -> Self {
+        let Artifact { descriptor: Descriptor { media_type, digest, size }, url, name, subject } =
+            artifact.clone();
+        Self {
+            media_type,
+            digest: digest.into(),
+            size,
+            url,
+            name,
+            subject: subject.map(String::from),
+            ..Self::default()
+        }
     }
 }
 

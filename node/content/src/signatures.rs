@@ -26,6 +26,7 @@ use crate::Digest;
 use crate::blobs::{BlobError, BlobStore};
 use crate::oci::{MANIFEST_BYTES_MAX, Reference, is_signature_tag};
 use crate::release::{Artifact, ReleaseContent};
+use driftless_model::resources::app::AppResourceSpec;
 use formats::{InTotoStatement, SignatureLayer, SignatureManifest, SigstoreBundle, SimplePayload};
 
 #[doc(hidden)]
@@ -89,8 +90,8 @@ struct SearchProgress {
 impl TrustedSigningKeys {
     /// Reads the keys from an `App`'s `spec.signedBy`. Returns `None` if the app does not require signatures.
     pub fn of(app: &Value) -> Option<Self> {
-        let named = app["spec"]["signedBy"].as_object().filter(|named| !named.is_empty())?;
-        Some(Self(named.iter().map(|(name, pem)| (name.clone(), pem.as_str().and_then(key_in))).collect()))
+        let named = AppResourceSpec::of(app).signed_by;
+        (!named.is_empty()).then(|| Self(named.into_iter().map(|(name, pem)| (name, key_in(&pem))).collect()))
     }
 
     /// Verifies the signatures of all of a release's images and OCI charts. A release with none of these is rejected.

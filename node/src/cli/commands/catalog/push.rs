@@ -1,6 +1,6 @@
 //! `catalog push` sends the blobs that a hub lacks, and then makes the release.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,6 +12,9 @@ use driftless_core::name::{Document, Kind};
 use driftless_fleet::hubs::content::UNDER_REPLICATED;
 use driftless_format::import::name_suffix;
 use driftless_format::size::human_size;
+use driftless_model::meta::ObjectMeta;
+use driftless_model::resources::app::AppResourceSpec;
+use driftless_model::resources::release::{ReleaseIdentityView, ReleaseResourceSpec};
 use driftless_model::v1::content::{
     BlobOffer, BlobOfferRequest, ReleaseContentRequest, StoredReleaseContent,
 };
@@ -97,7 +100,7 @@ impl Push {
         let releases = CliResourceType::of_kind(Kind::Release);
         let collection = releases.path(Some(&session.namespace), None);
         let wanted = self.resource(&name, &gathered);
-        let there = self.existing(session, &wanted).await?;
+        let there = self.existing(session, &gathered.artifacts).await?;
         if there.is_none() {
             session.post(&collection.clone().with("dryRun", "All"), &wanted).await?;
         }
@@ -133,41 +136,49 @@ impl Push {
 
     fn resource(&self, name: &str, gathered: &Gathered) -> Value {
         let digest = gathered.artifacts.first().map(|first| first.descriptor.digest);
-        let mut spec = json!({"app": self.app, "version": self.version, "digest": digest, "artifacts": gathered.artifacts});
-        if !self.platforms.is_empty() {
-            spec["platforms"] = json!(self.platforms.iter().collect::<BTreeSet<_>>());
-        }
+        let spec = ReleaseResourceSpec {
+            app: self.app.clone(),
+            version: self.version.clone(),
+            digest: digest.map(String::from).unwrap_or_default(),
+            artifacts: gathered.artifacts.iter().map(Into::into).collect(),
+            platforms: Platforms::from_iter(self.platforms.clone()).into_iter().collect(),
+            ..Default::default()
+        };
         json!({"metadata": {"name": name}, "spec": spec})
     }
 
     /// Returns the name of this version's release if it exists, in which case the push only uploads content. Fails if
     /// its artifacts differ.
-    async fn existing(&self, session: &CliSession, wanted: &Value) -> Result<Option<String>, CliError> {
-        let all = session
-            .list(&CliResourceType::of_kind(Kind::Release).path(Some(&session.namespace), None), false)
-            .await?;
-        let is_it =
-            |found: &&Value| found["spec"]["app"] == self.app && found["spec"]["version"] == self.version;
-        let Some(there) = items(&all["items"]).find(is_it) else { return Ok(None) };
-        let name = text(&there["metadata"]["name"]);
-        let read = ReleaseContent::read(there).map(|release| release.artifacts).unwrap_or_default();
-        let is_named = |artifact: &&Value| {
-            read.iter().any(|found| artifact["digest"] == found.descriptor.digest.to_string())
+    async fn existing(
+        &self,
+        session: &CliSession,
+        artifacts: &[Artifact],
+    ) -> Result<Option<String>, CliError> {
+        let releases = session.items(Kind::Release, Some(&session.namespace)).await?;
+        let is_this_version = |release: &&Value| {
+            let identity = ReleaseIdentityView::of(release);
+            identity.app == self.app && identity.version == Some(self.version.as_str())
         };
-        let other =
-            items(&wanted["spec"]["artifacts"]).find(|found| found["subject"].is_null() && !is_named(found));
-        match other {
-            None => Ok(Some(name.to_owned())),
-            Some(other) => Err(CliError::Refused(format!(
+        let Some(release) = releases.iter().find(is_this_version) else { return Ok(None) };
+        let name = ObjectMeta::of(release).name;
+        let released = ReleaseContent::read(release).map(|release| release.artifacts).unwrap_or_default();
+        let is_released = |artifact: &Artifact| {
+            released.iter().any(|other| other.descriptor.digest == artifact.descriptor.digest)
+        };
+        match artifacts.iter().find(|artifact| artifact.subject.is_none() && !is_released(artifact)) {
+            None => Ok(Some(name)),
+            Some(new) => Err(CliError::Refused(format!(
                 "release {name} exists without this {}, and cannot change: push another version. Nothing was sent.",
-                text(other.get("name").or(other.get("url")).unwrap_or(&other["digest"]))
+                new.name.clone().or(new.url.clone()).unwrap_or_else(|| new.descriptor.digest.to_string())
             ))),
         }
     }
 
     async fn make_app(&self, session: &CliSession) -> Result<(), CliError> {
         let apps = CliResourceType::of_kind(Kind::App);
-        let app = json!({"metadata": {"name": self.app}, "spec": {"channels": {"stable": self.version}}});
+        let channels = BTreeMap::from([("stable".to_owned(), self.version.clone())]);
+        let spec = AppResourceSpec { channels, ..Default::default() };
+        let app = json!({"metadata": {"name": self.app}, "spec": spec});
         match session.post(&self.intent.on(apps.path(Some(&session.namespace), None)), &app).await {
             Err(failure) if failure.is_already_exists() => Ok(()),
             made => made.and_then(|_| print::out(&format!("{} created\n", apps.reported(&self.app)))),

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use driftless_core::name::Kind;
 use driftless_core::schema::series::VersionSeries;
 use driftless_format::import::SemanticVersion;
+use driftless_model::decode;
+use driftless_model::resources::app::{AppResource, AppResourceSpec};
 use serde_json::{Value, json};
 
 use super::send::{ImportOutcome, ImportResult, ImportSender, identity, plan_patch, refusal};
@@ -44,27 +46,26 @@ pub(super) async fn send(
     for mut app in apps {
         let (_, name) = identity(&app)?;
         let live = sender.existing(resource).await?.get(&name);
-        let before = live.as_ref().map_or(&app, |live| &live.resource).clone();
-        let (mut patch, mut changes) = (json!({}), vec![]);
+        let before: AppResource = decode(live.as_ref().map_or(&app, |live| &live.resource));
+        let (mut annotations, mut spec, mut changes) = (BTreeMap::new(), AppResourceSpec::default(), vec![]);
         for (channel, step) in
             steps(&before, versions.get(&name).map_or(&[], Vec::as_slice), sender.job.moves_channels)
         {
-            let (reached, now) = (
-                format!("{REACHED}{channel}"),
-                before["spec"]["channels"][channel].as_str().unwrap_or("none"),
-            );
+            let reached = format!("{REACHED}{channel}");
+            let now = before.spec.channels.get(channel).map_or("none", String::as_str);
             match step {
                 ChannelAction::Reached(version) => app["metadata"]["annotations"][reached] = json!(version),
                 ChannelAction::Stay(version) => staying.push(format!("{name} {channel} {now} ({version})")),
                 ChannelAction::Move(version) => {
-                    patch["metadata"]["annotations"][reached] = json!(version);
-                    patch["spec"]["channels"][channel] = json!(version);
+                    annotations.insert(reached, version);
+                    spec.channels.insert(channel.to_owned(), version.to_owned());
                     changes.push(format!("{channel} {now} -> {version}"));
                 }
             }
         }
         sent.push(sender.send(&app).await?);
         if let Some(live) = live.filter(|_| !changes.is_empty()) {
+            let patch = json!({"metadata": {"annotations": annotations}, "spec": spec});
             plan_patch(&mut planned, resource, &live, &patch);
             moves.push((name, patch, changes));
         }
@@ -112,18 +113,18 @@ async fn move_all(
 
 /// Returns the action for each channel that has a candidate version. `is_requested` is `--move-channels`.
 fn steps<'a, 'v>(
-    app: &'a Value,
+    app: &'a AppResource,
     versions: &'v [String],
     is_requested: bool,
 ) -> Vec<(&'a str, ChannelAction<'v>)> {
-    let parsed = |value: &Value| SemanticVersion::parse(value.as_str()?).ok();
+    let parsed = |text: Option<&String>| SemanticVersion::parse(text?).ok();
     let mut series = BTreeMap::from([
         ("stable", (VersionSeries::all(false), false)),
         ("beta", (VersionSeries::all(true), false)),
     ]);
-    for (channel, text) in app["spec"]["follow"].as_object().into_iter().flatten() {
+    for (channel, text) in &app.spec.follow {
         // A newer release may support other series syntax; leave such a channel unchanged.
-        match text.as_str().and_then(|text| text.parse().ok()) {
+        match text.parse().ok() {
             Some(own) => series.insert(channel, (own, true)),
             None => series.remove(channel.as_str()),
         };
@@ -134,17 +135,17 @@ fn steps<'a, 'v>(
         .collect();
     let step = |(channel, (series, follows)): (&'a str, (VersionSeries, bool))| {
         let (newest, text) = versions.iter().filter(|(version, _)| version.is_in(&series)).max()?;
-        let now = &app["spec"]["channels"][channel];
-        let reached = parsed(&app["metadata"]["annotations"][format!("{REACHED}{channel}")]);
+        let now = app.spec.channels.get(channel);
+        let reached = parsed(app.metadata.annotations.get(&format!("{REACHED}{channel}")));
         let was_there = reached.is_some_and(|reached| reached.is_in(&series) && reached >= *newest);
         let step = match parsed(now) {
             Some(now) if now >= *newest && was_there => return None,
             Some(now) if now >= *newest => ChannelAction::Reached(text),
             _ if is_requested => ChannelAction::Move(text),
-            version if follows && !was_there && (version.is_some() || now.is_null()) => {
+            version if follows && !was_there && (version.is_some() || now.is_none()) => {
                 ChannelAction::Move(text)
             }
-            _ if now.is_null() => return None,
+            _ if now.is_none() => return None,
             _ => ChannelAction::Stay(text),
         };
         Some((channel, step))
@@ -176,8 +177,10 @@ mod tests {
             if !follow.is_empty() {
                 app["spec"]["follow"] = json!({"stable": follow});
             }
-            let step =
-                steps(&app, &versions, is_requested).into_iter().find(|(channel, _)| *channel == "stable");
+            let decoded = decode(&app);
+            let step = steps(&decoded, &versions, is_requested)
+                .into_iter()
+                .find(|(channel, _)| *channel == "stable");
             assert_eq!(step.map(|(_, step)| step), expected, "{app} {is_requested}");
         }
     }

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use driftless_content::Digest;
 use driftless_format::archive::CHART_BYTES_MAX;
 use driftless_format::import::FetchChartDigest;
+use driftless_model::resources::release::ReleaseIdentityView;
 use ureq::Agent;
 use ureq::http::Uri;
 
@@ -19,8 +20,9 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 pub(super) fn digests(releases: Arc<ExistingResources>) -> Arc<FetchChartDigest> {
     let agents = [OnceLock::new(), OnceLock::new()];
     Arc::new(move |release, url| {
-        if let Some(digest) =
-            releases.get(release).and_then(|live| live.resource["spec"]["digest"].as_str().map(str::to_owned))
+        if let Some(digest) = releases
+            .get(release)
+            .and_then(|live| ReleaseIdentityView::of(&live.resource).digest.map(str::to_owned))
         {
             return Ok(digest);
         }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use driftless_core::name::Kind;
 use driftless_format::import::{ImportFormat, ImportInput, ImportSummary, PROBLEMS_MAX};
 use driftless_format::yaml::to_yaml;
+use driftless_model::resources::release::ReleaseIdentityView;
 use futures_util::{Stream, StreamExt as _};
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -16,7 +17,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::known::ExistingResources;
-use super::send::{ImportJob, ImportOutcome, ImportResult, ImportSender};
+use super::send::{ImportJob, ImportOutcome, ImportResult, ImportSender, identity};
 use super::{channels, fetch, prune};
 use crate::cli::client::resource_names::CliResourceType;
 use crate::cli::failure::CliError;
@@ -145,7 +146,7 @@ impl FileImportProgress {
         if sender.job.is_limited {
             let mut planned = PlannedChanges::default();
             while let Some(resource) = resources.next().await {
-                if resource["kind"] != "App" {
+                if !is_app(&resource) {
                     sender.plan(&mut planned, &resource).await?;
                 }
                 whole.push(resource.to_string().into_boxed_str());
@@ -155,7 +156,7 @@ impl FileImportProgress {
         let whole =
             whole.into_iter().map(|text| serde_json::from_str(&text).expect("it was written as JSON"));
         let send = async |resource: Value| {
-            let sent = if resource["kind"] == "App" { None } else { Some(sender.send(&resource).await?) };
+            let sent = if is_app(&resource) { None } else { Some(sender.send(&resource).await?) };
             Ok::<_, CliError>((resource, sent))
         };
         let mut answers = std::pin::pin!(
@@ -164,7 +165,7 @@ impl FileImportProgress {
         let (mut total, mut report_at) = (0u64, Instant::now() + PROGRESS_EVERY);
         while let Some(answer) = answers.next().await {
             let (resource, sent) = answer?;
-            self.take(&releases, format, resource, sent);
+            self.take(&releases, format, resource, sent)?;
             total += 1;
             if Instant::now() >= report_at {
                 note(&format!("{file}: {total} so far"));
@@ -180,21 +181,26 @@ impl FileImportProgress {
         format: ImportFormat,
         resource: Value,
         sent: Option<ImportResult>,
-    ) {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let (name, spec) = (text(&resource["metadata"]["name"]), &resource["spec"]);
+    ) -> Result<(), CliError> {
         if self.first.len() < SHOWN_MAX {
             self.first.push(resource.clone());
         }
-        let Some(sent) = sent else { return self.apps.push(resource) };
-        let is_yanked = || releases.get(&name).is_some_and(|live| live.resource["spec"]["yanked"] == true);
+        let Some(sent) = sent else {
+            self.apps.push(resource);
+            return Ok(());
+        };
+        let (resource_type, name) = identity(&resource)?;
+        let is_yanked =
+            || releases.get(&name).is_some_and(|live| ReleaseIdentityView::of(&live.resource).yanked);
         if format == ImportFormat::Hiera {
-            self.of_hiera.insert((text(&resource["kind"]), name));
+            self.of_hiera.insert((resource_type.kind.to_owned(), name));
         } else if format == ImportFormat::HelmIndex && sent.outcome != ImportOutcome::Refused && !is_yanked()
         {
-            self.versions.entry(text(&spec["app"])).or_default().push(text(&spec["version"]));
+            let ReleaseIdentityView { app, version, .. } = ReleaseIdentityView::of(&resource);
+            self.versions.entry(app.to_owned()).or_default().push(version.unwrap_or_default().to_owned());
         }
         self.count(sent);
+        Ok(())
     }
 
     fn count(&mut self, ImportResult { plural, outcome, warning: complaint }: ImportResult) {
@@ -210,6 +216,10 @@ impl FileImportProgress {
             }
         }
     }
+}
+
+fn is_app(resource: &Value) -> bool {
+    identity(resource).is_ok_and(|(resource_type, _)| resource_type.kind == Kind::App.name())
 }
 
 /// Formats the dry-run preview: how each column is mapped, and the first resources.

@@ -2,10 +2,12 @@
 //!
 //! Overrides of a site that is missing from the node table are not outdated, because another table may list that site.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::Kind;
 use driftless_format::import::LIKE_LABEL;
+use driftless_model::decode;
+use serde::Deserialize;
 
 use super::send::{ImportOutcome, ImportResult, ImportSender};
 use crate::cli::client::resource_names::CliResourceType;
@@ -28,12 +30,11 @@ pub(super) async fn prune(
             .filter(|name| !has(resource.kind, name))
             .filter_map(|name| Some((name, known.get(name)?)))
         {
-            let spec = &live.resource["spec"];
-            let like = spec["selector"]["matchLabels"][LIKE_LABEL].as_str();
+            let spec: ImportedLayerSpec = decode(&live.resource["spec"]);
+            let like = spec.selector.match_labels.get(LIKE_LABEL).map(String::as_str);
             let site = name.split_once('.').map(|(site, _)| site).or(like);
             // The first release set no field manager, so its imports are recognised by name and reason.
-            let is_older = name.contains("hiera")
-                && spec["reason"].as_str().is_some_and(|reason| reason.starts_with("imported: "));
+            let is_older = name.contains("hiera") && spec.reason.starts_with("imported: ");
             if (is_older || !live.hiera_fields.is_null()) && site.is_none_or(|site| has("Site", site)) {
                 planned.delete(resource, &job.session.namespace, name);
                 outdated.push((resource, name.to_owned()));
@@ -61,4 +62,18 @@ pub(super) async fn prune(
         all.push(sent);
     }
     Ok(all)
+}
+
+/// The fields of a profile's or an override's spec that tie it to an import and to a site.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ImportedLayerSpec {
+    reason: String,
+    selector: ImportedLayerSelector,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ImportedLayerSelector {
+    match_labels: BTreeMap<String, String>,
 }
