@@ -4,6 +4,7 @@ pub mod access;
 pub mod active;
 pub mod authority;
 pub mod bundle;
+pub mod can_i;
 pub mod content;
 pub mod digest;
 pub mod impact;

@@ -1,9 +1,8 @@
 //! `auth` shows the caller's identity and rights at a node.
 
 use clap::{Args, Subcommand};
-use driftless_model::request::RequestPath;
 use driftless_model::v1::access::WhoamiRequest;
-use serde_json::{Value, json};
+use driftless_model::v1::can_i::CanIRequest;
 
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::CliResourceType;
@@ -79,46 +78,39 @@ impl Whoami {
 
 impl CanI {
     async fn run(self, session: &CliSession) -> Result<u8, CliError> {
-        let spec = match self.names.as_slice() {
+        let request = match self.names.as_slice() {
             [path] if path.starts_with('/') => {
-                json!({"nonResourceAttributes": {"verb": self.verb, "path": path}})
+                CanIRequest::Path { verb: self.verb.clone(), path: path.clone() }
             }
             names => self.of_resource(names, session)?,
         };
-        let review = json!({
-            "apiVersion": "authorization.k8s.io/v1",
-            "kind": "SelfSubjectAccessReview",
-            "spec": spec,
-        });
-        let path = RequestPath::new("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews");
-        let answer = session.post(&path, &review).await?;
-        let status = &answer["status"];
-        let allowed = status["allowed"]
-            .as_bool()
+        let status = session.call(&request).await?.body.status;
+        let allowed = status
+            .allowed
             .ok_or_else(|| CliError::unexpected_response("an access review", "it says neither yes nor no"))?;
         if !self.quiet {
-            print::out(&match (allowed, status["reason"].as_str()) {
+            print::out(&match (allowed, status.reason.as_str()) {
                 (true, _) => "yes\n".to_owned(),
-                (false, None | Some("")) => "no\n".to_owned(),
-                (false, Some(why)) => format!("no - {why}\n"),
+                (false, "") => "no\n".to_owned(),
+                (false, why) => format!("no - {why}\n"),
             })?;
         }
         Ok(u8::from(!allowed))
     }
 
-    fn of_resource(&self, names: &[String], session: &CliSession) -> Result<Value, CliError> {
+    fn of_resource(&self, names: &[String], session: &CliSession) -> Result<CanIRequest, CliError> {
         let (kind, name) = match names {
             [named] => named.split_once('/').unwrap_or((named, "")),
             [kind, name] => (kind.as_str(), name.as_str()),
             _ => return Err(CliError::Usage("name a kind, as in `sites` or `site/store-17`".to_owned())),
         };
         let resource = CliResourceType::parse(kind)?;
-        Ok(json!({"resourceAttributes": {
-            "verb": self.verb,
-            "group": resource.group(),
-            "resource": resource.plural,
-            "namespace": if resource.namespaced { session.namespace.as_str() } else { "" },
-            "name": name,
-        }}))
+        Ok(CanIRequest::Resource {
+            verb: self.verb.clone(),
+            group: resource.group().to_owned(),
+            resource: resource.plural.to_owned(),
+            namespace: if resource.namespaced { session.namespace.clone() } else { String::new() },
+            name: name.to_owned(),
+        })
     }
 }
