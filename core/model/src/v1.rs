@@ -9,6 +9,7 @@ pub mod blame;
 pub mod bundle;
 pub mod changes;
 pub mod conflicts;
+pub mod can_i;
 pub mod content;
 pub mod digest;
 pub mod history;

@@ -1,6 +1,6 @@
 //! `catalog push` sends the blobs that a hub lacks, and then makes the release.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,13 +12,18 @@ use driftless_core::name::{Document, Kind};
 use driftless_fleet::hubs::content::UNDER_REPLICATED;
 use driftless_format::import::name_suffix;
 use driftless_format::size::human_size;
-use serde::Deserialize as _;
+use driftless_model::meta::ObjectMeta;
+use driftless_model::resources::app::AppResourceSpec;
+use driftless_model::resources::release::{ReleaseIdentityView, ReleaseResourceSpec};
+use driftless_model::v1::content::{
+    BlobOffer, BlobOfferRequest, ReleaseContentRequest, StoredReleaseContent,
+};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::gather::{Blob, Gathered, PushSpec, ReleasedImage, gather};
 use super::images::upload_blob;
-use super::{content, items, progress_bar, size, text};
+use super::{content, decode_each, progress_bar};
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::CliResourceType;
@@ -95,7 +100,7 @@ impl Push {
         let releases = CliResourceType::of_kind(Kind::Release);
         let collection = releases.path(Some(&session.namespace), None);
         let wanted = self.resource(&name, &gathered);
-        let there = self.existing(session, &wanted).await?;
+        let there = self.existing(session, &gathered.artifacts).await?;
         if there.is_none() {
             session.post(&collection.clone().with("dryRun", "All"), &wanted).await?;
         }
@@ -115,15 +120,15 @@ impl Push {
         if there.is_none() {
             session.post(&self.intent.on(collection), &wanted).await?;
         }
-        let held = wait_until_stored(session, &name).await?;
+        let stored = wait_until_stored(session, &name).await?;
         self.make_app(session).await?;
         print::out(&format!(
             "{} {verb}: {}, {} sent\n",
             releases.reported(&name),
-            size(&held["bytes"]),
+            human_size(stored.bytes),
             human_size(sent)
         ))?;
-        if held["replication"] == UNDER_REPLICATED {
+        if stored.replication == UNDER_REPLICATED {
             note::note("Only this hub holds it yet. `driftless catalog list` shows when another one does.");
         }
         Ok(())
@@ -131,41 +136,49 @@ impl Push {
 
     fn resource(&self, name: &str, gathered: &Gathered) -> Value {
         let digest = gathered.artifacts.first().map(|first| first.descriptor.digest);
-        let mut spec = json!({"app": self.app, "version": self.version, "digest": digest, "artifacts": gathered.artifacts});
-        if !self.platforms.is_empty() {
-            spec["platforms"] = json!(self.platforms.iter().collect::<BTreeSet<_>>());
-        }
+        let spec = ReleaseResourceSpec {
+            app: self.app.clone(),
+            version: self.version.clone(),
+            digest: digest.map(String::from).unwrap_or_default(),
+            artifacts: gathered.artifacts.iter().map(Into::into).collect(),
+            platforms: Platforms::from_iter(self.platforms.clone()).into_iter().collect(),
+            ..Default::default()
+        };
         json!({"metadata": {"name": name}, "spec": spec})
     }
 
     /// Returns the name of this version's release if it exists, in which case the push only uploads content. Fails if
     /// its artifacts differ.
-    async fn existing(&self, session: &CliSession, wanted: &Value) -> Result<Option<String>, CliError> {
-        let all = session
-            .list(&CliResourceType::of_kind(Kind::Release).path(Some(&session.namespace), None), false)
-            .await?;
-        let is_it =
-            |found: &&Value| found["spec"]["app"] == self.app && found["spec"]["version"] == self.version;
-        let Some(there) = items(&all["items"]).find(is_it) else { return Ok(None) };
-        let name = text(&there["metadata"]["name"]);
-        let read = ReleaseContent::read(there).map(|release| release.artifacts).unwrap_or_default();
-        let is_named = |artifact: &&Value| {
-            read.iter().any(|found| artifact["digest"] == found.descriptor.digest.to_string())
+    async fn existing(
+        &self,
+        session: &CliSession,
+        artifacts: &[Artifact],
+    ) -> Result<Option<String>, CliError> {
+        let releases = session.items(Kind::Release, Some(&session.namespace)).await?;
+        let is_this_version = |release: &&Value| {
+            let identity = ReleaseIdentityView::of(release);
+            identity.app == self.app && identity.version == Some(self.version.as_str())
         };
-        let other =
-            items(&wanted["spec"]["artifacts"]).find(|found| found["subject"].is_null() && !is_named(found));
-        match other {
-            None => Ok(Some(name.to_owned())),
-            Some(other) => Err(CliError::Refused(format!(
+        let Some(release) = releases.iter().find(is_this_version) else { return Ok(None) };
+        let name = ObjectMeta::of(release).name;
+        let released = ReleaseContent::read(release).map(|release| release.artifacts).unwrap_or_default();
+        let is_released = |artifact: &Artifact| {
+            released.iter().any(|other| other.descriptor.digest == artifact.descriptor.digest)
+        };
+        match artifacts.iter().find(|artifact| artifact.subject.is_none() && !is_released(artifact)) {
+            None => Ok(Some(name)),
+            Some(new) => Err(CliError::Refused(format!(
                 "release {name} exists without this {}, and cannot change: push another version. Nothing was sent.",
-                text(other.get("name").or(other.get("url")).unwrap_or(&other["digest"]))
+                new.name.clone().or(new.url.clone()).unwrap_or_else(|| new.descriptor.digest.to_string())
             ))),
         }
     }
 
     async fn make_app(&self, session: &CliSession) -> Result<(), CliError> {
         let apps = CliResourceType::of_kind(Kind::App);
-        let app = json!({"metadata": {"name": self.app}, "spec": {"channels": {"stable": self.version}}});
+        let channels = BTreeMap::from([("stable".to_owned(), self.version.clone())]);
+        let spec = AppResourceSpec { channels, ..Default::default() };
+        let app = json!({"metadata": {"name": self.app}, "spec": spec});
         match session.post(&self.intent.on(apps.path(Some(&session.namespace), None)), &app).await {
             Err(failure) if failure.is_already_exists() => Ok(()),
             made => made.and_then(|_| print::out(&format!("{} created\n", apps.reported(&self.app)))),
@@ -179,14 +192,12 @@ async fn known(
     platforms: &Platforms,
 ) -> Result<BTreeMap<String, ReleasedImage>, CliError> {
     let mut known = BTreeMap::<String, ReleasedImage>::new();
-    for release in items(&session.get(&content(session)).await?["items"]) {
-        let unknown = |error: serde_json::Error| {
-            CliError::unexpected_response("the list of content", error.to_string())
-        };
-        let artifacts = Vec::<Artifact>::deserialize(&release["artifacts"]).map_err(unknown)?;
-        let held = Platforms::deserialize(&release["platforms"]).map_err(unknown)?;
+    let request = ReleaseContentRequest { namespace: session.namespace.clone(), release: None };
+    for release in session.call(&request).await?.body.items {
+        let artifacts: Vec<Artifact> = decode_each(&release.artifacts)?;
+        let held: Platforms = release.platforms.into_iter().collect();
         let has_platforms = held.is_empty() || (!platforms.is_empty() && platforms.is_subset(&held));
-        let is_held = has_platforms && release["state"] == "Complete";
+        let is_stored = has_platforms && release.state == "Complete";
         for image in
             artifacts.iter().filter(|found| found.descriptor.is_manifest() && found.subject.is_none())
         {
@@ -197,7 +208,7 @@ async fn known(
             };
             let signs = |found: &&Artifact| found.subject == Some(image.descriptor.digest);
             let signatures = artifacts.iter().filter(signs).cloned().collect();
-            known.insert(url, ReleasedImage { image: image.clone(), signatures, is_stored: is_held });
+            known.insert(url, ReleasedImage { image: image.clone(), signatures, is_stored });
         }
     }
     Ok(known)
@@ -220,21 +231,24 @@ async fn send(session: &CliSession, mut blobs: BTreeMap<Digest, Blob>) -> Result
 }
 
 async fn missing(session: &CliSession, digests: &[Digest]) -> Result<Vec<Digest>, CliError> {
-    let answer = session.post(&content(session), &json!({"digests": digests})).await?;
-    Vec::deserialize(&answer["missing"])
-        .map_err(|error| CliError::unexpected_response("a push", error.to_string()))
+    let offer = BlobOffer { digests: digests.iter().map(Digest::to_string).collect() };
+    let response = session.call(&BlobOfferRequest { namespace: session.namespace.clone(), offer }).await?;
+    let missing = response.missing.iter().map(|digest| digest.parse::<Digest>()).collect::<Result<_, _>>();
+    missing.map_err(|error| CliError::unexpected_response("a push", error.to_string()))
 }
 
 /// Waits until the hub has recorded that it stores the release's complete content, and returns the release's state.
-async fn wait_until_stored(session: &CliSession, name: &str) -> Result<Value, CliError> {
+async fn wait_until_stored(session: &CliSession, name: &str) -> Result<StoredReleaseContent, CliError> {
+    let request =
+        ReleaseContentRequest { namespace: session.namespace.clone(), release: Some(name.to_owned()) };
     let ends = Instant::now() + COMPLETION_TIMEOUT;
     loop {
-        let release = session.get(&content(session).with("release", name)).await?["items"][0].clone();
-        if release["state"] == "Complete" && items(&release["hubs"]).next().is_some() {
+        let release = session.call(&request).await?.body.items.into_iter().next().unwrap_or_default();
+        if release.state == "Complete" && !release.hubs.is_empty() {
             return Ok(release);
         }
-        if Instant::now() >= ends || release["state"] == "Invalid" {
-            let why = text(&release["message"]);
+        if Instant::now() >= ends || release.state == "Invalid" {
+            let why = release.message;
             return Err(CliError::TimedOut(format!(
                 "release {name} exists, but the hub does not hold all its content. {why}"
             )));
