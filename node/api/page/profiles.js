@@ -27,11 +27,15 @@ const SITES_SHOWN = 10;
 const REVISIONS_SHOWN = 10;
 const IN_WAVES = "Roll out in waves";
 
+/** Whether a profile is neither archived nor the draft that stores the namespace's site limit. */
+const isInUse = (/** @type {Answer} */ { metadata, spec }) =>
+  spec.lifecycle !== "Archived" && !(metadata.name === "driftless-limits" && spec.lifecycle === "Draft");
+
 export const profiles = () => [
   h("h1", {}, "Profiles"),
   live(async () => {
     const list = await ask(resource("Profile"), { query: { limit: PAGE, continue: address().query.after } });
-    const inUse = list.items.filter((/** @type {Answer} */ item) => item.spec.lifecycle !== "Archived");
+    const inUse = list.items.filter(isInUse);
     return h(
       "section",
       {},

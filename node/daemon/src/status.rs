@@ -102,7 +102,7 @@ impl Runtime {
                 "diskBytes": node.replica.store().space().disk_bytes,
                 "sites": {"total": sites.len(), "phases": phases, "asOf": as_of_ms},
                 "hubs": others,
-                "profiles": node.replica.names(Kind::Profile, None, &any).len(),
+                "profiles": driftless_fleet::document_counts::listed_count(&node.replica, Kind::Profile, None),
                 "conflicts": node.replica.conflicted().len(),
                 "peers": {"connected": connected.count(), "behind": behind},
                 "lastContact": presences.hub_ms,

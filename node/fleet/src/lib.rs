@@ -13,6 +13,7 @@ pub mod clock;
 mod compat;
 pub mod deletion;
 pub mod desired;
+pub mod document_counts;
 pub mod drift;
 pub mod follower;
 pub mod hub_answers;

@@ -17,6 +17,7 @@ use self::text::{Exposition, ExpositionFormat};
 use super::metric::{Metric, MetricKind};
 use crate::Api;
 use driftless_control::error::StatusError;
+use driftless_fleet::document_counts::listed_count;
 
 pub(crate) use self::latency::RequestTimer;
 
@@ -130,10 +131,8 @@ fn seconds(time_ms: u64) -> f64 {
 
 async fn of_replica(api: &Api) -> Result<Vec<Metric>, StatusError> {
     let read = api.read(|held| {
-        let documents: Vec<(Kind, usize)> = Kind::ALL
-            .into_iter()
-            .map(|kind| (kind, held.names(kind, None, &Default::default()).len()))
-            .collect();
+        let documents: Vec<(Kind, usize)> =
+            Kind::ALL.into_iter().map(|kind| (kind, listed_count(held, kind, None))).collect();
         (held.position(), held.scopes().count(), held.conflicted().len(), held.store().space(), documents)
     });
     let (position, scopes, conflicted, space, documents) = read.await?;

@@ -1,11 +1,14 @@
 //! Filters resources for lists and watches, and renders them without a computed status.
 
 use driftless_control::error::StatusError;
-use driftless_control::feed::ResourceType;
+use driftless_control::feed::changes::FeedObject;
+use driftless_control::feed::{Feed, ResourceType};
 use driftless_control::selector::{FieldSelector, ListLabelSelector};
 use driftless_core::name::{Document, Kind};
+use driftless_core::replica::View;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::caller::{Right, ServingNode};
+use driftless_model::resources::profile::is_internal_profile;
 use serde_json::Value;
 
 use crate::http::request::{ListQuery, ResourceTarget};
@@ -20,6 +23,7 @@ pub(crate) struct ListFilter {
     fields: FieldSelector,
     caller: Caller,
     local: ServingNode,
+    hides_internal_profiles: bool,
 }
 
 impl ListFilter {
@@ -57,7 +61,29 @@ impl ListFilter {
             fields: FieldSelector::parse(&query.field_selector).map_err(refused)?,
             caller,
             local: api.local().clone(),
+            hides_internal_profiles: false,
         })
+    }
+
+    /// Leaves out archived revisions and the limits profile if the response is a table, unless one is selected by name.
+    pub(super) fn for_table(self, is_table: bool) -> Self {
+        let lists_profiles =
+            self.subject == ResourceType::Documents(Kind::Profile) && self.fields.name().is_none();
+        Self { hides_internal_profiles: is_table && lists_profiles, ..self }
+    }
+
+    /// Returns whether a list or watch includes an object of a feed.
+    pub(super) fn lists_object(&self, feed: &Feed, object: &FeedObject) -> bool {
+        self.selects(object.selectable())
+            && !(self.hides_internal_profiles
+                && is_internal_profile(&object.name.name, || Some(object.to_json(feed, ""))))
+    }
+
+    /// Returns whether a list includes a document.
+    pub(super) fn lists_view(&self, view: &View) -> bool {
+        self.selects(&view.resource)
+            && !(self.hides_internal_profiles
+                && is_internal_profile(view.document.name(), || Some(&*view.resource)))
     }
 
     /// Returns whether the filter covers a resource of its kind. Only its metadata counts.

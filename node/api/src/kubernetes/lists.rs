@@ -61,7 +61,7 @@ pub(super) async fn list(
     let mut left = 0;
     let last = {
         let changes = feed.changes();
-        for object in changes.objects(after).filter(|object| filter.selects(object.selectable())) {
+        for object in changes.objects(after).filter(|object| filter.lists_object(&feed, object)) {
             if objects.len() < limit {
                 objects.push(Arc::clone(object));
             } else {

@@ -38,8 +38,8 @@ pub(crate) async fn list(
     let query: ListQuery = request::query(&uri)?;
     lists::check_options(&query)?;
     let target = path.target()?;
-    let filter = ListFilter::new(&api, caller.clone(), &target, &query)?;
     let wants_table = request::wants_table(&headers);
+    let filter = ListFilter::new(&api, caller.clone(), &target, &query)?.for_table(wants_table);
     if let Some(at_ms) = as_of::moment_of(&api, query.at.as_deref()).await? {
         return list_past(&api, &target, &filter, &query, at_ms, wants_table).await;
     }
@@ -123,7 +123,7 @@ async fn list_past(
     let wanted = names.into_iter().filter(|document| filter.is_about(document)).collect();
     let past = as_of::documents(api, wanted, at_ms).await?;
     let mut views = past.views(served.kind).map_err(|forgotten| as_of::gone(&forgotten))?;
-    views.retain(|view| filter.selects(&view.resource));
+    views.retain(|view| filter.lists_view(view));
     let resources: Vec<Value> = views.iter().map(|view| render_stored(api, view)).collect();
     let answer = if wants_table {
         table(ResourceType::Documents(served.kind), &resources, json!({}), query.rows(), at_ms)

@@ -124,7 +124,7 @@ impl ResourceWatcher {
         if !wants_initial {
             return Ok(());
         }
-        let selected = changes.objects(None).filter(|object| self.filter.selects(object.selectable()));
+        let selected = changes.objects(None).filter(|object| self.filter.lists_object(&self.feed, object));
         self.initial = selected.cloned().collect();
         // Send in ascending version order, because the client may resume from any version that it has seen.
         self.initial.sort_by_key(|object| std::cmp::Reverse(object.number));
@@ -230,7 +230,8 @@ impl ResourceWatcher {
         let feed = Arc::clone(&self.feed);
         let changes = feed.changes();
         for change in changes.after(self.after).map_err(expired)? {
-            if let Some((event, object)) = change.event(|object| self.filter.selects(object.selectable())) {
+            if let Some((event, object)) = change.event(|object| self.filter.lists_object(&self.feed, object))
+            {
                 self.write(lines, event, object, change.number);
             }
             self.after = change.number;

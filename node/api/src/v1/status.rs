@@ -59,7 +59,8 @@ async fn of_namespace(
     let counted = api.read(move |held| {
         let names = |kind| held.names(kind, Some(&own), &BTreeMap::new());
         let conflicts = held.conflicted().iter().filter(|document| document.namespace() == own).count();
-        (names(Kind::Site), names(Kind::Profile).len(), conflicts)
+        let profiles = driftless_fleet::document_counts::listed_count(held, Kind::Profile, Some(&own));
+        (names(Kind::Site), profiles, conflicts)
     });
     let (site_names, profiles, conflicts) = counted.await?;
     status["sites"] = presence_of(api, &site_names);

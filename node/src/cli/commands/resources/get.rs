@@ -1,6 +1,7 @@
 //! `get` prints resources as a table, as JSON or YAML, or as selected fields.
 
 use clap::Args;
+use driftless_core::name::Kind;
 use driftless_model::request::RequestPath;
 use hyper::http::uri::PathAndQuery;
 use serde_json::{Value, json};
@@ -129,8 +130,10 @@ impl Get {
             let path = path.with_some("at", self.at.as_deref());
             let path = path.with_some("includeObject", output.wants_table().then(|| self.row_object()));
             let response = match one {
+                // A table of profiles omits the internal ones, which `-o name` lists, as it does in kubectl.
                 ResourceArgument::All(_)
                     if *output == OutputFormat::Name
+                        && resource.kind != Kind::Profile.name()
                         && resource.namespaced
                         && self.shown.sort_by.is_none() =>
                 {
@@ -340,8 +343,6 @@ fn name_rows(resource: CliResourceType, table: &mut Value) {
 
 #[cfg(test)]
 mod tests {
-    use driftless_core::name::Kind;
-
     use super::*;
 
     fn table(name: &str) -> Value {
