@@ -100,9 +100,19 @@ pub struct ListMeta {
     /// The token that requests the next page; empty on the last one.
     #[serde(rename = "continue", skip_serializing_if = "String::is_empty")]
     pub continue_token: String,
+    /// The number of resources on later pages; `None` on the last page, and if the server has not counted them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remaining_item_count: Option<usize>,
     /// Fields of later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,
+}
+
+impl ListMeta {
+    /// Returns the metadata of a complete list at a version.
+    pub fn at_version(resource_version: String) -> Self {
+        Self { resource_version, ..Self::default() }
+    }
 }
 
 /// One aspect of a resource's observed state, such as `Synced` or `Applied`.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use driftless_core::name::{Document, Kind};
-use driftless_model::resources::profile::is_internal_profile;
+use driftless_model::resources::internal_profile::is_internal_profile;
 
 use crate::node_replica::NodeReplica;
 

@@ -15,6 +15,7 @@ use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use driftless_core::name::{Document, Kind};
 use driftless_format::time::{human_duration, parse_rfc3339};
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
@@ -30,6 +31,11 @@ use driftless_control::error::{ResourceName, StatusError};
 use driftless_control::read_model::resolved_sites::every_site;
 use driftless_control::read_model::sites::some_sites;
 use driftless_control::selector::{FieldSelector, ListLabelSelector, SelectorError};
+use driftless_model::encode;
+use driftless_model::meta::ListMeta;
+use driftless_model::resources::event::KubernetesEvent;
+use driftless_model::resources::table::{ResourceTable, ResourceTableRow, TableColumnDefinition};
+use driftless_model::resources::watch_event::{ResourceWatchEvent, ResourceWatchEventType};
 
 /// Maximum number of events per response. The newest are kept.
 const EVENTS_MAX: usize = 500;
@@ -105,10 +111,14 @@ pub(crate) async fn read(
 ) -> Result<Json<Value>, StatusError> {
     let selection = EventSelection::new(caller, Some(namespace), &ListQuery::default())?;
     let (_, events) = selection.events(&api).await?;
-    let found = events.into_iter().find(|event| event["metadata"]["name"] == *name);
+    let found = events.into_iter().find(|event| event.metadata.name == name);
     let missing = || StatusError::not_found(ResourceName { plural: "events", kind: "Event", name: &name });
     let event = found.ok_or_else(missing)?;
-    Ok(Json(if request::wants_table(&headers) { table(&[event], json!({}), api.now_ms()) } else { event }))
+    Ok(Json(if request::wants_table(&headers) {
+        table(&[event], json!({}), api.now_ms())
+    } else {
+        encode(&event)
+    }))
 }
 
 async fn list_or_watch(
@@ -126,7 +136,7 @@ async fn list_or_watch(
         return watch(api, selection, &query, as_table, stop.map(|Extension(stop)| stop)).await;
     }
     let (position, events) = selection.events(&api).await?;
-    let metadata = json!({"resourceVersion": api.versions().format(position)});
+    let metadata = ListMeta::at_version(api.versions().format(position));
     let list = Json(if as_table {
         table(&events, metadata, api.now_ms())
     } else {
@@ -156,7 +166,7 @@ impl EventSelection {
     }
 
     /// Returns the newest matching events, oldest first, and the log position that they reflect.
-    async fn events(&self, api: &Api) -> Result<(u64, Vec<Value>), StatusError> {
+    async fn events(&self, api: &Api) -> Result<(u64, Vec<KubernetesEvent>), StatusError> {
         let (position, documents) = self.documents(api).await?;
         let source =
             EventReporter { node: api.local().node.clone(), version: api.versions().format(position) };
@@ -181,8 +191,11 @@ impl EventSelection {
             }
         }
         events.extend(self.failures(api, &documents, &source).await?);
-        events.retain(|event| self.labels.matches(event) && self.fields.matches(event));
-        events.sort_by_cached_key(|event| event["lastTimestamp"].as_str().map(str::to_owned));
+        events.retain(|event| {
+            let event = encode(event);
+            self.labels.matches(&event) && self.fields.matches(&event)
+        });
+        events.sort_by(|a, b| a.last_timestamp.cmp(&b.last_timestamp));
         events.drain(..events.len().saturating_sub(EVENTS_MAX));
         Ok((position, events))
     }
@@ -229,7 +242,7 @@ impl EventSelection {
         api: &Api,
         documents: &[Document],
         source: &EventReporter,
-    ) -> Result<Vec<Value>, StatusError> {
+    ) -> Result<Vec<KubernetesEvent>, StatusError> {
         let mut sites = Vec::new();
         if self.named().is_some() {
             let named = documents.iter().filter(|document| document.kind() == Kind::Site).cloned();
@@ -252,11 +265,7 @@ impl EventSelection {
 }
 
 /// Formats events as kubectl prints them.
-fn table(events: &[Value], metadata: Value, now_ms: u64) -> Value {
-    let column = |(name, priority): &(&str, u8)| {
-        let format = if *name == "Name" { "name" } else { "" };
-        json!({"name": name, "type": "string", "format": format, "description": "", "priority": priority})
-    };
+fn table(events: &[KubernetesEvent], metadata: impl Serialize, now_ms: u64) -> Value {
     let columns = [
         ("Last Seen", 0),
         ("Type", 0),
@@ -268,32 +277,29 @@ fn table(events: &[Value], metadata: Value, now_ms: u64) -> Value {
         ("Count", 1),
         ("Name", 1),
     ];
-    let row = |event: &Value| {
-        let age = |field: &str| {
-            let time_ms = event[field].as_str().and_then(parse_rfc3339);
-            time_ms.map_or("<unknown>".to_owned(), |ms| human_duration(now_ms.saturating_sub(ms)))
-        };
-        let object = format!("{}/{}", text(event, KIND).to_lowercase(), text(event, NAME));
-        let source = format!("{}, {}", text(event, "/source/component"), text(event, "/source/host"));
-        json!({
-            "cells": [
-                age("lastTimestamp"), event["type"], event["reason"], object, source, event["message"],
-                age("firstTimestamp"), "1", event["metadata"]["name"],
-            ],
-            "object": event,
-        })
+    let age = |time: &str| {
+        parse_rfc3339(time).map_or("<unknown>".to_owned(), |ms| human_duration(now_ms.saturating_sub(ms)))
     };
-    json!({
-        "kind": "Table",
-        "apiVersion": "meta.k8s.io/v1",
-        "metadata": metadata,
-        "columnDefinitions": columns.iter().map(column).collect::<Vec<Value>>(),
-        "rows": events.iter().map(row).collect::<Vec<Value>>(),
-    })
-}
-
-fn text(event: &Value, pointer: &str) -> String {
-    event.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
+    let row = |event: &KubernetesEvent| {
+        let cells = [
+            age(&event.last_timestamp),
+            event.r#type.to_string(),
+            event.reason.clone(),
+            format!("{}/{}", event.involved_object.kind.to_lowercase(), event.involved_object.name),
+            format!("{}, {}", event.source.component, event.source.host),
+            event.message.clone(),
+            age(&event.first_timestamp),
+            event.count.to_string(),
+            event.metadata.name.clone(),
+        ];
+        ResourceTableRow {
+            cells: cells.map(Value::String).into(),
+            object: encode(event),
+            ..Default::default()
+        }
+    };
+    let columns = columns.map(|(name, priority)| TableColumnDefinition::new(name, "string", priority));
+    encode(&ResourceTable::new(metadata, columns.into(), events.iter().map(row).collect()))
 }
 
 /// Watch on Kubernetes events, which recomputes them after the replica changes and sends the new ones.
@@ -323,8 +329,11 @@ async fn watch(
     let changed_resources = changed_since(&api, &query.resource_version).await?;
     let (_, mut events) = selection.events(&api).await?;
     let known = changed_resources.map_or_else(BTreeSet::new, |changed_resources| {
-        let is_known = |event: &Value| !changed_resources.contains(&(text(event, KIND), text(event, NAME)));
-        events.extract_if(.., |event| is_known(event)).map(|event| text(&event, "/metadata/name")).collect()
+        let is_known = |event: &KubernetesEvent| {
+            let object = &event.involved_object;
+            !changed_resources.contains(&(object.kind.clone(), object.name.clone()))
+        };
+        events.extract_if(.., |event| is_known(event)).map(|event| event.metadata.name).collect()
     });
     let lasts = query.timeout_seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs);
     let now = Instant::now();
@@ -360,18 +369,20 @@ async fn changed_since(api: &Api, version: &str) -> Result<Option<BTreeSet<(Stri
 }
 
 impl EventWatcher {
-    fn announce(&mut self, events: Vec<Value>) {
+    fn announce(&mut self, events: Vec<KubernetesEvent>) {
         for event in events {
-            if self.known.insert(text(&event, "/metadata/name")) {
-                let version = json!({"resourceVersion": event["metadata"]["resourceVersion"]});
-                let object = if self.as_table { table(&[event], version, self.api.now_ms()) } else { event };
-                self.push("ADDED", &object);
+            if self.known.insert(event.metadata.name.clone()) {
+                let version =
+                    ListMeta::at_version(event.metadata.resource_version.clone().unwrap_or_default());
+                let object =
+                    if self.as_table { table(&[event], version, self.api.now_ms()) } else { encode(&event) };
+                self.push(ResourceWatchEventType::Added, object);
             }
         }
     }
 
-    fn push(&mut self, kind: &str, object: &Value) {
-        self.lines.push_back(format!("{}\n", json!({"type": kind, "object": object})).into());
+    fn push(&mut self, kind: ResourceWatchEventType, object: Value) {
+        self.lines.push_back(ResourceWatchEvent::line(kind, object).into());
     }
 
     /// Returns the next line, or `None` at the end of the watch.
@@ -399,7 +410,7 @@ impl EventWatcher {
             match polled {
                 Ok((_, events)) => self.announce(events),
                 Err(error) => {
-                    self.push("ERROR", &error.to_json());
+                    self.push(ResourceWatchEventType::Error, error.to_json());
                     self.ends_at = Instant::now();
                 }
             }

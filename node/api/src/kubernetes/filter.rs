@@ -8,7 +8,7 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::caller::{Right, ServingNode};
-use driftless_model::resources::profile::is_internal_profile;
+use driftless_model::resources::internal_profile::is_internal_profile;
 use serde_json::Value;
 
 use crate::http::request::{ListQuery, ResourceTarget};

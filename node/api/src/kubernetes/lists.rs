@@ -17,7 +17,9 @@ use driftless_control::read_model::presence::with_times;
 use driftless_control::resource_version::ResourceVersionCodec;
 use driftless_control::threads::blocking;
 use driftless_core::name::{Document, Kind};
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::meta::ListMeta;
+use serde_json::Value;
 
 use super::filter::ListFilter;
 use super::table::{RowObject, table};
@@ -74,13 +76,12 @@ pub(super) async fn list(
         return Err(StatusError::expired("the node lists only the present; list again without this version"));
     }
     let version = from.map_or_else(|| versions.format(last), |from| from.version);
-    let mut metadata = json!({"resourceVersion": version});
+    let mut metadata = ListMeta::at_version(version.clone());
     if let Some(last) = objects.last().filter(|_| left > 0) {
-        metadata["continue"] = json!(ContinueToken { version, after: last.name.clone() }.to_text());
-        if !filter.has_selector() {
-            metadata["remainingItemCount"] = json!(left);
-        }
+        metadata.continue_token = ContinueToken { version, after: last.name.clone() }.to_text();
+        metadata.remaining_item_count = (!filter.has_selector()).then_some(left);
     }
+    let metadata = encode(&metadata);
     if !wants_table {
         return Ok(json_list(&feed, versions, &metadata, objects));
     }
@@ -139,7 +140,7 @@ pub(super) fn one(
 ) -> Response {
     let version = api.feeds().versions().format(object.number);
     if wants_table {
-        let metadata = json!({"resourceVersion": version});
+        let metadata = encode(&ListMeta::at_version(version.clone()));
         let resources = vec![object.to_json(feed, &version)];
         return Json(shown_as_table(api, feed.subject(), resources, metadata, query.rows())).into_response();
     }

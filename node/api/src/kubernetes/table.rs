@@ -3,21 +3,41 @@
 //! Cells are computed from the resource as served, so a table never shows more than `-o json`. An unknown value is
 //! shown as `Unknown`, because a blank could be mistaken for healthy.
 
+mod sites;
+
 use driftless_control::feed::ResourceType;
 use driftless_core::name::Kind;
 use driftless_fleet::hubs::capabilities::NodeVersion;
-use driftless_fleet::site_reports::CLUSTER;
-use driftless_fleet::site_reports::cluster::OBJECTS;
 use driftless_format::time::{human_duration, parse_rfc3339};
+use driftless_model::encode;
+use driftless_model::resources::table::{
+    META_API_VERSION, ResourceTable, ResourceTableRow, TableColumnDefinition,
+};
 use serde_json::{Value, json};
 
 /// Table column: heading, JSON type, priority (0 is always shown, 1 only with `-o wide`), and the function that
 /// computes a cell from a resource and the current time.
-struct Column {
+struct Column<Row = Value> {
     name: &'static str,
     value_type: &'static str,
     priority: u8,
-    cell: fn(&Value, u64) -> Value,
+    cell: fn(&Row, u64) -> Value,
+}
+
+/// The columns of a table, and the cells of each row.
+struct TableCells {
+    columns: Vec<TableColumnDefinition>,
+    rows: Vec<Vec<Value>>,
+}
+
+impl TableCells {
+    fn of<Row>(columns: &[Column<Row>], rows: &[Row], now_ms: u64) -> Self {
+        let define = |column: &Column<Row>| {
+            TableColumnDefinition::new(column.name, column.value_type, column.priority)
+        };
+        let cells = |row| columns.iter().map(|column| (column.cell)(row, now_ms)).collect();
+        Self { columns: columns.iter().map(define).collect(), rows: rows.iter().map(cells).collect() }
+    }
 }
 
 /// Object that each row carries, as the client asked with `includeObject`.
@@ -50,83 +70,55 @@ pub(crate) fn table(
     object: RowObject,
     now_ms: u64,
 ) -> Value {
-    let columns = match subject {
-        ResourceType::Namespaces => vec![NAME, text("Status", |namespace, _| at(namespace, "/status/phase"))],
-        ResourceType::Documents(Kind::Site) => {
-            // Fleets without clusters see this column only in wide tables.
-            let has_cluster = resources.iter().any(|site| site["status"][CLUSTER].is_object());
-            let apps =
-                Column { priority: u8::from(!has_cluster), ..text("Apps", |site, _| ready_apps(site)) };
-            sites().into_iter().chain([apps]).collect()
+    let TableCells { columns, rows } = match subject {
+        ResourceType::Namespaces => {
+            let columns = [NAME, text("Status", |namespace, _| at(namespace, "/status/phase"))];
+            TableCells::of(&columns, resources, now_ms)
         }
-        ResourceType::Documents(kind) => columns(kind),
+        ResourceType::Documents(kind) => cells(kind, resources, now_ms),
     };
-    let definitions: Vec<Value> = columns.iter().map(definition).collect();
-    let rows: Vec<Value> = resources
-        .iter()
-        .map(|resource| {
-            let cells: Vec<Value> = columns.iter().map(|column| (column.cell)(resource, now_ms)).collect();
-            let mut row = json!({"cells": cells});
-            match object {
-                RowObject::None => {}
-                RowObject::Metadata => row["object"] = partial_metadata(resource),
-                RowObject::Whole => row["object"] = resource.clone(),
-            }
-            row
-        })
-        .collect();
-    json!({
-        "kind": "Table",
-        "apiVersion": "meta.k8s.io/v1",
-        "metadata": metadata,
-        "columnDefinitions": definitions,
-        "rows": rows,
-    })
+    let row = |(cells, resource): (Vec<Value>, &Value)| {
+        let object = match object {
+            RowObject::None => Value::Null,
+            RowObject::Metadata => partial_metadata(resource),
+            RowObject::Whole => resource.clone(),
+        };
+        ResourceTableRow { cells, object, ..Default::default() }
+    };
+    encode(&ResourceTable::new(metadata, columns, rows.into_iter().zip(resources).map(row).collect()))
 }
 
 fn partial_metadata(resource: &Value) -> Value {
     json!({
         "kind": "PartialObjectMetadata",
-        "apiVersion": "meta.k8s.io/v1",
+        "apiVersion": META_API_VERSION,
         "metadata": resource["metadata"],
     })
 }
 
-fn definition(column: &Column) -> Value {
-    let format = if column.name == "Name" { "name" } else { "" };
-    json!({
-        "name": column.name,
-        "type": column.value_type,
-        "format": format,
-        "description": "",
-        "priority": column.priority,
-    })
-}
-
-const fn text(name: &'static str, cell: fn(&Value, u64) -> Value) -> Column {
+const fn text<Row>(name: &'static str, cell: fn(&Row, u64) -> Value) -> Column<Row> {
     Column { name, value_type: "string", priority: 0, cell }
 }
 
-const fn number(name: &'static str, cell: fn(&Value, u64) -> Value) -> Column {
+const fn number<Row>(name: &'static str, cell: fn(&Row, u64) -> Value) -> Column<Row> {
     Column { name, value_type: "integer", priority: 0, cell }
 }
 
-const fn wide(name: &'static str, cell: fn(&Value, u64) -> Value) -> Column {
+const fn wide<Row>(name: &'static str, cell: fn(&Row, u64) -> Value) -> Column<Row> {
     Column { name, value_type: "string", priority: 1, cell }
 }
 
-const CONDITIONS: &str = "/status/conditions";
 const NAME: Column = text("Name", |resource, _| at(resource, "/metadata/name"));
 const AGE: Column = text("Age", |resource, now_ms| since(resource, "/metadata/creationTimestamp", now_ms));
 
-fn columns(kind: Kind) -> Vec<Column> {
-    match kind {
-        Kind::Site => sites(),
+fn cells(kind: Kind, resources: &[Value], now_ms: u64) -> TableCells {
+    let columns = match kind {
+        Kind::Site => return sites::site_cells(resources, now_ms),
+        Kind::Machine => return sites::machine_cells(resources, now_ms),
+        Kind::DriftReport => return sites::drift_report_cells(resources, now_ms),
         Kind::Profile => profiles(),
         Kind::Override => overrides(),
         Kind::Rollout => rollouts(),
-        Kind::Machine => machines(),
-        Kind::DriftReport => drift_reports(),
         Kind::App => apps(),
         Kind::Release => releases(),
         Kind::Member => vec![
@@ -147,30 +139,8 @@ fn columns(kind: Kind) -> Vec<Column> {
         }
         Kind::ContentQuota => vec![NAME, text("Limit", |quota, _| at(quota, "/spec/limit")), AGE],
         Kind::SiteStatus | Kind::Setting | Kind::Entry => vec![NAME, AGE],
-    }
-}
-
-fn sites() -> Vec<Column> {
-    vec![
-        NAME,
-        text("Region", |site, _| at(site, "/spec/region")),
-        text("Phase", |site, _| or_unknown(site, "/status/presence/phase")),
-        text("Last-Seen", |site, now_ms| since(site, "/status/presence/lastSeen", now_ms)),
-        text("Synced", |site, _| condition(site, CONDITIONS, "Synced")),
-        text("Applied", |site, _| condition(site, CONDITIONS, "Applied")),
-        number("Profiles", |site, _| count(site, "/status/profiles")),
-        AGE,
-        wide("Hub", |site, _| or_unknown(site, "/status/presence/hub")),
-        wide("As-Of", |site, now_ms| since(site, "/status/presence/asOf", now_ms)),
-        wide("Config", |site, _| short(site, "/status/desired/configHash")),
-        wide("Active", |site, _| short(site, "/status/active/configHash")),
-        wide("Matched", |site, _| names(site, "/status/profiles")),
-        wide("Overrides", |site, _| count(site, "/status/overrides")),
-        wide("Ambiguous", |site, _| or_unknown(site, "/status/counts/ambiguous")),
-        wide("Denied", |site, _| or_unknown(site, "/status/counts/denied")),
-        wide("Version", |site, _| names(site, "/status/versions")),
-        wide("Why", |site, _| first_problem_reason(site)),
-    ]
+    };
+    TableCells::of(&columns, resources, now_ms)
 }
 
 fn profiles() -> Vec<Column> {
@@ -239,37 +209,6 @@ fn rollouts() -> Vec<Column> {
     ]
 }
 
-/// Returns the columns for machines, whose readiness is in the status and whose inventory facts are in the spec.
-fn machines() -> Vec<Column> {
-    vec![
-        NAME,
-        text("Site", |machine, _| owner(machine)),
-        text("Ready", |machine, _| condition(machine, CONDITIONS, "Ready")),
-        text("CPU", |machine, _| or_unknown(machine, "/spec/capacity/cpu")),
-        text("Memory", |machine, _| or_unknown(machine, "/spec/capacity/memory")),
-        AGE,
-        wide("OS", |machine, _| or_unknown(machine, "/spec/os")),
-        wide("Arch", |machine, _| or_unknown(machine, "/spec/arch")),
-        wide("Kernel", |machine, _| or_unknown(machine, "/spec/kernelVersion")),
-        wide("Kubelet", |machine, _| at(machine, "/spec/kubeletVersion")),
-        wide("Model", |machine, _| at(machine, "/spec/model")),
-    ]
-}
-
-fn drift_reports() -> Vec<Column> {
-    vec![
-        NAME,
-        text("Site", |report, _| owner(report)),
-        text("State", |report, _| or_unknown(report, "/spec/state")),
-        text("Drifted", |report, _| match at(report, "/spec/total") {
-            Value::Null => count(report, "/spec/items"),
-            total => total,
-        }),
-        text("Last-Observed", |report, now_ms| since(report, "/spec/lastObserved", now_ms)),
-        AGE,
-    ]
-}
-
 fn apps() -> Vec<Column> {
     vec![
         NAME,
@@ -321,7 +260,11 @@ fn at(resource: &Value, pointer: &str) -> Value {
 }
 
 fn or_unknown(resource: &Value, pointer: &str) -> Value {
-    match at(resource, pointer) {
+    text_or_unknown(at(resource, pointer))
+}
+
+fn text_or_unknown(value: impl Into<Value>) -> Value {
+    match value.into() {
         Value::Null => json!("Unknown"),
         Value::String(text) if text.is_empty() => json!("Unknown"),
         Value::String(text) => Value::String(text),
@@ -330,7 +273,11 @@ fn or_unknown(resource: &Value, pointer: &str) -> Value {
 }
 
 fn short(resource: &Value, pointer: &str) -> Value {
-    match resource.pointer(pointer).and_then(Value::as_str) {
+    abbreviated(resource.pointer(pointer).and_then(Value::as_str))
+}
+
+fn abbreviated(hash: Option<&str>) -> Value {
+    match hash {
         Some(text) => json!(text.chars().take(12).collect::<String>()),
         None => json!("Unknown"),
     }
@@ -344,61 +291,21 @@ fn count(resource: &Value, pointer: &str) -> Value {
     }
 }
 
-fn names(resource: &Value, pointer: &str) -> Value {
-    let names = resource.pointer(pointer).and_then(Value::as_array).map(|items| {
-        let name = |item: &Value| item.as_str().or_else(|| item["name"].as_str()).map(str::to_owned);
-        listed(&items.iter().filter_map(name).collect::<Vec<_>>())
-    });
-    Value::String(names.unwrap_or_else(|| "Unknown".to_owned()))
+fn owner(resource: &Value) -> Value {
+    owning_site(resource.pointer("/metadata/name").and_then(Value::as_str))
 }
 
-fn owner(resource: &Value) -> Value {
-    let name = resource.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
+fn owning_site(name: Option<&str>) -> Value {
+    let name = name.unwrap_or_default();
     json!(name.split_once('.').map_or(name, |(owner, _)| owner))
 }
 
-/// Returns the status of a condition: True, False, or Unknown if it was not reported.
-fn condition(resource: &Value, pointer: &str, kind: &str) -> Value {
-    let conditions = resource.pointer(pointer).and_then(Value::as_array);
-    let found = conditions.into_iter().flatten().find(|condition| condition["type"] == kind);
-    match found.and_then(|condition| condition["status"].as_str()) {
-        Some(status) => json!(status),
-        None => json!("Unknown"),
-    }
-}
-
-/// Returns the reason of the first condition that shows a problem.
-fn first_problem_reason(resource: &Value) -> Value {
-    let conditions = resource.pointer(CONDITIONS).and_then(Value::as_array);
-    let found = conditions.into_iter().flatten().find(|condition| {
-        let good = if matches!(
-            condition["type"].as_str(),
-            Some("Ambiguous" | "Denied" | "Deprecated" | "Held" | "ResolutionFailed" | "NoProfile")
-        ) {
-            "False"
-        } else {
-            "True"
-        };
-        condition["status"] != good
-    });
-    json!(found.and_then(|condition| condition["reason"].as_str()).unwrap_or_default())
-}
-
-/// Returns how many apps of a site's cluster are ready, and how many it has.
-fn ready_apps(site: &Value) -> Value {
-    let cluster = &site["status"][CLUSTER];
-    let apps = || cluster["apps"].as_object().into_iter().flatten().filter(|(name, _)| *name != OBJECTS);
-    match cluster["state"].as_str() {
-        None => json!("-"),
-        Some("Active") => {
-            json!(format!("{}/{}", apps().filter(|(_, app)| app["state"] == "Ready").count(), apps().count()))
-        }
-        Some(state) => json!(state),
-    }
-}
-
 fn since(resource: &Value, pointer: &str, now_ms: u64) -> Value {
-    match resource.pointer(pointer).and_then(Value::as_str).and_then(parse_rfc3339) {
+    age(resource.pointer(pointer).and_then(Value::as_str), now_ms)
+}
+
+fn age(time: Option<&str>, now_ms: u64) -> Value {
+    match time.and_then(parse_rfc3339) {
         // Another node's clock may be ahead, and ages are never negative.
         Some(time_ms) => json!(human_duration(now_ms.saturating_sub(time_ms))),
         None => json!("Unknown"),

@@ -14,6 +14,9 @@ use driftless_control::error::StatusError;
 use driftless_control::feed::changes::{EventType, FeedObject};
 use driftless_control::feed::object::FeedKey;
 use driftless_control::feed::{Feed, ReadConsistency, expired};
+use driftless_model::encode;
+use driftless_model::meta::ListMeta;
+use driftless_model::resources::watch_event::{ResourceWatchEvent, ResourceWatchEventType};
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
@@ -168,7 +171,7 @@ impl ResourceWatcher {
                 return None;
             }
             if let Err(error) = self.step(&mut lines).await {
-                write_line(&mut lines, "ERROR", &error.to_json());
+                lines.push_str(&ResourceWatchEvent::line(ResourceWatchEventType::Error, error.to_json()));
                 self.is_over = true;
             }
         }
@@ -246,9 +249,9 @@ impl ResourceWatcher {
         let version = self.api.feeds().versions().format(number);
         if self.as_table {
             let resources = vec![object.to_json(&self.feed, &version)];
-            let metadata = json!({"resourceVersion": version});
+            let metadata = encode(&ListMeta::at_version(version));
             let table = shown_as_table(&self.api, self.feed.subject(), resources, metadata, self.rows);
-            write_line(lines, event.name(), &table);
+            lines.push_str(&ResourceWatchEvent::line(event.name().into(), table));
             return;
         }
         lines.extend([r#"{"type":""#, event.name(), r#"","object":"#]);
@@ -265,11 +268,6 @@ impl ResourceWatcher {
         } else {
             json!({"apiVersion": subject.api_version(), "kind": subject.name(), "metadata": metadata})
         };
-        write_line(lines, "BOOKMARK", &object);
+        lines.push_str(&ResourceWatchEvent::line(ResourceWatchEventType::Bookmark, object));
     }
-}
-
-fn write_line(lines: &mut String, event: &str, object: &Value) {
-    lines.push_str(&json!({"type": event, "object": object}).to_string());
-    lines.push('\n');
 }

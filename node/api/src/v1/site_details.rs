@@ -12,20 +12,18 @@ use driftless_control::read_model::site_status::status;
 use driftless_control::read_model::sites::some_sites;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use driftless_model::resources::drift_report::DriftReportSpec;
+use driftless_model::resources::machine::{MachineSpec, MachineStatus};
+use driftless_model::resources::view::ResourceView;
+use driftless_model::v1::sites::{SiteDetails, SiteDetailsQuery, SiteMachineSummary, SiteOverrideSummary};
+use driftless_model::{decode, encode};
+use serde_json::Value;
 
 use crate::http::request;
 use crate::{Api, Caller};
 
 /// Maximum number of machines, and of drift items, per response.
 const PAGE: usize = 50;
-
-#[derive(Deserialize)]
-struct SiteDetailsQuery {
-    #[serde(default)]
-    offset: usize,
-}
 
 pub(crate) async fn site(
     State(api): State<Api>,
@@ -45,9 +43,9 @@ pub(crate) async fn site(
     });
     let [machines, reports] = owned.await?;
     let reports = api.undamaged_views(reports.into_iter().take(PAGE).collect()).await?;
-    let drift: Vec<&Value> = reports
+    let drift: Vec<Value> = reports
         .iter()
-        .filter_map(|report| report.resource["spec"]["items"].as_array())
+        .filter_map(|report| decode::<ResourceView<DriftReportSpec>>(&report.resource).spec.items)
         .flatten()
         .take(PAGE)
         .collect();
@@ -56,33 +54,37 @@ pub(crate) async fn site(
     let overrides = api.undamaged_views(overrides.collect()).await?;
     let page = api.undamaged_views(machines.iter().skip(offset).take(PAGE).cloned().collect()).await?;
     let links = api.backend().links(document.scope()).await?;
-    let details = Json(json!({
-        "name": name,
-        "labels": site.facts.resource["metadata"]["labels"],
-        "spec": site.facts.resource["spec"],
-        "status": status(&api, &site, &PresenceSnapshot::now(&api, &document)),
-        "links": links,
-        "overrides": overrides.iter().map(override_json).collect::<Value>(),
-        "drift": drift,
-        "machines": page.iter().map(machine).collect::<Value>(),
-        "machinesTotal": machines.len(),
-    }));
-    Ok(api.warn_of_damage(&caller, Some(&namespace), None, details))
+    let resource: ResourceView<Value> = decode(&site.facts.resource);
+    let details = SiteDetails {
+        name,
+        labels: resource.metadata.labels,
+        spec: resource.spec,
+        status: status(&api, &site, &PresenceSnapshot::now(&api, &document)),
+        links,
+        overrides: overrides.iter().map(override_summary).collect(),
+        drift,
+        machines: page.iter().map(machine_summary).collect(),
+        machines_total: machines.len(),
+        ..Default::default()
+    };
+    Ok(api.warn_of_damage(&caller, Some(&namespace), None, Json(encode(&details))))
 }
 
-fn override_json(view: &View) -> Value {
-    let spec = &view.resource["spec"];
-    json!({"name": view.document.name(), "reason": spec["reason"], "expiresAt": spec["expiresAt"]})
+fn override_summary(view: &View) -> SiteOverrideSummary {
+    // The summary's fields are named as in the override's spec.
+    let SiteOverrideSummary { reason, expires_at, .. } =
+        decode::<ResourceView<SiteOverrideSummary>>(&view.resource).spec;
+    SiteOverrideSummary { name: view.document.name().to_owned(), reason, expires_at, ..Default::default() }
 }
 
-fn machine(view: &View) -> Value {
-    let spec = &view.resource["spec"];
-    let mut conditions = view.resource["status"]["conditions"].as_array().into_iter().flatten();
-    json!({
-        "name": view.document.name(),
-        "ready": conditions.find(|found| found["type"] == "Ready").map(|found| &found["status"]),
-        "cpu": spec["capacity"]["cpu"],
-        "memory": spec["capacity"]["memory"],
-        "os": spec["os"],
-    })
+fn machine_summary(view: &View) -> SiteMachineSummary {
+    let ResourceView::<MachineSpec, MachineStatus> { spec, status, .. } = decode(&view.resource);
+    SiteMachineSummary {
+        name: view.document.name().to_owned(),
+        ready: status.ready().cloned(),
+        cpu: spec.capacity.cpu,
+        memory: spec.capacity.memory,
+        os: spec.os,
+        ..Default::default()
+    }
 }

@@ -20,7 +20,11 @@ use driftless_control::selector::ListLabelSelector;
 use driftless_control::threads::blocking;
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::REGION_LABEL;
-use serde::Deserialize;
+use driftless_model::meta::{Condition, ConditionStatus};
+use driftless_model::resources::site::SiteSpec;
+use driftless_model::resources::view::ResourceView;
+use driftless_model::v1::sites::{SITE_PROBLEMS, SitePage, SitePageItem, SitePageRequest};
+use driftless_model::{decode, encode};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex as Turn, watch};
 use tokio::time::Instant;
@@ -28,8 +32,6 @@ use tokio::time::Instant;
 use crate::http::request;
 use crate::{Api, Caller};
 
-/// Names of the problems that a site can have, in the order of [`SiteRow::problems`].
-const PROBLEMS: [&str; 5] = ["unreachable", "behind", "notApplied", "failed", "drift"];
 /// Maximum number of rows per response.
 const ROWS_MAX: usize = 200;
 /// Maximum age of a cached listing before a request rebuilds it.
@@ -65,19 +67,8 @@ struct SiteRow {
     selectable: Arc<Value>,
     /// Whether the desired configuration that the site reports differs from the one that this node resolves.
     has_other_desired_hash: bool,
-    problems: [bool; PROBLEMS.len()],
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct SiteListFilter {
-    namespace: Option<String>,
-    search: String,
-    label_selector: String,
-    profile: Option<String>,
-    problem: Option<String>,
-    offset: usize,
-    limit: Option<usize>,
+    /// Whether the site has each of the [`SITE_PROBLEMS`].
+    problems: [bool; SITE_PROBLEMS.len()],
 }
 
 pub(crate) async fn sites(
@@ -85,16 +76,17 @@ pub(crate) async fn sites(
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Result<Response, StatusError> {
-    let filter: SiteListFilter = request::query(&uri)?;
+    let filter: SitePageRequest = request::query(&uri)?;
     let namespace = filter.namespace.as_ref().unwrap_or(&api.local().namespace);
     check_reading_in(&caller, Some(namespace))?;
     let labels = ListLabelSelector::parse(&filter.label_selector)
         .map_err(|error| StatusError::bad_request(format!("labelSelector: {error}")))?;
-    let unknown = || StatusError::bad_request(format!("problem: expected one of {}", PROBLEMS.join(", ")));
+    let unknown =
+        || StatusError::bad_request(format!("problem: expected one of {}", SITE_PROBLEMS.join(", ")));
     let problem = filter
         .problem
         .as_ref()
-        .map(|name| PROBLEMS.iter().position(|known| known == name).ok_or_else(unknown))
+        .map(|name| SITE_PROBLEMS.iter().position(|known| known == name).ok_or_else(unknown))
         .transpose()?;
     let listing = listing(&api, namespace, |last| last.built_at.elapsed() < AGE_MAX).await?;
     blocking(move || {
@@ -106,14 +98,17 @@ pub(crate) async fn sites(
         };
         let mut rows: Vec<&SiteRow> = listing.rows.iter().filter(is_wanted).collect();
         let total = rows.len();
-        let counts: BTreeMap<&str, usize> = PROBLEMS.iter().enumerate().map(|(at, name)| (*name, rows.iter().filter(|row| row.problems[at]).count())).collect();
+        let count =
+            |(at, name): (usize, &str)| (name.to_owned(), rows.iter().filter(|row| row.problems[at]).count());
+        let counts = SITE_PROBLEMS.into_iter().enumerate().map(count).collect();
         rows.retain(|row| problem.is_none_or(|at| row.problems[at]));
         let page = rows.iter().skip(filter.offset).take(filter.limit.unwrap_or(ROWS_MAX).min(ROWS_MAX));
-        let items: Vec<Value> = page.map(|row| row.to_json(&api)).collect();
-        let conflicts = listing.conflicted.iter().filter(|name| caller.may_read_document(api.local(), name).is_ok()).count();
-        let page = json!({"total": total, "counts": counts, "matching": rows.len(), "items": items, "conflicts": conflicts});
+        let items = page.map(|row| row.to_item(&api)).collect();
+        let may_read = |name: &&Document| caller.may_read_document(api.local(), name).is_ok();
+        let conflicts = listing.conflicted.iter().filter(may_read).count();
+        let page = SitePage { total, counts, matching: rows.len(), items, conflicts, ..Default::default() };
         let namespace = filter.namespace.as_ref().unwrap_or(&api.local().namespace);
-        api.warn_of_damage(&caller, Some(namespace), Some(Kind::Site), Json(page))
+        api.warn_of_damage(&caller, Some(namespace), Some(Kind::Site), Json(encode(&page)))
     })
     .await
 }
@@ -177,15 +172,10 @@ fn rows(api: &Api, sites: &ResolvedSiteMap, before: &[SiteRow]) -> Vec<SiteRow> 
 
 impl SiteRow {
     fn of(site: &Arc<ResolvedSite>) -> Self {
-        let reported_hash = site
-            .facts
-            .report
-            .as_deref()
-            .and_then(|report| report["status"]["desired"]["configHash"].as_str());
-        let mut labels = site.facts.resource["metadata"]["labels"].as_object().cloned().unwrap_or_default();
-        labels.extend(
-            site.facts.resource["spec"].get("region").map(|region| (REGION_LABEL.to_owned(), region.clone())),
-        );
+        let reported_hash = site.reported_desired_hash();
+        let resource: ResourceView<SiteSpec> = decode(&site.facts.resource);
+        let mut labels = resource.metadata.labels.unwrap_or_default();
+        labels.extend(resource.spec.region.map(|region| (REGION_LABEL.to_owned(), region)));
         Self {
             has_other_desired_hash: reported_hash.is_some_and(|hash| hash != site.outcome.config_hash),
             problems: [
@@ -200,20 +190,23 @@ impl SiteRow {
         }
     }
 
-    fn to_json(&self, api: &Api) -> Value {
+    fn to_item(&self, api: &Api) -> SitePageItem {
         let site = &self.site;
         let name = &site.facts.document;
         let [unreachable, behind, ..] = self.problems;
         let link =
             || api.backend().presence(name.namespace(), name.name()).why.filter(|_| unreachable || behind);
         let why = failure(site).or_else(link).or_else(|| why_false(site.compliant(true)));
-        json!({
-            "name": name.name(),
-            "region": site.region(),
-            "labels": site.facts.resource["metadata"]["labels"],
-            "problems": PROBLEMS.iter().zip(self.problems).filter_map(|(name, has)| has.then_some(name)).collect::<Vec<_>>(),
-            "why": why.map_or_else(|| site.applied()["message"].take(), Value::from),
-        })
+        let resource: ResourceView<SiteSpec> = decode(&site.facts.resource);
+        let problems = SITE_PROBLEMS.into_iter().zip(self.problems).filter(|(_, has)| *has);
+        SitePageItem {
+            name: name.name().to_owned(),
+            region: resource.spec.region.unwrap_or_default(),
+            labels: resource.metadata.labels,
+            problems: problems.map(|(problem, _)| problem.to_owned()).collect(),
+            why: why.unwrap_or_else(|| site.applied_condition().message),
+            ..Default::default()
+        }
     }
 }
 
@@ -221,8 +214,6 @@ fn failure(site: &ResolvedSite) -> Option<String> {
     site.failure().or_else(|| why_false(site.healthy()))
 }
 
-fn why_false(condition: Option<Value>) -> Option<String> {
-    condition
-        .filter(|found| found["status"] == "False")
-        .map(|found| found["message"].as_str().unwrap_or_default().to_owned())
+fn why_false(condition: Option<Condition>) -> Option<String> {
+    condition.filter(|found| found.status == ConditionStatus::False).map(|found| found.message)
 }

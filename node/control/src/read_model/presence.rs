@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 
 use driftless_core::name::{Document, Kind};
 use driftless_format::time::rfc3339;
-use serde_json::{Value, json};
+use driftless_model::resources::site::SitePresenceStatus;
+use driftless_model::resources::view::ResourceView;
+use driftless_model::{decode, encode};
+use serde_json::Value;
 
 use crate::error::StatusError;
 use crate::{Control, SitePresence};
@@ -60,38 +63,37 @@ impl PresenceSnapshot {
         same_last_seen && facts(self) == facts(other)
     }
 
-    pub(super) fn to_json(&self, control: &Control) -> Value {
-        let mut shown = json!({"phase": self.phase});
-        if self.presence.last_seen_ms.is_some() {
-            let local = control.local();
-            shown["hub"] = json!(self.presence.hub.as_ref().or(local.site.is_none().then_some(&local.node)));
-        }
+    pub(super) fn to_status(&self, control: &Control) -> SitePresenceStatus {
+        let local = control.local();
+        let hub = self.presence.hub.as_ref().or(local.site.is_none().then_some(&local.node));
+        let mut status = SitePresenceStatus {
+            phase: if self.presence.cut_by_operator { "CutByOperator" } else { self.phase }.to_owned(),
+            hub: self.presence.last_seen_ms.map(|_| hub.cloned()),
+            ..Default::default()
+        };
         if self.includes_times {
-            add_times(&self.presence, &mut shown);
+            add_times(&self.presence, &mut status);
         }
-        if self.presence.cut_by_operator {
-            shown["phase"] = json!("CutByOperator");
-        }
-        shown
+        status
     }
 }
 
 /// Adds the current `lastSeen` and `asOf` timestamps to a `Site` resource, for table output.
 pub fn with_times(control: &Control, mut site: Value) -> Value {
-    let name = |key: &str| site["metadata"][key].as_str().unwrap_or_default();
-    let presence = control.node().presence(name("namespace"), name("name"));
-    if let Some(shown) = site.pointer_mut("/status/presence") {
-        add_times(&presence, shown);
+    let metadata = decode::<ResourceView>(&site).metadata;
+    let presence =
+        control.node().presence(&metadata.namespace.unwrap_or_default(), &metadata.name.unwrap_or_default());
+    if let Some(json) = site.pointer_mut("/status/presence") {
+        let mut status: SitePresenceStatus = decode(json);
+        add_times(&presence, &mut status);
+        *json = encode(&status);
     }
     site
 }
 
-fn add_times(presence: &SitePresence, shown: &mut Value) {
-    for (key, time_ms) in [("lastSeen", presence.last_seen_ms), ("asOf", presence.as_of_ms)] {
-        if let Some(time_ms) = time_ms {
-            shown[key] = json!(rfc3339(time_ms));
-        }
-    }
+fn add_times(presence: &SitePresence, status: &mut SitePresenceStatus) {
+    status.last_seen = presence.last_seen_ms.map(rfc3339).or(status.last_seen.take());
+    status.as_of = presence.as_of_ms.map(rfc3339).or(status.as_of.take());
 }
 
 /// Counts sites by phase, for the metrics.

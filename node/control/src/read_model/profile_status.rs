@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use driftless_core::name::Kind;
 use driftless_core::resolve::{revision, short};
+use driftless_model::encode;
+use driftless_model::meta::Condition;
 use serde_json::{Value, json};
 
 use super::masks::MASKED;
@@ -185,14 +187,14 @@ impl ProfileReach {
         ];
         let masked =
             (self.masked > 0).then(|| count_condition(MASKED, self.masked, &self.masks, "LocalOverride"));
-        status["conditions"] = conditions.into_iter().chain(masked).collect();
+        status["conditions"] = conditions.iter().chain(&masked).map(encode).collect();
         for field in ["moves", "since"].into_iter().filter(|field| !profile.stored[field].is_null()) {
             status[field] = profile.stored[field].clone();
         }
         status
     }
 
-    fn matches(&self, lifecycle: Option<&str>) -> Value {
+    fn matches(&self, lifecycle: Option<&str>) -> Condition {
         let sites = format!("it applies to {} sites", self.matched);
         match (self.matched, lifecycle) {
             (0, Some(lifecycle @ ("Draft" | "Archived"))) => {
@@ -206,7 +208,7 @@ impl ProfileReach {
         }
     }
 
-    fn is_applied(&self) -> Value {
+    fn is_applied(&self) -> Condition {
         let sites = format!("{} of {} sites run what they should", self.applied, self.matched);
         if let Some(document) = self.damaged.as_ref().filter(|_| self.failed == 0) {
             let message =
@@ -223,7 +225,7 @@ impl ProfileReach {
 }
 
 /// Builds a condition that is true if `sites` is non-zero, with `notes` in its message.
-fn count_condition(kind: &str, sites: u64, notes: &BTreeSet<String>, reason: &str) -> Value {
+fn count_condition(kind: &str, sites: u64, notes: &BTreeSet<String>, reason: &str) -> Condition {
     let listed: Vec<&str> = notes.iter().map(String::as_str).collect();
     match sites {
         0 => condition(kind, "False", "None", ""),

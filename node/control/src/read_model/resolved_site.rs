@@ -7,10 +7,14 @@ use driftless_core::name::{Document, Kind, ScopeKind};
 use driftless_core::resolve::{Ambiguity, DeniedOverrideWrite, Inputs, resolve_with_cluster};
 use driftless_fleet::inputs::SiteFacts;
 use driftless_fleet::site_reports::{
-    CATCHING_UP, COMPLIANT, CONTENT, HEALTHY, OUTSIDE_WINDOW, PREFETCHING, SiteNodeReport, cluster_of,
-    reports,
+    CATCHING_UP, COMPLIANT, HEALTHY, OUTSIDE_WINDOW, PREFETCHING, SiteNodeReport, cluster_of, reports,
 };
-use serde_json::{Value, json};
+use driftless_model::meta::{Condition, ConditionStatus};
+use driftless_model::resources::site::SiteSpec;
+use driftless_model::resources::site_status::{ClusterProcessState, NodeReportView, SiteClusterReport};
+use driftless_model::resources::view::ResourceView;
+use driftless_model::{decode, encode};
+use serde_json::Value;
 
 use super::masks::MaskedValue;
 
@@ -70,7 +74,7 @@ impl ResolutionSummary {
                 .collect(),
             conditions: conditions
                 .filter(|found| found.type_ != "ResolutionFailed")
-                .map(|found| condition(&found.type_, &found.status, &found.reason, &found.message))
+                .map(|found| encode(&condition(&found.type_, &found.status, &found.reason, &found.message)))
                 .collect(),
             at_fault: at_fault("profile/"),
             app_at_fault: at_fault("app/"),
@@ -126,130 +130,142 @@ impl ResolvedSite {
         active_hash(&self.facts)
     }
 
+    /// Returns the `status` of the site's `SiteStatus`, or null if the site has not reported.
+    pub(super) fn reported_status(&self) -> &Value {
+        reported_status(&self.facts)
+    }
+
     /// Returns the report of each node of the site.
     fn reports(&self) -> impl Iterator<Item = SiteNodeReport<'_>> + Clone {
-        reports(self.facts.report.as_deref().map_or(&Value::Null, |report| &report["status"]))
+        reports(self.reported_status())
     }
 
     /// Returns the reports of nodes that do not run the desired configuration.
     fn lagging_reports(&self) -> impl Iterator<Item = SiteNodeReport<'_>> {
-        let runs = |report: &SiteNodeReport<'_>| {
-            report.active_hash() == Some(&self.outcome.config_hash)
-                && report.is_taken_up()
-                && !report.waits_for_cluster()
-        };
-        self.reports().filter(move |report| !runs(report))
+        self.reports().filter(|report| !report.view().runs(&self.outcome.config_hash))
+    }
+
+    /// Returns the condition of type `kind` of each node that reports one.
+    fn reported_conditions(&self, kind: &str) -> impl Iterator<Item = (SiteNodeReport<'_>, Condition)> {
+        self.reports().filter_map(move |report| Some((report, decode(report.condition(kind)?))))
+    }
+
+    fn spec(&self) -> SiteSpec {
+        decode::<ResourceView<SiteSpec>>(&self.facts.resource).spec
     }
 
     /// Returns the region that the `Site` names.
     pub fn region(&self) -> String {
-        let region = self.facts.resource.pointer("/spec/region").and_then(Value::as_str);
-        region.unwrap_or_default().to_owned()
+        self.spec().region.unwrap_or_default()
+    }
+
+    /// Returns the hash of the desired configuration as the site's first node resolved it.
+    pub fn reported_desired_hash(&self) -> Option<&str> {
+        decode::<NodeReportView<'_>>(self.reported_status()).desired.config_hash
     }
 
     /// Returns whether every node of the site runs the desired configuration; `None` if that is not known.
     pub fn is_applied(&self) -> Option<bool> {
-        self.reports().find_map(|report| report.active_hash())?;
-        self.outcome.failed.is_none().then(|| self.lagging_reports().next().is_none())
+        let (mut any_is_active, mut all_run_desired) = (false, true);
+        for report in self.reports().map(|report| report.view()) {
+            any_is_active |= report.active_hash().is_some();
+            all_run_desired &= report.runs(&self.outcome.config_hash);
+        }
+        (any_is_active && self.outcome.failed.is_none()).then_some(all_run_desired)
     }
 
     /// Returns the condition of type `kind` from the nodes' reports, preferring one whose status is `False`.
-    pub(crate) fn reported(&self, kind: &str) -> Option<Value> {
-        let found = self.reports().filter_map(|report| Some((report, report.condition(kind)?)));
-        let (report, condition) = found.min_by_key(|(_, condition)| condition["status"] != "False")?;
-        Some(self.with_node_name(&report, condition.clone()))
+    pub(crate) fn reported(&self, kind: &str) -> Option<Condition> {
+        let found = self.reported_conditions(kind);
+        let (report, condition) = found.min_by_key(|(_, found)| found.status != ConditionStatus::False)?;
+        Some(self.with_node_name(&report, condition))
     }
 
     /// Returns the worst `Healthy` condition among the site's nodes; `None` if none has a health check.
-    pub fn healthy(&self) -> Option<Value> {
+    pub fn healthy(&self) -> Option<Condition> {
         self.worst(HEALTHY, "NoCheck")
     }
 
     /// Returns the site's `Compliant` (no drift) condition; `None` if no node observes drift. `True` becomes `Unknown`
     /// if the site is not connected or a node does not report drift.
-    pub fn compliant(&self, is_connected: bool) -> Option<Value> {
+    pub fn compliant(&self, is_connected: bool) -> Option<Condition> {
         let found = self.worst(COMPLIANT, "NothingObserved")?;
         let unknown = |reason, message| Some(condition(COMPLIANT, "Unknown", reason, message));
-        if found["status"] == "True" && !is_connected {
+        if found.is_true() && !is_connected {
             return unknown("NotConnected", "the site had no drift when it was last heard");
         }
-        if found["status"] == "True" && self.reports().any(|report| report.condition(COMPLIANT).is_none()) {
+        if found.is_true() && self.reports().any(|report| report.condition(COMPLIANT).is_none()) {
             return unknown("OlderNode", "a node of the site runs a release that reports no drift");
         }
         Some(found)
     }
 
     /// Returns the state of the site's cluster, as the holder of its Lease reports it.
-    pub fn cluster(&self) -> Option<&Value> {
-        cluster_of(&self.facts.report.as_deref()?["status"])
-    }
-
-    /// Returns the apps of the site's cluster, each with its state.
-    pub fn cluster_apps(&self) -> impl Iterator<Item = (&String, &Value)> {
-        self.cluster().and_then(|cluster| cluster["apps"].as_object()).into_iter().flatten()
+    pub fn cluster(&self) -> Option<SiteClusterReport> {
+        cluster_of(self.reported_status()).map(decode)
     }
 
     /// Returns the `Cluster` condition; `None` if no node reports a cluster and the site has no desired Kubernetes
     /// objects.
-    pub(crate) fn cluster_condition(&self) -> Option<Value> {
+    pub(crate) fn cluster_condition(&self) -> Option<Condition> {
         let Some(cluster) = self.cluster() else {
             let message = "the site has spec.objects, and none of its nodes runs `driftless cluster`";
             return self.outcome.has_objects.then(|| condition("Cluster", "Unknown", "NoCluster", message));
         };
-        let [state, message] = ["state", "message"].map(|field| cluster[field].as_str().unwrap_or_default());
+        let state = cluster.state.unwrap_or_default();
         let status = match state {
-            "Active" => "True",
-            "Starting" | "Standby" => "Unknown",
+            ClusterProcessState::Active => "True",
+            ClusterProcessState::Starting | ClusterProcessState::Standby => "Unknown",
             _ => "False",
         };
-        Some(condition("Cluster", status, state, message))
+        Some(condition("Cluster", status, state.as_str(), &cluster.message))
     }
 
     /// Returns the worst content download state among the site's nodes; `None` if the site needs no content.
     pub fn content_state(&self) -> Option<&'static str> {
-        CONTENT_STATES
-            .into_iter()
-            .find(|state| self.reports().any(|report| report.field(CONTENT)["state"] == *state))
+        let states = self.reports().map(|report| report.view().content.state);
+        let worst =
+            states.filter_map(|state| CONTENT_STATES.iter().position(|known| *known == state)).min()?;
+        Some(CONTENT_STATES[worst])
     }
 
     /// Returns the worst condition of type `kind` among the nodes, ignoring those whose reason equals `idle`.
-    fn worst(&self, kind: &str, idle: &str) -> Option<Value> {
-        let found = self.reports().filter_map(|report| Some((report, report.condition(kind)?)));
-        let found = found.filter(|(_, found)| found["reason"] != idle);
+    fn worst(&self, kind: &str, idle: &str) -> Option<Condition> {
+        let found = self.reported_conditions(kind).filter(|(_, found)| found.reason != idle);
         let (report, worst) = found.min_by_key(|(_, found)| {
-            (found["status"] != "False", found["status"] == "True", found["message"] == "")
+            (found.status != ConditionStatus::False, found.is_true(), found.message.is_empty())
         })?;
-        Some(self.with_node_name(&report, worst.clone()))
+        Some(self.with_node_name(&report, worst))
     }
 
     /// Returns the false `Applied` condition of a node that has received the current desired configuration but does not
     /// run it.
-    fn reported_not_applied(&self) -> Option<Value> {
-        let is_current =
-            |report: &SiteNodeReport<'_>| report.field("desired")["configHash"] == *self.outcome.config_hash;
+    fn reported_not_applied(&self) -> Option<Condition> {
+        let is_current = |report: &SiteNodeReport<'_>| {
+            report.view().desired.config_hash == Some(&self.outcome.config_hash)
+        };
         let mut behind =
             self.lagging_reports().filter(|report| self.outcome.failed.is_none() && is_current(report));
         behind.find_map(|report| {
-            let applied = report.condition("Applied").filter(|applied| applied["status"] == "False")?;
-            Some(self.with_node_name(&report, applied.clone()))
+            let applied: Condition = decode(report.condition("Applied")?);
+            (applied.status == ConditionStatus::False).then(|| self.with_node_name(&report, applied))
         })
     }
 
     /// Adds the name of the reporting node to a condition if the site has several nodes.
-    fn with_node_name(&self, report: &SiteNodeReport<'_>, mut condition: Value) -> Value {
+    fn with_node_name(&self, report: &SiteNodeReport<'_>, mut condition: Condition) -> Condition {
         if self.reports().nth(1).is_some() {
-            let message = condition["message"].as_str().unwrap_or_default();
-            condition["message"] = json!(format!("{}: {message}", report.node));
+            condition.message = format!("{}: {}", report.node, condition.message);
         }
         condition
     }
 
     /// Returns the condition of a site that does not run its desired configuration and gave no reason.
-    fn pending(&self) -> Value {
-        let Some(report) = self.lagging_reports().next() else { return Value::Null };
+    fn pending(&self) -> Condition {
+        let Some(report) = self.lagging_reports().next() else { return Condition::default() };
         if let Some(catching_up) = report.condition(CATCHING_UP) {
-            let message = catching_up["message"].as_str().unwrap_or_default();
-            return self.with_node_name(&report, condition("Applied", "False", CATCHING_UP, message));
+            let message = decode::<Condition>(catching_up).message;
+            return self.with_node_name(&report, condition("Applied", "False", CATCHING_UP, &message));
         }
         let message = match report.active_hash() {
             Some(active) if active == self.outcome.config_hash && report.waits_for_cluster() => {
@@ -271,48 +287,63 @@ impl ResolvedSite {
             return Some(message.clone());
         }
         let refusal = self.reported_not_applied().filter(|_| self.is_applied() != Some(true))?;
-        let reason = refusal["reason"].as_str().filter(|reason| !WAITING_REASONS.contains(reason))?;
-        Some(format!("{reason} {}", refusal["message"].as_str().unwrap_or_default()).trim().to_owned())
+        let is_failure = !refusal.reason.is_empty() && !WAITING_REASONS.contains(&refusal.reason.as_str());
+        is_failure.then(|| format!("{} {}", refusal.reason, refusal.message).trim().to_owned())
+    }
+
+    /// Returns [`Self::applied_condition`] as JSON.
+    pub fn applied(&self) -> Value {
+        encode(&self.applied_condition())
     }
 
     /// Returns the condition `Applied`: whether the site runs its desired configuration, and if not, the
     /// reason.
-    pub fn applied(&self) -> Value {
+    pub fn applied_condition(&self) -> Condition {
         if let Some(unknown) = self.unknown_by_damage("Applied") {
             return unknown;
         }
-        if let (Some(false) | None, Some(refusal)) = (self.is_applied(), self.reported_not_applied()) {
+        let is_applied = self.is_applied();
+        if is_applied != Some(true)
+            && let Some(refusal) = self.reported_not_applied()
+        {
             return refusal;
         }
-        let hold = self.facts.resource.pointer("/spec/hold");
-        let (status, reason, message) = match (self.is_applied(), self.active_hash(), hold) {
-            (Some(true), ..) => ("True", "Active", "the site runs its desired configuration"),
-            (Some(false), _, Some(_)) => ("False", "Held", "the site is on hold and keeps what it runs"),
-            (Some(false), ..) => return self.pending(),
-            (None, None, _) => ("Unknown", "NotReported", "the site has not reported its configuration"),
-            (None, Some(_), _) => {
-                ("Unknown", "NothingDesired", "there is no desired configuration to compare with")
+        let (status, reason, message) = match is_applied {
+            Some(true) => ("True", "Active", "the site runs its desired configuration"),
+            Some(false) if self.spec().hold.is_some() => {
+                ("False", "Held", "the site is on hold and keeps what it runs")
             }
+            Some(false) => return self.pending(),
+            None if self.active_hash().is_none() => {
+                ("Unknown", "NotReported", "the site has not reported its configuration")
+            }
+            None => ("Unknown", "NothingDesired", "there is no desired configuration to compare with"),
         };
         condition("Applied", status, reason, message)
     }
 
-    pub(crate) fn resolves(&self) -> Value {
+    pub(crate) fn resolves(&self) -> Condition {
         self.unknown_by_damage("Resolved").unwrap_or_else(|| match &self.outcome.failed {
             None => condition("Resolved", "True", "Resolved", ""),
             Some((reason, message)) => condition("Resolved", "False", reason, message),
         })
     }
 
-    fn unknown_by_damage(&self, kind: &str) -> Option<Value> {
+    fn unknown_by_damage(&self, kind: &str) -> Option<Condition> {
         let (reason, message) = self.outcome.failed.as_ref().filter(|_| !self.outcome.damaged.is_empty())?;
         Some(condition(kind, "Unknown", reason, message))
     }
 }
 
 /// Returns a Kubernetes condition.
-pub fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value {
-    json!({"type": kind, "status": status, "reason": reason, "message": message})
+pub fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Condition {
+    Condition {
+        r#type: kind.to_owned(),
+        status: status.into(),
+        reason: reason.to_owned(),
+        message: message.to_owned(),
+        ..Condition::default()
+    }
 }
 
 /// Reason given by an unknown condition or a waiting rollout when the cause is a damaged document.
@@ -326,6 +357,9 @@ pub(crate) const WAITING_REASONS: [&str; 5] = ["Held", OUTSIDE_WINDOW, PREFETCHI
 
 /// Returns the hash of the active configuration, as the site reports it.
 pub fn active_hash(site: &SiteFacts) -> Option<&str> {
-    let active = site.report.as_deref()?.pointer("/status/active/configHash")?;
-    active.as_str().filter(|hash| !hash.is_empty())
+    decode::<NodeReportView<'_>>(reported_status(site)).active_hash()
+}
+
+fn reported_status(site: &SiteFacts) -> &Value {
+    site.report.as_deref().map_or(&Value::Null, |report| &report["status"])
 }

@@ -14,8 +14,11 @@ use driftless_core::store::StoreError;
 use driftless_fleet::hubs::capabilities::NodeVersion;
 use driftless_fleet::inputs::{NamespaceInputs, ReadModel, RelevantObjects, SiteFacts};
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_fleet::site_reports::{CATCHING_UP, CLUSTER};
-use serde_json::{Map, Value, json};
+use driftless_fleet::site_reports::{CATCHING_UP, CLUSTER, cluster_of};
+use driftless_model::meta::Condition;
+use driftless_model::resources::site::{ServedSiteStatus, SiteConfigIdentity, SiteResolutionCounts};
+use driftless_model::{decode, encode};
+use serde_json::Value;
 
 use super::masks::{self, MASKED};
 use super::presence::PresenceSnapshot;
@@ -223,43 +226,49 @@ impl SiteCaches {
 
 /// Builds a site's status from its own report and the fields that this node computes.
 pub fn status(control: &Control, resolved: &ResolvedSite, shown: &PresenceSnapshot) -> Value {
-    let mut status = match resolved.facts.report.as_deref().and_then(|report| report.get("status")) {
-        Some(Value::Object(fields)) => fields.clone(),
-        _ => Map::new(),
-    };
-    if let Some(report) = &resolved.facts.report {
-        let versions = NodeVersion::of_site("", &report["status"]).map(|node| node.version);
-        status.insert("versions".to_owned(), json!(versions.collect::<BTreeSet<_>>()));
-    }
-    status.insert("presence".to_owned(), shown.to_json(control));
-    status.insert("profiles".to_owned(), json!(resolved.outcome.profiles));
-    status.insert("overrides".to_owned(), json!(resolved.outcome.overrides));
-    status.insert(
-        "counts".to_owned(),
-        json!({
-            "profiles": resolved.outcome.profiles.len(),
-            "overrides": resolved.outcome.overrides.len(),
-            "ambiguous": resolved.outcome.ambiguous.len(),
-            "denied": resolved.outcome.denied.len(),
+    let (reported, outcome) = (resolved.reported_status(), &resolved.outcome);
+    let versions: BTreeSet<String> = NodeVersion::of_site("", reported).map(|node| node.version).collect();
+    let computed = ServedSiteStatus {
+        presence: Some(shown.to_status(control)),
+        profiles: Some(outcome.profiles.clone()),
+        overrides: Some(outcome.overrides.clone()),
+        counts: Some(SiteResolutionCounts {
+            profiles: outcome.profiles.len(),
+            overrides: outcome.overrides.len(),
+            ambiguous: outcome.ambiguous.len(),
+            denied: outcome.denied.len(),
+            ..Default::default()
         }),
-    );
-    status.insert("desired".to_owned(), json!({"configHash": resolved.outcome.config_hash}));
-    let mut conditions = vec![resolved.resolves(), synced(&shown.presence), resolved.applied()];
-    conditions.extend(resolved.outcome.conditions.iter().cloned());
+        desired: Some(SiteConfigIdentity {
+            config_hash: Some(outcome.config_hash.clone()),
+            ..Default::default()
+        }),
+        versions: resolved.facts.report.is_some().then(|| versions.into_iter().collect()),
+        conditions: conditions(resolved, shown),
+        ..Default::default()
+    };
+    // What the site reported is passed on as it is stored, without being decoded.
+    let mut status = reported.as_object().cloned().unwrap_or_default();
+    status.extend(cluster_of(reported).map(|cluster| (CLUSTER.to_owned(), cluster.clone())));
+    if let Value::Object(computed) = encode(&computed) {
+        status.extend(computed);
+    }
+    Value::Object(status)
+}
+
+fn conditions(resolved: &ResolvedSite, shown: &PresenceSnapshot) -> Vec<Condition> {
+    let mut conditions = vec![resolved.resolves(), synced(&shown.presence), resolved.applied_condition()];
+    conditions.extend(resolved.outcome.conditions.iter().map(decode::<Condition>));
     let masked = masks::message(&resolved.outcome.masks);
     conditions.extend(masked.map(|message| condition(MASKED, "True", "LocalOverride", &message)));
     conditions.extend(SITE_REPORTED_CONDITIONS.iter().filter_map(|kind| resolved.reported(kind)));
     conditions.extend(resolved.healthy().into_iter().chain(resolved.compliant(shown.phase == "Fresh")));
     conditions.extend(resolved.cluster_condition());
-    if let Some(cluster) = resolved.cluster() {
-        status.insert(CLUSTER.to_owned(), cluster.clone());
-    }
-    status.insert("conditions".to_owned(), Value::Array(conditions));
-    Value::Object(status)
+    conditions
 }
 
 /// Builds the `Synced` condition: whether the site has stored all events that this node has for it.
-fn synced(presence: &SitePresence) -> Value {
+fn synced(presence: &SitePresence) -> Condition {
     let (status, reason) = match presence.synced {
         Some(true) => ("True", "HoldsEverything"),
         Some(false) => ("False", "Behind"),

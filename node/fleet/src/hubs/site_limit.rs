@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 
 /// Name of the draft profile that stores a namespace's site limit.
-pub const PROFILE: &str = driftless_model::resources::profile::LIMITS_PROFILE_NAME;
+pub const PROFILE: &str = driftless_model::resources::internal_profile::LIMITS_PROFILE_NAME;
 /// Annotation with the site limit: a count, or a percentage such as `25%`.
 pub const LIMIT: &str = "driftless.dev/namespace-max-sites";
 /// Annotation on any resource with the number of sites that its changes may affect, overriding the namespace's limit.

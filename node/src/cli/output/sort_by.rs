@@ -22,11 +22,19 @@ impl SortBy {
 
     /// Sorts objects, or a table's rows by their objects. Objects without the field come first.
     pub fn sort(&self, items: &mut Vec<Value>) -> Result<(), OutputError> {
+        self.sort_by_object(items, |item| item.get("cells").and_then(|_| item.get("object")).unwrap_or(item))
+    }
+
+    /// Sorts items by the object that each one carries.
+    pub(in crate::cli) fn sort_by_object<Item>(
+        &self,
+        items: &mut Vec<Item>,
+        object_of: fn(&Item) -> &Value,
+    ) -> Result<(), OutputError> {
         let mut keyed = Vec::with_capacity(items.len());
         let mut is_found = items.is_empty();
         for item in items.iter() {
-            let object = item.get("cells").and_then(|_| item.get("object")).unwrap_or(item);
-            let found = self.path.find(object)?;
+            let found = self.path.find(object_of(item))?;
             is_found |= !found.is_empty();
             keyed.push(found.first().map_or(SortKey::None, |value| SortKey::of(value)));
         }

@@ -2,7 +2,10 @@
 
 use std::borrow::Cow;
 
-use serde_json::{Value, json};
+use driftless_model::decode;
+use driftless_model::resources::table::{ResourceTable, TableColumnDefinition};
+use driftless_model::resources::view::ResourceView;
+use serde_json::Value;
 
 use super::note::is_terminal_control;
 
@@ -30,46 +33,62 @@ pub enum TableError {
 
 /// Formats a `Table` of meta.k8s.io/v1.
 pub fn render_table(table: &Value, style: TableStyle) -> Result<String, TableError> {
-    let malformed = |what| move || TableError::Malformed { what };
-    let columns = table["columnDefinitions"].as_array().ok_or_else(malformed("columnDefinitions"))?;
+    check_table(table)?;
+    Ok(format_table(&decode(table), style))
+}
+
+/// Decodes a response as a table. One without rows is never printed, and so is not checked.
+pub(in crate::cli) fn parse_table(mut json: Value) -> Result<ResourceTable, TableError> {
+    if json["rows"].as_array().is_some_and(|rows| !rows.is_empty()) {
+        check_table(&json)?;
+    }
+    // Each row's JSON is freed once it is decoded, so that a long table is not in memory twice.
+    let rows = json.get_mut("rows").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default();
+    Ok(ResourceTable { rows: rows.into_iter().map(|row| decode(&row)).collect(), ..decode(&json) })
+}
+
+/// Checks for the parts that tolerant decoding would replace by defaults.
+fn check_table(table: &Value) -> Result<(), TableError> {
+    let require = |is_present: bool, what| is_present.then_some(()).ok_or(TableError::Malformed { what });
+    let (columns, rows) = (table["columnDefinitions"].as_array(), &table["rows"]);
+    require(columns.is_some(), "columnDefinitions")?;
     // A table without rows may have null here.
-    let rows = match &table["rows"] {
-        Value::Null => &Vec::new(),
-        rows => rows.as_array().ok_or_else(malformed("rows"))?,
-    };
-    let shown: Vec<(usize, &str)> = columns
-        .iter()
-        .enumerate()
-        .filter(|(_, column)| style.wide || column["priority"].as_i64().unwrap_or(0) == 0)
-        .map(|(at, column)| Ok((at, column["name"].as_str().ok_or_else(malformed("column name"))?)))
-        .collect::<Result<_, TableError>>()?;
-    let mut lines = Vec::with_capacity(rows.len() + 1);
+    require(rows.is_null() || rows.is_array(), "rows")?;
+    require(columns.into_iter().flatten().all(|column| column["name"].is_string()), "column name")?;
+    require(rows.as_array().into_iter().flatten().all(|row| row["cells"].is_array()), "cells in a row")
+}
+
+/// Formats a decoded table.
+pub(in crate::cli) fn format_table(table: &ResourceTable, style: TableStyle) -> String {
+    let columns = table.column_definitions.iter().enumerate();
+    let shown: Vec<_> = columns.filter(|(_, column)| style.wide || column.priority == 0).collect();
+    let mut lines = Vec::with_capacity(table.rows.len() + 1);
     if !style.no_headers {
         let namespace = style.with_namespace.then(|| "NAMESPACE".to_owned());
-        lines.push(namespace.into_iter().chain(shown.iter().map(|(_, name)| name.to_uppercase())).collect());
+        lines.push(
+            namespace.into_iter().chain(shown.iter().map(|(_, column)| column.name.to_uppercase())).collect(),
+        );
     }
-    for row in rows {
-        let cells = row["cells"].as_array().ok_or_else(malformed("cells in a row"))?;
-        let namespace = style.with_namespace.then(|| cell(&row["object"]["metadata"]["namespace"]));
-        let shown = shown.iter().map(|(at, _)| cells.get(*at).map_or_else(String::new, cell));
+    for row in &table.rows {
+        let namespace = style
+            .with_namespace
+            .then(|| cell(&decode::<ResourceView>(&row.object).metadata.namespace.into()));
+        let shown = shown.iter().map(|(at, _)| row.cells.get(*at).map_or_else(String::new, cell));
         lines.push(namespace.into_iter().chain(shown).collect());
     }
-    Ok(align(&lines))
+    align(&lines)
 }
 
 /// Adds a column with the labels of each row, as kubectl shows them.
-pub(in crate::cli) fn add_labels(table: &mut Value) {
+pub(in crate::cli) fn add_labels(table: &mut ResourceTable) {
     // Watch events after the first carry no column definitions.
-    if let Some(columns) = table["columnDefinitions"].as_array_mut().filter(|columns| !columns.is_empty()) {
-        columns.push(json!({"name": "Labels", "type": "string"}));
+    if !table.column_definitions.is_empty() {
+        table.column_definitions.push(TableColumnDefinition::new("Labels", "string", 0));
     }
-    for row in table["rows"].as_array_mut().into_iter().flatten() {
-        let labels = row["object"]["metadata"]["labels"].as_object().into_iter().flatten();
-        let labels: Vec<String> =
-            labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default())).collect();
-        if let Some(cells) = row["cells"].as_array_mut() {
-            cells.push(json!(if labels.is_empty() { "<none>".to_owned() } else { labels.join(",") }));
-        }
+    for row in &mut table.rows {
+        let labels = decode::<ResourceView>(&row.object).metadata.labels.unwrap_or_default();
+        let labels: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        row.cells.push(if labels.is_empty() { "<none>".into() } else { labels.join(",").into() });
     }
 }
 

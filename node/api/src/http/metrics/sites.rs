@@ -14,6 +14,8 @@ use driftless_fleet::drift;
 use driftless_fleet::rollout::RolloutPhase;
 use driftless_fleet::site_reports::cluster::OBJECTS;
 use driftless_fleet::site_reports::{OUTSIDE_WINDOW, PREFETCHING};
+use driftless_model::meta::ConditionStatus;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -80,7 +82,18 @@ struct SiteStateCounts {
     /// The apps in clusters, by state.
     apps: BTreeMap<&'static str, usize>,
     /// Details of the first `FAILED_APPS_MAX` failed apps.
-    failed_apps: Vec<Value>,
+    failed_apps: Vec<FailedClusterApp>,
+}
+
+/// An app that has failed in the cluster of a site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+struct FailedClusterApp {
+    namespace: String,
+    site: String,
+    app: String,
+    version: Option<String>,
+    reason: Option<String>,
+    message: Option<String>,
 }
 
 /// Returns the metrics of sites.
@@ -158,7 +171,7 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
 /// listed.
 pub(crate) async fn states(api: &Api, reader: Option<(&str, &str)>) -> Result<[Value; 3], StatusError> {
     let mut counts = count(api, reader.map(|(namespace, _)| namespace)).await?;
-    counts.failed_apps.retain(|app| reader.is_none_or(|(_, site)| app["site"] == site));
+    counts.failed_apps.retain(|app| reader.is_none_or(|(_, site)| app.site == site));
     let apps = json!({"states": counts.by_app_state(), "failed": counts.failed_apps});
     Ok([json!(counts.by_drift()), json!(counts.by_content()), apps])
 }
@@ -236,24 +249,29 @@ impl SiteStateCounts {
         let name = &site.facts.document;
         let is_fresh = api.backend().presence(name.namespace(), name.name()).phase(api.now_ms()) == "Fresh";
         let compliant = site.compliant(is_fresh).unwrap_or_default();
-        *self.drift.entry(drift::state(compliant["status"].as_str().unwrap_or_default())).or_default() += 1;
+        *self.drift.entry(drift::state(compliant.status.as_str())).or_default() += 1;
         if let Some(state) = site.content_state() {
             *self.content.entry(state).or_default() += 1;
         }
-        for (app, reported) in site.cluster_apps() {
-            let Some(state) = APP_STATES.into_iter().find(|state| reported["state"] == *state) else {
+        for (app, reported) in site.cluster().unwrap_or_default().apps {
+            let Some(state) = APP_STATES.into_iter().find(|state| reported.state.as_str() == *state) else {
                 continue;
             };
             // Objects defined directly by profiles are not an app, and are counted only while they are not ready.
             *self.apps.entry(state).or_default() += usize::from(app != OBJECTS || state != "Ready");
             if state == "Failed" && self.failed_apps.len() < FAILED_APPS_MAX {
-                self.failed_apps.push(json!({
-                    "namespace": name.namespace(), "site": name.name(), "app": app,
-                    "version": reported["version"], "reason": reported["reason"], "message": reported["message"],
-                }));
+                self.failed_apps.push(FailedClusterApp {
+                    namespace: name.namespace().to_owned(),
+                    site: name.name().to_owned(),
+                    app,
+                    version: reported.version,
+                    reason: reported.reason,
+                    message: reported.message,
+                });
             }
         }
-        self.unhealthy += usize::from(site.healthy().is_some_and(|healthy| healthy["status"] == "False"));
+        self.unhealthy +=
+            usize::from(site.healthy().is_some_and(|healthy| healthy.status == ConditionStatus::False));
         self.ambiguous += usize::from(!site.outcome.ambiguous.is_empty());
         self.denied += usize::from(!site.outcome.denied.is_empty());
         if let Some(reason) = why_not_applied(api, site) {
@@ -274,7 +292,6 @@ fn why_not_applied(api: &Api, site: &ResolvedSite) -> Option<&'static str> {
     if !api.backend().presence(name.namespace(), name.name()).is_connected {
         return Some(NOT_CONNECTED);
     }
-    let applied = site.applied();
-    let reason = applied["reason"].as_str().unwrap_or_default();
+    let reason = site.applied_condition().reason;
     Some(REASONS.into_iter().find(|known| *known == reason).unwrap_or(OTHER))
 }

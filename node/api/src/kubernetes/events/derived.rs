@@ -8,10 +8,15 @@ use driftless_core::document::{DocumentState, RegisterConflict, Stamp, Stamped, 
 use driftless_core::name::Document;
 use driftless_core::resolve::path::ValuePath;
 use driftless_format::time::rfc3339;
-use serde_json::{Value, json};
+use driftless_model::meta::{Condition, ConditionStatus, ObjectMeta};
+use driftless_model::resources::event::KubernetesEventType::{self, Normal, Warning};
+use driftless_model::resources::event::{InvolvedObjectReference, KubernetesEvent, KubernetesEventSource};
+use driftless_model::resources::site_status::SiteAppState;
 
 use crate::GROUP_VERSION;
 
+/// Name of the program that reports the events.
+const COMPONENT: &str = "driftless";
 /// Maximum number of change events per resource. The newest are kept.
 const CHANGES_MAX: usize = 20;
 /// Maximum number of fields that a message names.
@@ -30,8 +35,12 @@ pub(super) struct EventReporter {
 }
 
 /// Returns events for a resource's creation, its last change, the changes whose values still win, and its conflicts.
-pub(super) fn of_document(document: &Document, state: &DocumentState, source: &EventReporter) -> Vec<Value> {
-    let uid = view::resource(document, state)["metadata"]["uid"].clone();
+pub(super) fn of_document(
+    document: &Document,
+    state: &DocumentState,
+    source: &EventReporter,
+) -> Vec<KubernetesEvent> {
+    let uid = ObjectMeta::of(&view::resource(document, state)).uid;
     let subject = InvolvedObject { document, uid, source };
     let mut changes: BTreeMap<Stamp, Vec<&str>> = BTreeMap::new();
     for stamp in state.first().into_iter().chain(state.last()) {
@@ -53,51 +62,44 @@ pub(super) fn of_document(document: &Document, state: &DocumentState, source: &E
 
 /// Returns events for a site that failed to apply its configuration, is unhealthy, has drifted or been restored, or has
 /// a failed app.
-pub(super) fn of_site(site: &ResolvedSite, now_ms: u64, source: &EventReporter) -> Vec<Value> {
-    let subject = InvolvedObject {
-        document: &site.facts.document,
-        uid: site.facts.resource["metadata"]["uid"].clone(),
-        source,
+pub(super) fn of_site(site: &ResolvedSite, now_ms: u64, source: &EventReporter) -> Vec<KubernetesEvent> {
+    let event = |id: &str, class, reason: &str, message: &str| {
+        // Most sites have no event, so the metadata is decoded only for those that do.
+        let uid = ObjectMeta::of(&site.facts.resource).uid;
+        InvolvedObject { document: &site.facts.document, uid, source }
+            .event(id, class, reason, message, now_ms)
     };
-    let message = |condition: &Value| condition["message"].as_str().unwrap_or_default().to_owned();
+    let why_false = |found: Condition| (found.status == ConditionStatus::False).then_some(found.message);
     let compliant = site.compliant(true);
     let found = [
-        ("Warning", "Failed", site.failure()),
-        (
-            "Warning",
-            "Unhealthy",
-            site.healthy().as_ref().filter(|found| found["status"] == "False").map(message),
-        ),
-        ("Warning", "Drifted", compliant.as_ref().filter(|found| found["status"] == "False").map(message)),
-        ("Normal", "Restored", compliant.as_ref().filter(|found| found["reason"] == "Restored").map(message)),
+        (Warning, "Failed", site.failure()),
+        (Warning, "Unhealthy", site.healthy().and_then(why_false)),
+        (Warning, "Drifted", compliant.clone().and_then(why_false)),
+        (Normal, "Restored", compliant.filter(|found| found.reason == "Restored").map(|found| found.message)),
     ];
-    let event = |(class, reason, why): (_, &str, Option<String>)| {
-        Some(subject.event(&reason.to_lowercase(), class, reason, &why?, now_ms))
-    };
-    let failed = site.cluster_apps().filter(|(_, app)| app["state"] == "Failed").map(|(name, app)| {
-        let why = format!("{}: {}", app["reason"].as_str().unwrap_or_default(), message(app));
-        let version = app["version"].as_str().unwrap_or_default();
-        subject.event(
-            &format!("app-{}", name.to_lowercase()),
-            "Warning",
-            "AppFailed",
-            &format!("{name} {version}: {why}"),
-            now_ms,
-        )
+    let found = found
+        .into_iter()
+        .filter_map(|(class, reason, why)| Some(event(&reason.to_lowercase(), class, reason, &why?)));
+    let apps = site.cluster().unwrap_or_default().apps.into_iter();
+    let failed = apps.filter(|(_, app)| app.state == SiteAppState::Failed).map(|(name, app)| {
+        let [version, reason, message] =
+            [app.version, app.reason, app.message].map(Option::unwrap_or_default);
+        let id = format!("app-{}", name.to_lowercase());
+        event(&id, Warning, "AppFailed", &format!("{name} {version}: {reason}: {message}"))
     });
-    found.into_iter().filter_map(event).chain(failed).collect()
+    found.chain(failed).collect()
 }
 
 /// The `involvedObject` of the events being built.
 struct InvolvedObject<'a> {
     document: &'a Document,
-    uid: Value,
+    uid: Option<String>,
     source: &'a EventReporter,
 }
 
 impl InvolvedObject<'_> {
     /// Builds the event that says who made a change, and why.
-    fn change(&self, state: &DocumentState, stamp: &Stamp, paths: &[&str]) -> Option<Value> {
+    fn change(&self, state: &DocumentState, stamp: &Stamp, paths: &[&str]) -> Option<KubernetesEvent> {
         let origin = state.origin(&stamp.id)?;
         let (reason, what) = if paths.contains(&"") {
             ("Deleted", "deleted it".to_owned())
@@ -108,11 +110,11 @@ impl InvolvedObject<'_> {
         };
         let why = if origin.reason.is_empty() { String::new() } else { format!(": {}", origin.reason) };
         let message = format!("{} {what}{why}", origin.by);
-        Some(self.event(&short(stamp), "Normal", reason, &message, origin.time_ms))
+        Some(self.event(&short(stamp), Normal, reason, &message, origin.time_ms))
     }
 
     /// Builds the warning event that says which value won a conflict and which lost.
-    fn conflict(&self, state: &DocumentState, conflict: &RegisterConflict) -> Option<Value> {
+    fn conflict(&self, state: &DocumentState, conflict: &RegisterConflict) -> Option<KubernetesEvent> {
         let by = |stamp: &Stamp| {
             state.origin(&stamp.id).map_or("an unknown writer", |origin| &*origin.by).to_owned()
         };
@@ -131,45 +133,56 @@ impl InvolvedObject<'_> {
         let newest = stamps.chain([&conflict.winner.stamp]).max()?;
         let time_ms = state.origin(&newest.id).map(|origin| origin.time_ms)?;
         let id = blake3::hash(format!("{}{}", conflict.path, newest.id).as_bytes()).to_hex();
-        Some(self.event(&id[..16], "Warning", "Conflict", &message, time_ms))
+        Some(self.event(&id[..16], Warning, "Conflict", &message, time_ms))
     }
 
-    fn event(&self, id: &str, class: &str, reason: &str, message: &str, time_ms: u64) -> Value {
+    fn event(
+        &self,
+        id: &str,
+        class: KubernetesEventType,
+        reason: &str,
+        message: &str,
+        time_ms: u64,
+    ) -> KubernetesEvent {
         let Self { document, uid, source } = self;
         let name = format!("{}.{id}", document.name());
         let time = rfc3339(time_ms);
         // As in Kubernetes, events of non-namespaced resources go in the `default` namespace.
         let namespace = Some(document.namespace()).filter(|namespace| !namespace.is_empty());
-        let mut event = json!({
-            "kind": "Event",
-            "apiVersion": "v1",
-            "metadata": {
-                "name": name,
-                "namespace": namespace.unwrap_or("default"),
-                "uid": format!("{}.{name}", document.kind()),
-                "resourceVersion": source.version,
-                "creationTimestamp": time,
+        KubernetesEvent {
+            api_version: "v1".to_owned(),
+            kind: "Event".to_owned(),
+            metadata: ObjectMeta {
+                uid: Some(format!("{}.{name}", document.kind())),
+                name,
+                namespace: namespace.unwrap_or("default").to_owned(),
+                resource_version: Some(source.version.clone()),
+                creation_timestamp: Some(time.clone()),
+                ..Default::default()
             },
-            "involvedObject": {
-                "kind": document.kind().name(),
-                "name": document.name(),
-                "apiVersion": GROUP_VERSION,
+            involved_object: InvolvedObjectReference {
+                api_version: GROUP_VERSION.to_owned(),
+                kind: document.kind().name().to_owned(),
+                namespace: document.namespace().to_owned(),
+                name: document.name().to_owned(),
+                uid: uid.clone(),
+                ..Default::default()
             },
-            "type": class,
-            "reason": reason,
-            "message": clip(message, MESSAGE_CHARS_MAX),
-            "count": 1,
-            "firstTimestamp": time,
-            "lastTimestamp": time,
-            "source": {"component": "driftless", "host": source.node},
-            "reportingComponent": "driftless",
-            "reportingInstance": source.node,
-        });
-        if let Some(namespace) = namespace {
-            event["involvedObject"]["namespace"] = json!(namespace);
+            r#type: class,
+            reason: reason.to_owned(),
+            message: clip(message, MESSAGE_CHARS_MAX),
+            count: 1,
+            first_timestamp: time.clone(),
+            last_timestamp: time,
+            source: KubernetesEventSource {
+                component: COMPONENT.to_owned(),
+                host: source.node.clone(),
+                ..Default::default()
+            },
+            reporting_component: COMPONENT.to_owned(),
+            reporting_instance: source.node.clone(),
+            ..Default::default()
         }
-        event["involvedObject"]["uid"] = uid.clone();
-        event
     }
 }
 

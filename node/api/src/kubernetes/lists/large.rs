@@ -19,6 +19,8 @@ use driftless_control::read_model::sites::statuses_of_page;
 use driftless_control::threads::blocking;
 use driftless_core::name::Kind;
 use driftless_core::replica::View;
+use driftless_model::encode;
+use driftless_model::meta::ListMeta;
 use serde_json::{Value, json};
 
 use super::{ContinueToken, list_opening, shown_as_table};
@@ -64,7 +66,7 @@ pub(super) async fn page(
 ) -> Result<Response, StatusError> {
     let version = api.versions().format(*api.backend().positions().borrow());
     let mut from = from.unwrap_or(ContinueToken { version, after: FeedKey::new("", "") });
-    let mut metadata = json!({"resourceVersion": from.version});
+    let mut metadata = ListMeta::at_version(from.version.clone());
     let mut found: Vec<View> = vec![];
     let mut is_sparse = false;
     loop {
@@ -82,10 +84,11 @@ pub(super) async fn page(
         if found.len() >= wanted {
             found.truncate(wanted);
             from.after = FeedKey::of(&found[wanted - 1].document);
-            metadata["continue"] = json!(from.to_text());
+            metadata.continue_token = from.to_text();
             break;
         }
     }
+    let metadata = encode(&metadata);
     let statuses = statuses_of_page(api, &found).await?;
     let (api, objects) = (api.clone(), found.into_iter().zip(statuses).collect());
     blocking(move || match rows {

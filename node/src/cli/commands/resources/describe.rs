@@ -1,8 +1,12 @@
 //! `describe` prints a resource in human-readable form, with its recent changes and conflicts.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::{human_duration, parse_rfc3339};
+use driftless_model::decode;
+use driftless_model::meta::{ObjectMeta, Resource, ResourceList};
 use driftless_model::request::RequestPath;
 use serde_json::{Map, Value};
 
@@ -47,7 +51,7 @@ impl Describe {
                     let path = resource.path(Some(&session.namespace), None);
                     let list =
                         session.get(&path.with_some("labelSelector", self.selector.as_deref())).await?;
-                    (resource, list["items"].as_array().cloned().unwrap_or_default())
+                    (resource, decode::<ResourceList<Value>>(&list).items)
                 }
             };
             for object in objects {
@@ -72,8 +76,8 @@ async fn describe(
             tree(&mut text, fields, 1);
         }
     }
-    let name = object["metadata"]["name"].as_str().unwrap_or_default();
-    let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
+    let metadata = ObjectMeta::of(&object);
+    let (name, namespace) = (metadata.name.as_str(), metadata.namespace.as_str());
     let asked = RequestPath::new("/v1/conflicts")
         .with("kind", resource.kind)
         .with("name", name)
@@ -95,34 +99,34 @@ async fn describe(
 
 fn head(object: &Value) -> String {
     let mut text = String::new();
-    let metadata = &object["metadata"];
+    let Resource { api_version, kind, metadata, .. }: Resource = decode(object);
     let mut line = |key: &str, value: &str| {
         text.push_str(&format!("{:<INDENT$}{value}\n", format!("{key}:")));
     };
-    line("Name", metadata["name"].as_str().unwrap_or_default());
-    if let Some(namespace) = metadata["namespace"].as_str() {
-        line("Namespace", namespace);
+    line("Name", &metadata.name);
+    if !metadata.namespace.is_empty() {
+        line("Namespace", &metadata.namespace);
     }
-    line("Labels", &map(&metadata["labels"]));
-    line("Annotations", &map(&metadata["annotations"]));
-    line("API Version", object["apiVersion"].as_str().unwrap_or_default());
-    line("Kind", object["kind"].as_str().unwrap_or_default());
-    if let Some(created) = metadata["creationTimestamp"].as_str() {
+    line("Labels", &map(&metadata.labels));
+    line("Annotations", &map(&metadata.annotations));
+    line("API Version", &api_version);
+    line("Kind", &kind);
+    if let Some(created) = &metadata.creation_timestamp {
         let age = parse_rfc3339(created).map(|then| human_duration(now_ms().saturating_sub(then)));
         line("Created", &format!("{created} ({} ago)", age.unwrap_or_default()));
     }
-    if let Some(generation) = metadata["generation"].as_u64() {
+    if let Some(generation) = metadata.generation {
         line("Generation", &generation.to_string());
     }
     text
 }
 
 /// Formats labels or annotations one per line, omitting the last-applied annotation.
-fn map(value: &Value) -> String {
-    let entries = value.as_object().into_iter().flatten();
+fn map(entries: &BTreeMap<String, String>) -> String {
     let shown: Vec<String> = entries
+        .iter()
         .filter(|(key, _)| key.as_str() != crate::cli::manifest::three_way::LAST_APPLIED)
-        .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
+        .map(|(key, value)| format!("{key}={value}"))
         .collect();
     if shown.is_empty() { "<none>".to_owned() } else { shown.join(&format!("\n{}", " ".repeat(INDENT))) }
 }

@@ -3,6 +3,7 @@
 use clap::Args;
 use driftless_core::name::Kind;
 use driftless_model::request::RequestPath;
+use driftless_model::resources::table::ResourceTable;
 use hyper::http::uri::PathAndQuery;
 use serde_json::{Value, json};
 
@@ -11,8 +12,8 @@ use crate::cli::client::ClientRequest;
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::{CliResourceType, ResourceArgument, parse_named};
 use crate::cli::failure::CliError;
-use crate::cli::output::table::{TableStyle, add_labels};
-use crate::cli::output::{OutputFormat, SortBy, print, render_objects, render_response};
+use crate::cli::output::table::{TableStyle, add_labels, format_table, parse_table};
+use crate::cli::output::{OutputError, OutputFormat, SortBy, print, render_objects, render_response};
 
 /// Show resources
 #[derive(Debug, Args)]
@@ -185,11 +186,12 @@ impl Get {
             }
             return print::out_as(output, &render_objects(&objects, false, output, self.shown.no_headers)?);
         }
-        let groups = group_tables(responses);
+        let tables = responses.into_iter().map(|(resource, response)| Ok((resource, parse_table(response)?)));
+        let groups = group_tables(tables.collect::<Result<_, OutputError>>()?);
         let several = groups.len() > 1;
         let mut shown = 0;
         for (resource, mut table) in groups {
-            if table["rows"].as_array().is_none_or(Vec::is_empty) {
+            if table.rows.is_empty() {
                 continue;
             }
             if several {
@@ -198,9 +200,12 @@ impl Get {
             if self.shown.show_labels {
                 add_labels(&mut table);
             }
+            if let Some(sort_by) = sort_by {
+                sort_by.sort_by_object(&mut table.rows, |row| &row.object)?;
+            }
             let gap = if shown > 0 { "\n" } else { "" };
             shown += 1;
-            print::out(&format!("{gap}{}", render_response(table, output, sort_by, self.style(output))?))?;
+            print::out(&format!("{gap}{}", format_table(&table, self.style(output))))?;
         }
         if shown == 0 {
             let is_list = named
@@ -294,7 +299,7 @@ async fn raw(session: &CliSession, path: &str) -> Result<(), CliError> {
 }
 
 /// Converts an invalid output option into a usage error.
-fn usage<T>(parsed: Result<T, crate::cli::output::OutputError>) -> Result<T, CliError> {
+fn usage<T>(parsed: Result<T, OutputError>) -> Result<T, CliError> {
     parsed.map_err(|error| CliError::Usage(error.to_string()))
 }
 
@@ -315,28 +320,22 @@ fn objects(response: Value) -> Vec<Value> {
 }
 
 /// Merges the tables of consecutive responses for the same kind.
-fn group_tables(responses: Vec<(CliResourceType, Value)>) -> Vec<(CliResourceType, Value)> {
-    let mut groups: Vec<(CliResourceType, Value)> = Vec::new();
-    for (resource, mut response) in responses {
+fn group_tables(tables: Vec<(CliResourceType, ResourceTable)>) -> Vec<(CliResourceType, ResourceTable)> {
+    let mut groups: Vec<(CliResourceType, ResourceTable)> = Vec::new();
+    for (resource, table) in tables {
         match groups.last_mut() {
-            Some((last, table)) if *last == resource => {
-                if let (Some(rows), Value::Array(more)) =
-                    (table["rows"].as_array_mut(), response["rows"].take())
-                {
-                    rows.extend(more);
-                }
-            }
-            _ => groups.push((resource, response)),
+            Some((last, group)) if *last == resource => group.rows.extend(table.rows),
+            _ => groups.push((resource, table)),
         }
     }
     groups
 }
 
 /// Prefixes each row's name with its kind, for output that mixes several kinds.
-fn name_rows(resource: CliResourceType, table: &mut Value) {
-    for row in table["rows"].as_array_mut().into_iter().flatten() {
-        if let Some(name) = row["cells"][0].as_str().map(str::to_owned) {
-            row["cells"][0] = json!(resource.reported(&name));
+fn name_rows(resource: CliResourceType, table: &mut ResourceTable) {
+    for row in &mut table.rows {
+        if let Some(Value::String(name)) = row.cells.first_mut() {
+            *name = resource.reported(name);
         }
     }
 }
@@ -345,8 +344,8 @@ fn name_rows(resource: CliResourceType, table: &mut Value) {
 mod tests {
     use super::*;
 
-    fn table(name: &str) -> Value {
-        json!({"kind": "Table", "rows": [{"cells": [name]}]})
+    fn table(name: &str) -> ResourceTable {
+        driftless_model::decode(&json!({"kind": "Table", "rows": [{"cells": [name]}]}))
     }
 
     #[test]
@@ -356,9 +355,9 @@ mod tests {
         let responses = vec![(site, table("a")), (site, table("b")), (profile, table("c"))];
         let mut groups = group_tables(responses);
         assert_eq!(groups.len(), 2);
-        assert_eq!(groups[0].1["rows"].as_array().map(Vec::len), Some(2));
+        assert_eq!(groups[0].1.rows.len(), 2);
         name_rows(site, &mut groups[0].1);
-        assert_eq!(groups[0].1["rows"][1]["cells"][0], "site/b");
+        assert_eq!(groups[0].1.rows[1].cells[0], "site/b");
     }
 
     #[test]

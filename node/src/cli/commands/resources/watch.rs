@@ -3,14 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use driftless_model::meta::{ObjectMeta, ResourceList};
 use driftless_model::request::RequestPath;
-use serde_json::{Value, json};
+use driftless_model::resources::table::{ResourceTable, ResourceTableRow, TableColumnDefinition};
+use driftless_model::resources::watch_event::{ResourceWatchEvent, ResourceWatchEventType, WatchErrorStatus};
+use driftless_model::{decode, encode};
+use serde_json::Value;
 
 use crate::cli::client::ClientRequest;
 use crate::cli::client::context::CliSession;
 use crate::cli::failure::CliError;
-use crate::cli::output::table::{TableStyle, add_labels, render_table};
-use crate::cli::output::{OutputFormat, print, render_objects, render_response};
+use crate::cli::output::table::{TableStyle, add_labels, format_table, parse_table};
+use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Delay before resuming a watch that the node closed.
 const RESUME_AFTER: Duration = Duration::from_millis(500);
@@ -26,13 +30,14 @@ pub(in crate::cli::commands) async fn follow(
     style: TableStyle,
     show_labels: bool,
 ) -> Result<(), CliError> {
-    let mut list = session.list(&path, output.wants_table()).await?;
-    let label = |table: &mut Value| (show_labels && output.wants_table()).then(|| add_labels(table));
-    label(&mut list);
-    let mut version = version_of(&list)?;
+    let list = session.list(&path, output.wants_table()).await?;
+    let mut version = ObjectMeta::of(&list)
+        .resource_version
+        .ok_or_else(|| CliError::unexpected_response("list", "it has no resourceVersion"))?;
     let mut screen = WatchPrinter {
         output,
         style,
+        show_labels,
         widest: Vec::new(),
         time_columns: Vec::new(),
         printed: BTreeMap::new(),
@@ -43,24 +48,25 @@ pub(in crate::cli::commands) async fn follow(
         let following = following.with("resourceVersion", &version);
         let ask = ClientRequest::get(following.as_str()).as_table(output.wants_table());
         let mut lines = session.client.lines(ask).await?;
-        while let Some(mut event) = lines.next().await? {
-            if event["type"] == "ERROR" && event["object"]["code"] == 410 {
-                // 410 Gone: the node restarted or no longer has changes that old. Without a version, it resends the
-                // current state.
-                version.clear();
-                break;
-            }
-            if event["type"] == "ERROR" {
-                let message = event["object"]["message"].as_str().unwrap_or("no reason given");
+        while let Some(line) = lines.next().await? {
+            let event: ResourceWatchEvent = decode(&line);
+            if event.r#type == ResourceWatchEventType::Error {
+                let status: WatchErrorStatus = decode(&event.object);
+                if status.code == 410 {
+                    // 410 Gone: the node restarted or no longer has changes that old. Without a version, it resends the
+                    // current state.
+                    version.clear();
+                    break;
+                }
+                let message = status.message.as_deref().unwrap_or("no reason given");
                 return Err(CliError::Refused(format!(
                     "the node ended the watch: {message}; start it again"
                 )));
             }
-            if let Ok(newer) = version_of(&event["object"]) {
+            if let Some(newer) = ObjectMeta::of(&event.object).resource_version {
                 version = newer;
             }
-            if event["type"] != "BOOKMARK" {
-                label(&mut event["object"]);
+            if event.r#type != ResourceWatchEventType::Bookmark {
                 screen.event(event)?;
             }
         }
@@ -69,17 +75,11 @@ pub(in crate::cli::commands) async fn follow(
     }
 }
 
-fn version_of(answer: &Value) -> Result<String, CliError> {
-    let version = answer["metadata"]["resourceVersion"].as_str();
-    version
-        .map(str::to_owned)
-        .ok_or_else(|| CliError::unexpected_response("list", "it has no resourceVersion"))
-}
-
 /// Printer for watch output. Remembers column widths and what it last printed for each resource.
 struct WatchPrinter<'a> {
     output: &'a OutputFormat,
     style: TableStyle,
+    show_labels: bool,
     /// The longest cell so far, for each column.
     widest: Vec<String>,
     /// Indices of the [`TIME_COLUMNS`] in the table.
@@ -91,74 +91,81 @@ struct WatchPrinter<'a> {
 
 impl WatchPrinter<'_> {
     fn list(&mut self, list: Value) -> Result<(), CliError> {
-        if !self.output.wants_table() {
-            for object in list["items"].as_array().into_iter().flatten() {
-                self.record_output(&object["metadata"], object);
-                self.object(object.clone())?;
-            }
-            return Ok(());
+        if self.output.wants_table() {
+            let table = parse_table(list).map_err(|error| CliError::Output(error.into()))?;
+            return self.first_rows(&self.labeled(table));
         }
-        self.update_columns(&list);
-        for row in list["rows"].as_array().into_iter().flatten() {
-            self.record_output(&row["object"]["metadata"], &self.without_time_columns(row));
+        for object in decode::<ResourceList<Value>>(&list).items {
+            self.record_output(&object, &object);
+            self.object(object)?;
         }
-        match list["rows"].as_array().is_none_or(Vec::is_empty) {
-            // The header is printed with the first row instead.
-            true => Ok(()),
-            false => {
-                let text = render_response(list, self.output, None, self.style)?;
-                self.style.no_headers = true;
-                print::out_as(self.output, &text)
-            }
-        }
+        Ok(())
     }
 
-    fn event(&mut self, mut event: Value) -> Result<(), CliError> {
-        let object = event["object"].take();
-        let has_changed = if self.output.wants_table() {
-            let row = &object["rows"][0];
-            self.record_output(&row["object"]["metadata"], &self.without_time_columns(row))
-        } else {
-            self.record_output(&object["metadata"], &object)
-        };
-        match self.output.wants_table() {
-            _ if !has_changed && event["type"] != "DELETED" => Ok(()),
-            true => self.row(object),
-            false => self.object(object),
+    fn event(&mut self, event: ResourceWatchEvent) -> Result<(), CliError> {
+        let is_deletion = event.r#type == ResourceWatchEventType::Deleted;
+        if !self.output.wants_table() {
+            let has_changed = self.record_output(&event.object, &event.object);
+            return if has_changed || is_deletion { self.object(event.object) } else { Ok(()) };
         }
+        let table = self.labeled(decode(&event.object));
+        let has_changed = table.rows.first().is_some_and(|row| self.record_row(row));
+        if has_changed || is_deletion { self.further_rows(table) } else { Ok(()) }
+    }
+
+    fn labeled(&self, mut table: ResourceTable) -> ResourceTable {
+        if self.show_labels {
+            add_labels(&mut table);
+        }
+        table
     }
 
     /// Records the output for a resource, and returns whether it differs from the previous output.
-    fn record_output(&mut self, metadata: &Value, output_state: &Value) -> bool {
-        let text = |key: &str| metadata[key].as_str().unwrap_or_default();
-        let name = format!("{}/{}", text("namespace"), text("name"));
+    fn record_output(&mut self, resource: &Value, output_state: &Value) -> bool {
+        let ObjectMeta { namespace, name, .. } = ObjectMeta::of(resource);
         let output_state = blake3::hash(output_state.to_string().as_bytes());
-        self.printed.insert(name, output_state) != Some(output_state)
+        self.printed.insert(format!("{namespace}/{name}"), output_state) != Some(output_state)
     }
 
-    fn without_time_columns(&self, row: &Value) -> Value {
+    /// Records a row, and returns whether it differs from the resource's previous one outside the [`TIME_COLUMNS`].
+    fn record_row(&mut self, row: &ResourceTableRow) -> bool {
         let mut row = row.clone();
-        self.time_columns.iter().for_each(|at| row["cells"][*at] = Value::Null);
-        row
+        for at in &self.time_columns {
+            if let Some(cell) = row.cells.get_mut(*at) {
+                *cell = Value::Null;
+            }
+        }
+        self.record_output(&row.object, &encode(&row))
+    }
+
+    /// Prints rows with their header. Without rows, the header waits for the first one.
+    fn first_rows(&mut self, table: &ResourceTable) -> Result<(), CliError> {
+        self.update_columns(table);
+        if table.rows.is_empty() {
+            return Ok(());
+        }
+        for row in &table.rows {
+            self.record_row(row);
+        }
+        let text = format_table(table, self.style);
+        self.style.no_headers = true;
+        print::out_as(self.output, &text)
     }
 
     /// Prints rows aligned with the earlier output.
-    fn row(&mut self, mut table: Value) -> Result<(), CliError> {
+    fn further_rows(&mut self, mut table: ResourceTable) -> Result<(), CliError> {
         if !self.style.no_headers {
-            return self.list(table);
+            return self.first_rows(&table);
         }
         self.update_columns(&table);
-        if !table["columnDefinitions"].is_array() || table["columnDefinitions"] == json!([]) {
+        if table.column_definitions.is_empty() {
             // Kubernetes sends the columns only with the first event.
-            let column = |_: &String| json!({"name": "", "priority": 0});
-            table["columnDefinitions"] = self.widest.iter().map(column).collect();
+            table.column_definitions = vec![TableColumnDefinition::default(); self.widest.len()];
         }
-        let ruler = json!({"cells": self.widest, "object": table["rows"][0]["object"]});
-        if let Some(rows) = table["rows"].as_array_mut() {
-            rows.insert(0, ruler);
-        }
-        let text = render_table(&table, self.style).map_err(|error| CliError::Output(error.into()))?;
-        print::out(text.split_once('\n').map_or("", |(_, rows)| rows))
+        let cells = self.widest.iter().cloned().map(Value::String).collect();
+        let ruler = ResourceTableRow { cells, ..table.rows.first().cloned().unwrap_or_default() };
+        table.rows.insert(0, ruler);
+        print::out(format_table(&table, self.style).split_once('\n').map_or("", |(_, rows)| rows))
     }
 
     fn object(&self, object: Value) -> Result<(), CliError> {
@@ -167,15 +174,13 @@ impl WatchPrinter<'_> {
         print::out_as(self.output, &format!("{separator}{text}"))
     }
 
-    fn update_columns(&mut self, table: &Value) {
-        let names = table["columnDefinitions"].as_array().into_iter().flatten().map(|column| &column["name"]);
-        let names: Vec<String> = names.map(cell_text).collect();
+    fn update_columns(&mut self, table: &ResourceTable) {
+        let names: Vec<String> = table.column_definitions.iter().map(|column| column.name.clone()).collect();
         if self.widest.is_empty() {
             let clocks = names.iter().enumerate().filter(|(_, name)| TIME_COLUMNS.contains(&name.as_str()));
             self.time_columns = clocks.map(|(at, _)| at).collect();
         }
-        let rows = table["rows"].as_array().into_iter().flatten();
-        let rows = rows.map(|row| row["cells"].as_array().into_iter().flatten().map(cell_text).collect());
+        let rows = table.rows.iter().map(|row| row.cells.iter().map(cell_text).collect());
         for cells in std::iter::once(names).chain(rows) {
             for (at, cell) in cells.into_iter().enumerate() {
                 match self.widest.get_mut(at) {
@@ -198,6 +203,8 @@ fn cell_text(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -207,6 +214,7 @@ mod tests {
         let mut screen = WatchPrinter {
             output,
             style,
+            show_labels: false,
             widest: Vec::new(),
             time_columns: Vec::new(),
             printed: BTreeMap::new(),
@@ -218,14 +226,14 @@ mod tests {
                 "rows": [{"cells": ["store-1", phase, age], "object": {"metadata": metadata}}],
             })
         };
-        let mut is_news = |table: Value| {
+        let mut has_changed = |table: Value| {
+            let table: ResourceTable = decode(&table);
             screen.update_columns(&table);
-            let row = &table["rows"][0];
-            screen.record_output(&row["object"]["metadata"], &screen.without_time_columns(row))
+            screen.record_row(&table.rows[0])
         };
-        assert!(is_news(table("Fresh", "5s", "1")));
-        assert!(!is_news(table("Fresh", "10s", "1")), "only older");
-        assert!(is_news(table("Stale", "15s", "1")));
-        assert!(is_news(table("Stale", "15s", "2")), "changed where no column shows it");
+        assert!(has_changed(table("Fresh", "5s", "1")));
+        assert!(!has_changed(table("Fresh", "10s", "1")), "only older");
+        assert!(has_changed(table("Stale", "15s", "1")));
+        assert!(has_changed(table("Stale", "15s", "2")), "changed where no column shows it");
     }
 }
