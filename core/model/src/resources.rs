@@ -1,9 +1,15 @@
 //! The spec and status of each kind.
 
+pub mod content_quota;
 pub mod drift_report;
 pub mod event;
+pub mod hub;
+pub mod hub_status;
 pub mod internal_profile;
 pub mod machine;
+pub mod member;
+pub mod revocation;
+pub mod rollout;
 pub mod site;
 pub mod site_status;
 pub mod table;
