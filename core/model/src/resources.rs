@@ -8,6 +8,7 @@ pub mod hub_status;
 pub mod internal_profile;
 pub mod machine;
 pub mod member;
+pub mod profile_status;
 pub mod revocation;
 pub mod rollout;
 pub mod site;

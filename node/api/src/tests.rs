@@ -5,6 +5,7 @@ mod auditing;
 mod clients;
 mod impacts;
 mod informing;
+mod internal_profiles;
 mod kubernetes;
 mod own;
 mod past;

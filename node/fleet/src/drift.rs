@@ -6,6 +6,8 @@ use std::sync::Arc;
 use driftless_core::json::canonical::same_value;
 use driftless_core::resolve::path::ValuePath;
 use driftless_core::schema::objects::field_at;
+use driftless_model::decode;
+use driftless_model::resources::view::{LayerAppsView, ResourceView};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -103,7 +105,8 @@ impl Modes {
             rules.named(&path).map(Some).or(sets.map(|_| rules.own))
         });
         let by_app = self.0.iter().find_map(|(rules, profile)| {
-            profile["spec"]["apps"].as_array()?.iter().any(|entry| entry["app"] == app).then_some(rules.own)
+            let spec = decode::<ResourceView<LayerAppsView>>(profile).spec;
+            spec.apps.iter().any(|entry| entry.app == app).then_some(rules.own)
         });
         by_field.or(by_app).unwrap_or_else(|| self.0.iter().find_map(|(rules, _)| rules.own))
     }

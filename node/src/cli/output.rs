@@ -1,6 +1,9 @@
 //! Prints resources in the requested format, for `-o`, `--sort-by` and `--no-headers`.
 
 use driftless_format::yaml::to_yaml;
+use driftless_model::decode;
+use driftless_model::resources::table::ResourceTable;
+use driftless_model::resources::view::ResourceHeader;
 use serde::Serialize as _;
 use serde_json::{Value, json};
 
@@ -142,42 +145,44 @@ pub fn render_response(
     style: TableStyle,
 ) -> Result<String, OutputError> {
     let mut response = response;
-    if response["kind"] == "Table" {
+    if decode::<ResourceHeader<'_>>(&response).kind == <ResourceTable>::KIND {
         if let (Some(sort_by), Some(rows)) = (sort_by, response["rows"].as_array_mut()) {
             sort_by.sort(rows)?;
         }
         let style = TableStyle { wide: style.wide || *output == OutputFormat::Wide, ..style };
         return Ok(render_table(&response, style)?);
     }
-    let is_list =
-        response["kind"].as_str().is_some_and(|kind| kind.ends_with("List")) && response["items"].is_array();
-    if !is_list {
+    let Some(mut items) = take_list_items(&mut response) else {
         return render_objects(&[response], true, output, style.no_headers);
-    }
-    let item_kind = response["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(str::to_owned);
-    let api_version = response["apiVersion"].clone();
-    let Value::Array(mut items) = response["items"].take() else { unreachable!("it was an array above") };
-    for item in &mut items {
-        // A typed list states kind and version once, for all its items.
-        if let (Value::Object(fields), Some(kind)) =
-            (item, item_kind.as_deref().filter(|kind| !kind.is_empty()))
-        {
-            fields.entry("kind").or_insert_with(|| Value::from(kind));
-            fields.entry("apiVersion").or_insert_with(|| api_version.clone());
-        }
-    }
+    };
     if let Some(sort_by) = sort_by {
         sort_by.sort(&mut items)?;
     }
     render_objects(&items, false, output, style.no_headers)
 }
 
+/// Moves the items out of a list of any kind, and gives each its `kind` and `apiVersion`. Returns `None`, and changes
+/// nothing, if the response is not a list.
+pub(in crate::cli) fn take_list_items(response: &mut Value) -> Option<Vec<Value>> {
+    let header: ResourceHeader<'_> = decode(response);
+    let (kind, api_version) = (header.kind.strip_suffix("List")?.to_owned(), header.api_version.to_owned());
+    let mut items = std::mem::take(response.get_mut("items")?.as_array_mut()?);
+    // A typed list states kind and version once, for all its items.
+    for item in items.iter_mut().filter_map(Value::as_object_mut).filter(|_| !kind.is_empty()) {
+        item.entry("kind").or_insert_with(|| json!(kind));
+        item.entry("apiVersion").or_insert_with(|| json!(api_version));
+    }
+    Some(items)
+}
+
 /// Returns a resource's name as `-o name` prints it: `site.driftless.dev/store-17`. Core kinds have no group.
 pub fn resource_name(object: &Value) -> Result<String, OutputError> {
-    let text = |value: &Value, what| value.as_str().map(str::to_owned).ok_or(OutputError::Unnamed { what });
-    let kind = text(&object["kind"], "kind")?.to_lowercase();
-    let name = text(&object["metadata"]["name"], "name")?;
-    Ok(match object["apiVersion"].as_str().and_then(|version| version.split_once('/')) {
+    let header: ResourceHeader<'_> = decode(object);
+    let required =
+        |text: &str, what| (!text.is_empty()).then(|| text.to_owned()).ok_or(OutputError::Unnamed { what });
+    let kind = required(header.kind, "kind")?.to_lowercase();
+    let name = required(header.metadata.name, "name")?;
+    Ok(match header.api_version.split_once('/') {
         Some((group, _)) => format!("{kind}.{group}/{name}"),
         None => format!("{kind}/{name}"),
     })

@@ -11,6 +11,14 @@ pub const LIMITS_PROFILE_NAME: &str = "driftless-limits";
 /// The number of hexadecimal digits of the revision in the name of an archived revision.
 const ARCHIVED_REVISION_DIGITS: usize = 12;
 
+/// The part of a profile's spec that says whether it applies to sites.
+#[derive(Debug, Clone, PartialEq, Default, Deserialize)]
+#[serde(default)]
+pub struct ProfileLifecycleView {
+    /// `Draft`, `Published` or `Archived`; `None` means `Published`.
+    pub lifecycle: Option<String>,
+}
+
 /// Returns whether a `Profile` is a record that Driftless keeps for itself, which tables and counts leave out: an
 /// archived revision named `PROFILE.REVISION`, or the draft [`LIMITS_PROFILE_NAME`].
 ///
@@ -20,12 +28,6 @@ pub fn is_internal_profile<Profile: std::borrow::Borrow<Value>>(
     name: &str,
     load: impl FnOnce() -> Option<Profile>,
 ) -> bool {
-    #[derive(Default, Deserialize)]
-    #[serde(default)]
-    struct LifecycleView {
-        lifecycle: String,
-    }
-
     let is_revision = |suffix: &str| {
         suffix.len() == ARCHIVED_REVISION_DIGITS && suffix.bytes().all(|digit| digit.is_ascii_hexdigit())
     };
@@ -35,7 +37,8 @@ pub fn is_internal_profile<Profile: std::borrow::Borrow<Value>>(
         _ => return false,
     };
     load().is_some_and(|profile| {
-        crate::decode::<ResourceView<LifecycleView>>(profile.borrow()).spec.lifecycle == lifecycle
+        crate::decode::<ResourceView<ProfileLifecycleView>>(profile.borrow()).spec.lifecycle.as_deref()
+            == Some(lifecycle)
     })
 }
 

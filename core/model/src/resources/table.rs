@@ -89,5 +89,28 @@ pub struct ResourceTableRow {
     pub unknown: UnknownFields,
 }
 
+/// The object of a row that carries only the metadata of its resource.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PartialObjectMetadata {
+    /// Always `meta.k8s.io/v1`.
+    pub api_version: String,
+    /// Always `PartialObjectMetadata`.
+    pub kind: String,
+    /// The resource's metadata, passed on unchanged.
+    pub metadata: Value,
+}
+
+impl PartialObjectMetadata {
+    /// Copies the metadata of a resource of any kind.
+    pub fn of(resource: &Value) -> Self {
+        Self {
+            api_version: META_API_VERSION.to_owned(),
+            kind: "PartialObjectMetadata".to_owned(),
+            ..crate::decode(resource)
+        }
+    }
+}
+
 /// The API group and version of tables and of `PartialObjectMetadata`.
-pub const META_API_VERSION: &str = "meta.k8s.io/v1";
+const META_API_VERSION: &str = "meta.k8s.io/v1";

@@ -33,3 +33,42 @@ pub struct MetadataView {
     /// The time of creation, in RFC 3339.
     pub creation_timestamp: Option<String>,
 }
+
+/// The type and the name of a resource or list, borrowed from its JSON, so that decoding allocates nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ResourceHeader<'a> {
+    /// The API group and version, such as `driftless.dev/v1`.
+    pub api_version: &'a str,
+    /// The name of the kind, such as `Site` or `SiteList`.
+    pub kind: &'a str,
+    /// The namespace and the name.
+    #[serde(borrow)]
+    pub metadata: NamespacedNameView<'a>,
+}
+
+/// The metadata of a [`ResourceHeader`].
+#[derive(Debug, Clone, Copy, PartialEq, Default, Deserialize)]
+#[serde(default)]
+pub struct NamespacedNameView<'a> {
+    /// The namespace; empty for fleet-wide kinds.
+    pub namespace: &'a str,
+    /// The name; empty for a list.
+    pub name: &'a str,
+}
+
+/// The apps that the spec of a profile or an override lists.
+#[derive(Debug, Clone, PartialEq, Default, Deserialize)]
+#[serde(default)]
+pub struct LayerAppsView {
+    /// The entries, in the order of the spec.
+    pub apps: Vec<AppEntryView>,
+}
+
+/// The key of one entry in the `apps` of a profile or an override.
+#[derive(Debug, Clone, PartialEq, Default, Deserialize)]
+#[serde(default)]
+pub struct AppEntryView {
+    /// The name of the app in the catalog.
+    pub app: String,
+}

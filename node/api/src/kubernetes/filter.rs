@@ -8,7 +8,9 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::caller::{Right, ServingNode};
+use driftless_model::decode;
 use driftless_model::resources::internal_profile::is_internal_profile;
+use driftless_model::resources::view::ResourceHeader;
 use serde_json::Value;
 
 use crate::http::request::{ListQuery, ResourceTarget};
@@ -88,11 +90,11 @@ impl ListFilter {
 
     /// Returns whether the filter covers a resource of its kind. Only its metadata counts.
     pub(crate) fn selects(&self, resource: &Value) -> bool {
-        let text = |key: &str| resource["metadata"][key].as_str().unwrap_or_default();
-        self.namespace.as_deref().is_none_or(|namespace| namespace == text("namespace"))
+        let metadata = decode::<ResourceHeader<'_>>(resource).metadata;
+        self.namespace.as_deref().is_none_or(|namespace| namespace == metadata.namespace)
             && self.fields.matches(resource)
             && self.labels.matches(resource)
-            && self.may_read(text("namespace"), text("name"))
+            && self.may_read(metadata.namespace, metadata.name)
     }
 
     /// Returns whether the filter could cover a document, judging by its name alone.

@@ -3,21 +3,24 @@
 //! Cells are computed from the resource as served, so a table never shows more than `-o json`. An unknown value is
 //! shown as `Unknown`, because a blank could be mistaken for healthy.
 
+mod configuration;
+mod fleet;
 mod sites;
 
 use driftless_control::feed::ResourceType;
 use driftless_core::name::Kind;
-use driftless_fleet::hubs::capabilities::NodeVersion;
 use driftless_format::time::{human_duration, parse_rfc3339};
-use driftless_model::encode;
 use driftless_model::resources::table::{
-    META_API_VERSION, ResourceTable, ResourceTableRow, TableColumnDefinition,
+    PartialObjectMetadata, ResourceTable, ResourceTableRow, TableColumnDefinition,
 };
+use driftless_model::resources::view::ResourceView;
+use driftless_model::{decode, encode};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// Table column: heading, JSON type, priority (0 is always shown, 1 only with `-o wide`), and the function that
 /// computes a cell from a resource and the current time.
-struct Column<Row = Value> {
+struct Column<Row> {
     name: &'static str,
     value_type: &'static str,
     priority: u8,
@@ -31,6 +34,15 @@ struct TableCells {
 }
 
 impl TableCells {
+    /// Decodes each resource as a `Row`, and computes its cells.
+    fn decoding<Row: DeserializeOwned + Default>(
+        columns: &[Column<Row>],
+        resources: &[Value],
+        now_ms: u64,
+    ) -> Self {
+        Self::of(columns, &resources.iter().map(decode).collect::<Vec<Row>>(), now_ms)
+    }
+
     fn of<Row>(columns: &[Column<Row>], rows: &[Row], now_ms: u64) -> Self {
         let define = |column: &Column<Row>| {
             TableColumnDefinition::new(column.name, column.value_type, column.priority)
@@ -71,16 +83,13 @@ pub(crate) fn table(
     now_ms: u64,
 ) -> Value {
     let TableCells { columns, rows } = match subject {
-        ResourceType::Namespaces => {
-            let columns = [NAME, text("Status", |namespace, _| at(namespace, "/status/phase"))];
-            TableCells::of(&columns, resources, now_ms)
-        }
+        ResourceType::Namespaces => fleet::namespace_cells(resources, now_ms),
         ResourceType::Documents(kind) => cells(kind, resources, now_ms),
     };
     let row = |(cells, resource): (Vec<Value>, &Value)| {
         let object = match object {
             RowObject::None => Value::Null,
-            RowObject::Metadata => partial_metadata(resource),
+            RowObject::Metadata => encode(&PartialObjectMetadata::of(resource)),
             RowObject::Whole => resource.clone(),
         };
         ResourceTableRow { cells, object, ..Default::default() }
@@ -88,12 +97,24 @@ pub(crate) fn table(
     encode(&ResourceTable::new(metadata, columns, rows.into_iter().zip(resources).map(row).collect()))
 }
 
-fn partial_metadata(resource: &Value) -> Value {
-    json!({
-        "kind": "PartialObjectMetadata",
-        "apiVersion": META_API_VERSION,
-        "metadata": resource["metadata"],
-    })
+/// Computes the cells of a kind. One without columns of its own shows the name and the age.
+fn cells(kind: Kind, resources: &[Value], now_ms: u64) -> TableCells {
+    match kind {
+        Kind::Site => sites::site_cells(resources, now_ms),
+        Kind::Machine => sites::machine_cells(resources, now_ms),
+        Kind::DriftReport => sites::drift_report_cells(resources, now_ms),
+        Kind::Profile => configuration::profile_cells(resources, now_ms),
+        Kind::Override => configuration::override_cells(resources, now_ms),
+        Kind::Rollout => configuration::rollout_cells(resources, now_ms),
+        Kind::App => configuration::app_cells(resources, now_ms),
+        Kind::Release => configuration::release_cells(resources, now_ms),
+        Kind::Member => fleet::member_cells(resources, now_ms),
+        Kind::Hub => fleet::hub_cells(resources, now_ms),
+        Kind::Revocation => fleet::revocation_cells(resources, now_ms),
+        Kind::HubStatus => fleet::hub_status_cells(resources, now_ms),
+        Kind::ContentQuota => fleet::content_quota_cells(resources, now_ms),
+        _ => TableCells::decoding::<ResourceView>(&[name_column(), age_column()], resources, now_ms),
+    }
 }
 
 const fn text<Row>(name: &'static str, cell: fn(&Row, u64) -> Value) -> Column<Row> {
@@ -108,159 +129,23 @@ const fn wide<Row>(name: &'static str, cell: fn(&Row, u64) -> Value) -> Column<R
     Column { name, value_type: "string", priority: 1, cell }
 }
 
-const NAME: Column = text("Name", |resource, _| at(resource, "/metadata/name"));
-const AGE: Column = text("Age", |resource, now_ms| since(resource, "/metadata/creationTimestamp", now_ms));
-
-fn cells(kind: Kind, resources: &[Value], now_ms: u64) -> TableCells {
-    let columns = match kind {
-        Kind::Site => return sites::site_cells(resources, now_ms),
-        Kind::Machine => return sites::machine_cells(resources, now_ms),
-        Kind::DriftReport => return sites::drift_report_cells(resources, now_ms),
-        Kind::Profile => profiles(),
-        Kind::Override => overrides(),
-        Kind::Rollout => rollouts(),
-        Kind::App => apps(),
-        Kind::Release => releases(),
-        Kind::Member => vec![
-            NAME,
-            text("Site", |resource, _| owner(resource)),
-            text("Key", |resource, _| short(resource, "/spec/key")),
-            AGE,
-        ],
-        Kind::Hub => vec![
-            NAME,
-            text("Region", |resource, _| at(resource, "/spec/region")),
-            text("Key", |resource, _| short(resource, "/spec/key")),
-            AGE,
-        ],
-        Kind::Revocation => vec![NAME, text("Key", |resource, _| short(resource, "/spec/key")), AGE],
-        Kind::HubStatus => {
-            vec![NAME, AGE, text("Version", |hub, _| json!(NodeVersion::of_hub("", &hub["spec"]).version))]
-        }
-        Kind::ContentQuota => vec![NAME, text("Limit", |quota, _| at(quota, "/spec/limit")), AGE],
-        Kind::SiteStatus | Kind::Setting | Kind::Entry => vec![NAME, AGE],
-    };
-    TableCells::of(&columns, resources, now_ms)
+fn name_column<Spec, Status>() -> Column<ResourceView<Spec, Status>> {
+    text("Name", |resource, _| json!(resource.metadata.name))
 }
 
-fn profiles() -> Vec<Column> {
-    vec![
-        NAME,
-        number("Priority", |profile, _| at(profile, "/spec/priority")),
-        text("Revision", |profile, _| or_unknown(profile, "/status/revision")),
-        text("Matched", |profile, _| or_unknown(profile, "/status/matched")),
-        text("Applied", |profile, _| or_unknown(profile, "/status/applied")),
-        AGE,
-        wide("Ambiguous", |profile, _| or_unknown(profile, "/status/ambiguous")),
-        wide("Denied", |profile, _| or_unknown(profile, "/status/denied")),
-        wide("Failed", |profile, _| or_unknown(profile, "/status/failed")),
-        wide("Stale", |profile, _| or_unknown(profile, "/status/stale")),
-        wide("Lifecycle", |profile, _| match at(profile, "/spec/lifecycle") {
-            Value::String(text) if !text.is_empty() => Value::String(text),
-            _ => json!("Published"),
-        }),
-        wide("Pinned", |profile, _| at(profile, "/spec/revision")),
-    ]
+fn site_column<Spec, Status>() -> Column<ResourceView<Spec, Status>> {
+    text("Site", |resource, _| {
+        let name = resource.metadata.name.as_deref().unwrap_or_default();
+        json!(name.split_once('.').map_or(name, |(site, _)| site))
+    })
 }
 
-fn overrides() -> Vec<Column> {
-    vec![
-        NAME,
-        text("Layer", |resource, _| {
-            json!(match resource
-                .pointer("/metadata/name")
-                .and_then(Value::as_str)
-                .and_then(|name| name.split_once('.'))
-            {
-                None => "Selector",
-                Some((_, "local")) => "Local",
-                Some(_) => "Site",
-            })
-        }),
-        text("Paths", |resource, _| Value::String(paths(resource))),
-        text("Owner", |resource, _| at(resource, "/spec/owner")),
-        text("Expires", |resource, now_ms| Value::String(expires(resource, now_ms))),
-        AGE,
-        wide("Reason", |resource, _| at(resource, "/spec/reason")),
-        wide("Priority", |resource, _| at(resource, "/spec/priority")),
-    ]
+fn age_column<Spec, Status>() -> Column<ResourceView<Spec, Status>> {
+    text("Age", |resource, now_ms| age(resource.metadata.creation_timestamp.as_deref(), now_ms))
 }
 
-fn rollouts() -> Vec<Column> {
-    vec![
-        NAME,
-        text("Subject", |rollout, _| {
-            let subject =
-                |field: &str| rollout.pointer(&format!("/spec/subject/{field}")).and_then(Value::as_str);
-            json!(format!("{}/{}", subject("kind").unwrap_or("?"), subject("name").unwrap_or("?")))
-        }),
-        text("To", |rollout, _| {
-            match rollout.pointer("/status/to").or(rollout.pointer("/spec/subject/to")) {
-                Some(to) => to.clone(),
-                None => short(rollout, "/spec/subject/toRevision"),
-            }
-        }),
-        text("State", |rollout, _| rollout["spec"].get("state").cloned().unwrap_or(json!("Run"))),
-        number("Waves", |rollout, _| count(rollout, "/spec/waves")),
-        text("Coordinator", |rollout, _| at(rollout, "/spec/coordinator")),
-        text("Phase", |rollout, _| or_unknown(rollout, "/status/phase")),
-        text("Wave", |rollout, _| at(rollout, "/status/wave")),
-        AGE,
-    ]
-}
-
-fn apps() -> Vec<Column> {
-    vec![
-        NAME,
-        text("Channels", |app, _| {
-            let channels = app.pointer("/spec/channels").and_then(Value::as_object);
-            let pairs: Vec<String> = channels
-                .into_iter()
-                .flatten()
-                .map(|(channel, version)| format!("{channel}={}", version.as_str().unwrap_or("?")))
-                .collect();
-            Value::String(listed(&pairs))
-        }),
-        AGE,
-        wide("Source", |app, _| {
-            let source = app.pointer("/spec/source").and_then(Value::as_object);
-            json!(source.and_then(|source| source.values().find_map(Value::as_str)).unwrap_or_default())
-        }),
-    ]
-}
-
-fn releases() -> Vec<Column> {
-    vec![
-        NAME,
-        text("App", |release, _| at(release, "/spec/app")),
-        text("Version", |release, _| at(release, "/spec/version")),
-        text("Digest", |release, _| {
-            let digest = release.pointer("/spec/digest").and_then(Value::as_str).unwrap_or_default();
-            json!(digest.chars().take("sha256:".len() + 12).collect::<String>())
-        }),
-        text("State", |release, _| {
-            let set = |field: &str| {
-                release
-                    .pointer(&format!("/spec/{field}"))
-                    .is_some_and(|value| !matches!(value, Value::Null | Value::Bool(false)))
-            };
-            json!(match (set("yanked"), set("deprecated")) {
-                (true, _) => "Yanked",
-                (false, true) => "Deprecated",
-                (false, false) => "Available",
-            })
-        }),
-        AGE,
-    ]
-}
-
-/// Returns the value at a JSON pointer, or null for a blank cell.
-fn at(resource: &Value, pointer: &str) -> Value {
-    resource.pointer(pointer).cloned().unwrap_or(Value::Null)
-}
-
-fn or_unknown(resource: &Value, pointer: &str) -> Value {
-    text_or_unknown(at(resource, pointer))
+fn count<Item>(items: Option<&[Item]>) -> Value {
+    items.map_or_else(|| json!("Unknown"), |items| json!(items.len()))
 }
 
 fn text_or_unknown(value: impl Into<Value>) -> Value {
@@ -272,10 +157,6 @@ fn text_or_unknown(value: impl Into<Value>) -> Value {
     }
 }
 
-fn short(resource: &Value, pointer: &str) -> Value {
-    abbreviated(resource.pointer(pointer).and_then(Value::as_str))
-}
-
 fn abbreviated(hash: Option<&str>) -> Value {
     match hash {
         Some(text) => json!(text.chars().take(12).collect::<String>()),
@@ -283,77 +164,11 @@ fn abbreviated(hash: Option<&str>) -> Value {
     }
 }
 
-fn count(resource: &Value, pointer: &str) -> Value {
-    match resource.pointer(pointer) {
-        Some(Value::Array(items)) => json!(items.len()),
-        Some(Value::Object(fields)) => json!(fields.len()),
-        _ => json!("Unknown"),
-    }
-}
-
-fn owner(resource: &Value) -> Value {
-    owning_site(resource.pointer("/metadata/name").and_then(Value::as_str))
-}
-
-fn owning_site(name: Option<&str>) -> Value {
-    let name = name.unwrap_or_default();
-    json!(name.split_once('.').map_or(name, |(owner, _)| owner))
-}
-
-fn since(resource: &Value, pointer: &str, now_ms: u64) -> Value {
-    age(resource.pointer(pointer).and_then(Value::as_str), now_ms)
-}
-
 fn age(time: Option<&str>, now_ms: u64) -> Value {
     match time.and_then(parse_rfc3339) {
         // Another node's clock may be ahead, and ages are never negative.
         Some(time_ms) => json!(human_duration(now_ms.saturating_sub(time_ms))),
         None => json!("Unknown"),
-    }
-}
-
-fn expires(resource: &Value, now_ms: u64) -> String {
-    if resource.pointer("/spec/permanent") == Some(&Value::Bool(true)) {
-        return "never".to_owned();
-    }
-    match resource.pointer("/spec/expiresAt").and_then(Value::as_str).and_then(parse_rfc3339) {
-        Some(time_ms) if time_ms <= now_ms => format!("{} ago", human_duration(now_ms - time_ms)),
-        Some(time_ms) => format!("in {}", human_duration(time_ms - now_ms)),
-        None => "Unknown".to_owned(),
-    }
-}
-
-/// Returns the paths that an override sets.
-fn paths(resource: &Value) -> String {
-    let mut found = Vec::new();
-    for tree in ["/spec/values", "/spec/objects"].into_iter().filter_map(|tree| resource.pointer(tree)) {
-        collect_paths(tree, "", &mut found);
-    }
-    for (pointer, prefix) in [("/spec/vars", "vars."), ("/spec/apps", "apps.")] {
-        match resource.pointer(pointer) {
-            Some(Value::Object(vars)) => found.extend(vars.keys().map(|name| format!("{prefix}{name}"))),
-            Some(Value::Array(apps)) => {
-                found.extend(
-                    apps.iter().filter_map(|app| app["app"].as_str()).map(|name| format!("{prefix}{name}")),
-                );
-            }
-            _ => {}
-        }
-    }
-    listed(&found)
-}
-
-fn collect_paths(value: &Value, path: &str, found: &mut Vec<String>) {
-    match value {
-        Value::Object(fields) if !fields.is_empty() && !fields.keys().all(|key| key.starts_with('$')) => {
-            for (key, value) in fields {
-                let key = if key.contains(['.', '[', '"']) { format!("[{key:?}]") } else { key.clone() };
-                let dot = if path.is_empty() || key.starts_with('[') { "" } else { "." };
-                collect_paths(value, &format!("{path}{dot}{key}"), found);
-            }
-        }
-        _ if path.is_empty() => {}
-        _ => found.push(path.to_owned()),
     }
 }
 

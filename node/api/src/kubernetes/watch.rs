@@ -3,6 +3,7 @@
 //! A watch is a cursor into a feed and keeps no copy of the resources, so watches are cheap and a slow client delays no
 //! other. A client that falls too far behind gets an `ERROR` event with code 410, and must relist.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use driftless_control::feed::{Feed, ReadConsistency, expired};
 use driftless_model::encode;
 use driftless_model::meta::ListMeta;
 use driftless_model::resources::watch_event::{ResourceWatchEvent, ResourceWatchEventType};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
 
@@ -118,6 +120,15 @@ struct ResourceWatcher {
     _permit: OwnedSemaphorePermit,
 }
 
+/// The metadata of a bookmark, which has no name.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct BookmarkMetadata {
+    resource_version: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    annotations: BTreeMap<&'static str, &'static str>,
+}
+
 impl ResourceWatcher {
     /// Starts at the feed's current version, and queues the current objects if `wants_initial` is set.
     async fn begin(&mut self, wants_initial: bool) -> Result<(), StatusError> {
@@ -193,7 +204,7 @@ impl ResourceWatcher {
             );
         }
         if self.initial.is_empty() && std::mem::take(&mut self.needs_initial_bookmark) {
-            self.bookmark(lines, json!({"annotations": {"k8s.io/initial-events-end": "true"}}));
+            self.bookmark(lines, BTreeMap::from([("k8s.io/initial-events-end", "true")]));
         }
         if lines.is_empty() {
             self.take_changes(lines)?;
@@ -223,7 +234,7 @@ impl ResourceWatcher {
         self.is_over |= now >= self.ends_at;
         if self.bookmarks && now >= self.bookmark_at {
             self.bookmark_at = now + BOOKMARK_EVERY;
-            self.bookmark(lines, json!({}));
+            self.bookmark(lines, BTreeMap::new());
         }
         Ok(())
     }
@@ -259,8 +270,9 @@ impl ResourceWatcher {
         lines.push_str("}\n");
     }
 
-    fn bookmark(&self, lines: &mut String, mut metadata: Value) {
-        metadata["resourceVersion"] = json!(self.api.feeds().versions().format(self.after));
+    fn bookmark(&self, lines: &mut String, annotations: BTreeMap<&'static str, &'static str>) {
+        let resource_version = self.api.feeds().versions().format(self.after);
+        let metadata = encode(&BookmarkMetadata { resource_version, annotations });
         let subject = self.feed.subject();
         let object = if self.as_table {
             // Go's decoder reads the version from the table's own metadata.

@@ -7,6 +7,7 @@ use axum::extract::{Extension, State};
 use axum::response::Response;
 use driftless_control::error::StatusError;
 use driftless_core::name::{Document, Kind, Scope};
+use driftless_fleet::document_counts::listed_count;
 use driftless_identity::caller::Right;
 use driftless_model::decode;
 use driftless_model::v1::status::{
@@ -32,10 +33,10 @@ pub(crate) async fn status(
         let status = of_namespace(&api, &caller, site, status).await?;
         return Ok(api.warn_of_damage(&caller, Some(&site.0), None, Json(status)));
     }
-    let [drift, by_content, apps] = sites::states(&api, None).await?;
-    status.drift = decode(&drift);
-    status.apps = decode(&apps);
-    status.content = Some(NodeContentSummary { sites: decode(&by_content), ..content::summary(&api).await? });
+    let states = sites::states(&api, None).await?;
+    status.drift = Some(states.drift);
+    status.apps = Some(states.apps);
+    status.content = Some(NodeContentSummary { sites: states.content, ..content::summary(&api).await? });
     status.rollouts = Some(rollouts::open(&api).await?.iter().map(decode).collect());
     // Only hubs know of other sites.
     if api.local().site.is_none() {
@@ -55,11 +56,11 @@ async fn of_namespace(
     let counted = api.read(move |held| {
         let names = |kind| held.names(kind, Some(&own), &BTreeMap::new());
         let conflicts = held.conflicted().iter().filter(|document| document.namespace() == own).count();
-        let profiles = driftless_fleet::document_counts::listed_count(held, Kind::Profile, Some(&own));
+        let profiles = listed_count(held, Kind::Profile, Some(&own));
         (names(Kind::Site), profiles, conflicts)
     });
     let (site_names, profiles, conflicts) = counted.await?;
-    let [drift, by_content, apps] = sites::states(api, Some((namespace, site))).await?;
+    let states = sites::states(api, Some((namespace, site))).await?;
     let mut rollouts: Vec<OpenRolloutSummary> = rollouts::open(api).await?.iter().map(decode).collect();
     rollouts.retain(|rollout| rollout.namespace == *namespace);
     let changes = match api.local().site {
@@ -82,9 +83,9 @@ async fn of_namespace(
         profiles: profiles as u64,
         conflicts: conflicts as u64,
         conditions: whole.conditions.into_iter().map(|condition| redacted(api, caller, condition)).collect(),
-        drift: decode(&drift),
-        apps: decode(&apps),
-        content: Some(NodeContentSummary { sites: decode(&by_content), ..Default::default() }),
+        drift: Some(states.drift),
+        apps: Some(states.apps),
+        content: Some(NodeContentSummary { sites: states.content, ..Default::default() }),
         rollouts: Some(rollouts),
         changes,
         ..Default::default()

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use driftless_core::name::{Document, Kind};
 use driftless_format::time::rfc3339;
 use driftless_model::resources::site::SitePresenceStatus;
-use driftless_model::resources::view::ResourceView;
+use driftless_model::resources::view::ResourceHeader;
 use driftless_model::{decode, encode};
 use serde_json::Value;
 
@@ -80,9 +80,8 @@ impl PresenceSnapshot {
 
 /// Adds the current `lastSeen` and `asOf` timestamps to a `Site` resource, for table output.
 pub fn with_times(control: &Control, mut site: Value) -> Value {
-    let metadata = decode::<ResourceView>(&site).metadata;
-    let presence =
-        control.node().presence(&metadata.namespace.unwrap_or_default(), &metadata.name.unwrap_or_default());
+    let metadata = decode::<ResourceHeader<'_>>(&site).metadata;
+    let presence = control.node().presence(metadata.namespace, metadata.name);
     if let Some(json) = site.pointer_mut("/status/presence") {
         let mut status: SitePresenceStatus = decode(json);
         add_times(&presence, &mut status);

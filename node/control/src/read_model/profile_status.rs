@@ -8,9 +8,12 @@ use std::sync::Arc;
 
 use driftless_core::name::Kind;
 use driftless_core::resolve::{revision, short};
-use driftless_model::encode;
 use driftless_model::meta::Condition;
-use serde_json::{Value, json};
+use driftless_model::resources::internal_profile::ProfileLifecycleView;
+use driftless_model::resources::profile_status::ServedProfileStatus;
+use driftless_model::resources::view::ResourceView;
+use driftless_model::{decode, encode};
+use serde_json::Value;
 
 use super::masks::MASKED;
 use super::resolved_site::{DOCUMENT_DAMAGED, ResolvedSite, condition};
@@ -28,7 +31,7 @@ pub struct ProfileStatusSource {
     revision: String,
     lifecycle: Option<String>,
     /// The stored `status`, in which hubs record rollout steps.
-    stored: Value,
+    stored: ServedProfileStatus,
     /// Site counts in the last published status.
     last_reach: Option<ProfileReach>,
 }
@@ -36,12 +39,11 @@ pub struct ProfileStatusSource {
 impl ProfileStatusSource {
     /// Extracts the relevant fields from a `Profile` resource.
     pub fn of(profile: &Value) -> Self {
-        let spec = &profile["spec"];
-        let lifecycle = spec["lifecycle"].as_str().map(str::to_owned);
+        let ResourceView::<Value, ServedProfileStatus> { spec, status, .. } = decode(profile);
         Self {
-            revision: short(&revision(spec)).to_owned(),
-            lifecycle,
-            stored: profile["status"].clone(),
+            revision: short(&revision(&spec)).to_owned(),
+            lifecycle: decode::<ProfileLifecycleView>(&spec).lifecycle,
+            stored: status,
             last_reach: None,
         }
     }
@@ -169,15 +171,6 @@ fn note(notes: &mut BTreeSet<String>, what: impl FnOnce() -> String) {
 impl ProfileReach {
     /// Returns the status of a profile.
     pub fn status(&self, profile: &ProfileStatusSource) -> Value {
-        let mut status = json!({
-            "revision": profile.revision,
-            "matched": self.matched,
-            "applied": self.applied,
-            "ambiguous": self.ambiguous,
-            "denied": self.denied,
-            "failed": self.failed,
-            "stale": self.stale,
-        });
         let conditions = [
             self.matches(profile.lifecycle.as_deref()),
             self.is_applied(),
@@ -187,11 +180,19 @@ impl ProfileReach {
         ];
         let masked =
             (self.masked > 0).then(|| count_condition(MASKED, self.masked, &self.masks, "LocalOverride"));
-        status["conditions"] = conditions.iter().chain(&masked).map(encode).collect();
-        for field in ["moves", "since"].into_iter().filter(|field| !profile.stored[field].is_null()) {
-            status[field] = profile.stored[field].clone();
-        }
-        status
+        encode(&ServedProfileStatus {
+            revision: Some(profile.revision.clone()),
+            matched: Some(self.matched),
+            applied: Some(self.applied),
+            ambiguous: Some(self.ambiguous),
+            denied: Some(self.denied),
+            failed: Some(self.failed),
+            stale: Some(self.stale),
+            conditions: conditions.into_iter().chain(masked).collect(),
+            moves: profile.stored.moves.clone(),
+            since: profile.stored.since.clone(),
+            ..Default::default()
+        })
     }
 
     fn matches(&self, lifecycle: Option<&str>) -> Condition {

@@ -14,6 +14,7 @@ use driftless_model::resources::site::SiteSpec;
 use driftless_model::resources::site_status::{ClusterProcessState, NodeReportView, SiteClusterReport};
 use driftless_model::resources::view::ResourceView;
 use driftless_model::{decode, encode};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::masks::MaskedValue;
@@ -59,6 +60,13 @@ pub struct ResolvedSite {
     pub outcome: Arc<ResolutionSummary>,
 }
 
+/// The channel that an app of a resolved configuration follows, unless its version is fixed.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ResolvedAppChannel {
+    channel: Option<String>,
+}
+
 impl ResolutionSummary {
     /// Resolves a site.
     pub fn of(inputs: &Inputs<'_>) -> Self {
@@ -70,7 +78,7 @@ impl ResolutionSummary {
         Self {
             has_objects: !cluster.objects.is_empty(),
             channels: apps
-                .filter_map(|(app, run)| Some((app.clone(), run["channel"].as_str()?.to_owned())))
+                .filter_map(|(app, run)| Some((app.clone(), decode::<ResolvedAppChannel>(run).channel?)))
                 .collect(),
             conditions: conditions
                 .filter(|found| found.type_ != "ResolutionFailed")

@@ -15,8 +15,9 @@ use driftless_fleet::rollout::RolloutPhase;
 use driftless_fleet::site_reports::cluster::OBJECTS;
 use driftless_fleet::site_reports::{OUTSIDE_WINDOW, PREFETCHING};
 use driftless_model::meta::ConditionStatus;
-use serde::Serialize;
-use serde_json::{Value, json};
+use driftless_model::resources::rollout::RolloutStatusPhase;
+use driftless_model::resources::site_status::SiteAppState;
+use driftless_model::v1::status::{ClusterAppCounts, ClusterAppSummary, FailedClusterApp, SiteDriftCounts};
 use tokio::time::Instant;
 
 use crate::Api;
@@ -71,7 +72,7 @@ struct CachedSiteCounts {
 }
 
 /// Numbers of sites and apps, by state.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 struct SiteStateCounts {
     not_applied: BTreeMap<&'static str, usize>,
     ambiguous: usize,
@@ -85,15 +86,12 @@ struct SiteStateCounts {
     failed_apps: Vec<FailedClusterApp>,
 }
 
-/// An app that has failed in the cluster of a site.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct FailedClusterApp {
-    namespace: String,
-    site: String,
-    app: String,
-    version: Option<String>,
-    reason: Option<String>,
-    message: Option<String>,
+/// The counts of sites and apps that `/v1/status` shows.
+pub(crate) struct SiteStateSummary {
+    pub(crate) drift: SiteDriftCounts,
+    /// The number of sites by the state of their content.
+    pub(crate) content: BTreeMap<String, u64>,
+    pub(crate) apps: ClusterAppSummary,
 }
 
 /// Returns the metrics of sites.
@@ -103,12 +101,10 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     let label = |name, (value, count): (&str, usize)| (vec![(name, value.to_owned())], count as f64);
     let gauge = |name, help, count: usize| Metric::one(name, help, MetricKind::Gauge, count as f64);
     let reasons = REASONS.map(|reason| (reason, counts.not_applied.get(reason).copied().unwrap_or_default()));
-    let open = rollouts::open(api).await?;
-    let in_phase = |phase| {
-        label(
-            "phase",
-            (&format!("{phase:?}"), open.iter().filter(|open| open["phase"] == json!(phase)).count()),
-        )
+    let open = rollouts::unfinished(api).await?;
+    let in_phase = |phase: RolloutPhase| {
+        let phase = RolloutStatusPhase::from(phase);
+        label("phase", (phase.as_str(), open.iter().filter(|open| open.phase == phase).count()))
     };
     Ok(vec![
         Metric {
@@ -169,11 +165,31 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
 ///
 /// If `reader` gives a namespace and a site, only that namespace is counted and only that site's failed apps are
 /// listed.
-pub(crate) async fn states(api: &Api, reader: Option<(&str, &str)>) -> Result<[Value; 3], StatusError> {
+pub(crate) async fn states(api: &Api, reader: Option<(&str, &str)>) -> Result<SiteStateSummary, StatusError> {
     let mut counts = count(api, reader.map(|(namespace, _)| namespace)).await?;
     counts.failed_apps.retain(|app| reader.is_none_or(|(_, site)| app.site == site));
-    let apps = json!({"states": counts.by_app_state(), "failed": counts.failed_apps});
-    Ok([json!(counts.by_drift()), json!(counts.by_content()), apps])
+    let of = |counts: &BTreeMap<&str, usize>, state: &str| counts.get(state).copied().unwrap_or(0) as u64;
+    let drift = |status: ConditionStatus| of(&counts.drift, drift::state(status.as_str()));
+    let apps = |state: SiteAppState| of(&counts.apps, state.as_str());
+    Ok(SiteStateSummary {
+        drift: SiteDriftCounts {
+            compliant: drift(ConditionStatus::True),
+            non_compliant: drift(ConditionStatus::False),
+            undetermined: drift(ConditionStatus::Unknown),
+            ..Default::default()
+        },
+        content: CONTENT_STATES.map(|state| (state.to_owned(), of(&counts.content, state))).into(),
+        apps: ClusterAppSummary {
+            states: ClusterAppCounts {
+                ready: apps(SiteAppState::Ready),
+                progressing: apps(SiteAppState::Progressing),
+                failed: apps(SiteAppState::Failed),
+                ..Default::default()
+            },
+            failed: counts.failed_apps,
+            ..Default::default()
+        },
+    })
 }
 
 async fn count(api: &Api, namespace: Option<&str>) -> Result<SiteStateCounts, StatusError> {
@@ -267,6 +283,7 @@ impl SiteStateCounts {
                     version: reported.version,
                     reason: reported.reason,
                     message: reported.message,
+                    ..Default::default()
                 });
             }
         }

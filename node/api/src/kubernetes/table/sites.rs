@@ -10,13 +10,19 @@ use driftless_model::resources::site_status::{ClusterProcessState, SiteAppState}
 use driftless_model::resources::view::ResourceView;
 use serde_json::{Value, json};
 
-use super::{Column, TableCells, abbreviated, age, listed, number, owning_site, text, text_or_unknown, wide};
+use super::{
+    Column, TableCells, abbreviated, age, age_column, count, listed, name_column, number, site_column, text,
+    text_or_unknown, wide,
+};
 
 type SiteView = ResourceView<SiteSpec, ServedSiteStatus>;
 type MachineView = ResourceView<MachineSpec, MachineStatus>;
 type DriftReportView = ResourceView<DriftReportSpec>;
 
 /// Types of the conditions that show a problem when they are true. All others do when they are not.
+///
+/// `Masked` and `CatchingUp` are only ever true, and are no problem by themselves: a local override is intended, and a
+/// site that lags while it catches up says so in `Applied`.
 const PROBLEM_CONDITIONS: [&str; 6] =
     ["Ambiguous", "Denied", "Deprecated", "Held", "ResolutionFailed", "NoProfile"];
 
@@ -68,7 +74,7 @@ pub(super) fn machine_cells(resources: &[Value], now_ms: u64) -> TableCells {
         wide::<MachineView>("Kubelet", |machine, _| machine.spec.kubelet_version.clone()),
         wide::<MachineView>("Model", |machine, _| machine.spec.model.clone()),
     ];
-    TableCells::of(&columns, &resources.iter().map(decode).collect::<Vec<_>>(), now_ms)
+    TableCells::decoding(&columns, resources, now_ms)
 }
 
 pub(super) fn drift_report_cells(resources: &[Value], now_ms: u64) -> TableCells {
@@ -84,19 +90,7 @@ pub(super) fn drift_report_cells(resources: &[Value], now_ms: u64) -> TableCells
         }),
         age_column(),
     ];
-    TableCells::of(&columns, &resources.iter().map(decode).collect::<Vec<_>>(), now_ms)
-}
-
-fn name_column<Spec, Status>() -> Column<ResourceView<Spec, Status>> {
-    text("Name", |resource, _| json!(resource.metadata.name))
-}
-
-fn site_column<Spec, Status>() -> Column<ResourceView<Spec, Status>> {
-    text("Site", |resource, _| owning_site(resource.metadata.name.as_deref()))
-}
-
-fn age_column<Spec, Status>() -> Column<ResourceView<Spec, Status>> {
-    text("Age", |resource, now_ms| age(resource.metadata.creation_timestamp.as_deref(), now_ms))
+    TableCells::decoding(&columns, resources, now_ms)
 }
 
 fn presence(site: &SiteView, field: fn(&SitePresenceStatus) -> Option<&String>) -> Option<&str> {
@@ -105,10 +99,6 @@ fn presence(site: &SiteView, field: fn(&SitePresenceStatus) -> Option<&String>) 
 
 fn config_hash(config: Option<&SiteConfigIdentity>) -> Value {
     abbreviated(config.and_then(|config| config.config_hash.as_deref()))
-}
-
-fn count<Item>(items: Option<&[Item]>) -> Value {
-    items.map_or_else(|| json!("Unknown"), |items| json!(items.len()))
 }
 
 fn names(names: Option<&[String]>) -> Value {

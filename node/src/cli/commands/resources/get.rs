@@ -2,8 +2,9 @@
 
 use clap::Args;
 use driftless_core::name::Kind;
+use driftless_model::decode;
 use driftless_model::request::RequestPath;
-use driftless_model::resources::table::ResourceTable;
+use driftless_model::resources::table::{ResourceTable, ResourceTableRow};
 use hyper::http::uri::PathAndQuery;
 use serde_json::{Value, json};
 
@@ -13,7 +14,9 @@ use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::{CliResourceType, ResourceArgument, parse_named};
 use crate::cli::failure::CliError;
 use crate::cli::output::table::{TableStyle, add_labels, format_table, parse_table};
-use crate::cli::output::{OutputError, OutputFormat, SortBy, print, render_objects, render_response};
+use crate::cli::output::{
+    OutputError, OutputFormat, SortBy, print, render_objects, render_response, take_list_items,
+};
 
 /// Show resources
 #[derive(Debug, Args)]
@@ -281,14 +284,15 @@ async fn names(
     resource: CliResourceType,
     path: RequestPath,
 ) -> Result<Value, CliError> {
-    let name = |mut row: Value| Some(row["cells"][0].take());
-    let mut table = session.list_with(&path.with("includeObject", "None"), true, name).await?;
-    let names = table["rows"].as_array_mut().into_iter().flatten();
-    let items: Value = names.map(|name| json!({"metadata": {"name": name.take()}})).collect();
-    let mut list =
-        json!({"apiVersion": driftless_api::GROUP_VERSION, "kind": format!("{}List", resource.kind)});
-    list["items"] = items;
-    Ok(list)
+    let mut items = Vec::new();
+    let keep_name = |row: Value| {
+        let name = decode::<ResourceTableRow>(&row).cells.into_iter().next();
+        items.push(json!({"metadata": {"name": name}}));
+        None
+    };
+    session.list_with(&path.with("includeObject", "None"), true, keep_name).await?;
+    let kind = format!("{}List", resource.kind);
+    Ok(json!({"apiVersion": driftless_api::GROUP_VERSION, "kind": kind, "items": items}))
 }
 
 async fn raw(session: &CliSession, path: &str) -> Result<(), CliError> {
@@ -303,20 +307,8 @@ fn usage<T>(parsed: Result<T, OutputError>) -> Result<T, CliError> {
     parsed.map_err(|error| CliError::Usage(error.to_string()))
 }
 
-fn objects(response: Value) -> Vec<Value> {
-    let kind = response["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(str::to_owned);
-    let version = response["apiVersion"].clone();
-    match (response, kind) {
-        (Value::Object(mut list), Some(kind)) if list.get("items").is_some_and(Value::is_array) => {
-            let Some(Value::Array(mut items)) = list.remove("items") else { return Vec::new() };
-            for item in items.iter_mut().filter_map(Value::as_object_mut) {
-                item.entry("kind").or_insert_with(|| json!(kind));
-                item.entry("apiVersion").or_insert_with(|| version.clone());
-            }
-            items
-        }
-        (object, _) => vec![object],
-    }
+fn objects(mut response: Value) -> Vec<Value> {
+    take_list_items(&mut response).unwrap_or_else(|| vec![response])
 }
 
 /// Merges the tables of consecutive responses for the same kind.
@@ -345,7 +337,7 @@ mod tests {
     use super::*;
 
     fn table(name: &str) -> ResourceTable {
-        driftless_model::decode(&json!({"kind": "Table", "rows": [{"cells": [name]}]}))
+        decode(&json!({"kind": "Table", "rows": [{"cells": [name]}]}))
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use driftless_model::meta::{ObjectMeta, ResourceList};
 use driftless_model::request::RequestPath;
 use driftless_model::resources::table::{ResourceTable, ResourceTableRow, TableColumnDefinition};
+use driftless_model::resources::view::ResourceHeader;
 use driftless_model::resources::watch_event::{ResourceWatchEvent, ResourceWatchEventType, WatchErrorStatus};
 use driftless_model::{decode, encode};
 use serde_json::Value;
@@ -84,7 +85,7 @@ struct WatchPrinter<'a> {
     widest: Vec<String>,
     /// Indices of the [`TIME_COLUMNS`] in the table.
     time_columns: Vec<usize>,
-    /// Hash of the last output for each resource, used to suppress duplicates when a restarted node resends every
+    /// Hash of the last output for each existing resource, used to suppress duplicates when a restarted node resends every
     /// resource.
     printed: BTreeMap<String, blake3::Hash>,
 }
@@ -106,11 +107,21 @@ impl WatchPrinter<'_> {
         let is_deletion = event.r#type == ResourceWatchEventType::Deleted;
         if !self.output.wants_table() {
             let has_changed = self.record_output(&event.object, &event.object);
+            if is_deletion {
+                self.printed.remove(&printed_key(&event.object));
+            }
             return if has_changed || is_deletion { self.object(event.object) } else { Ok(()) };
         }
         let table = self.labeled(decode(&event.object));
-        let has_changed = table.rows.first().is_some_and(|row| self.record_row(row));
-        if has_changed || is_deletion { self.further_rows(table) } else { Ok(()) }
+        let Some(row) = table.rows.first() else { return Ok(()) };
+        let deleted = is_deletion.then(|| printed_key(&row.object));
+        if self.record_row(row) || is_deletion {
+            self.further_rows(table)?;
+        }
+        if let Some(key) = deleted {
+            self.printed.remove(&key);
+        }
+        Ok(())
     }
 
     fn labeled(&self, mut table: ResourceTable) -> ResourceTable {
@@ -122,9 +133,8 @@ impl WatchPrinter<'_> {
 
     /// Records the output for a resource, and returns whether it differs from the previous output.
     fn record_output(&mut self, resource: &Value, output_state: &Value) -> bool {
-        let ObjectMeta { namespace, name, .. } = ObjectMeta::of(resource);
         let output_state = blake3::hash(output_state.to_string().as_bytes());
-        self.printed.insert(format!("{namespace}/{name}"), output_state) != Some(output_state)
+        self.printed.insert(printed_key(resource), output_state) != Some(output_state)
     }
 
     /// Records a row, and returns whether it differs from the resource's previous one outside the [`TIME_COLUMNS`].
@@ -193,6 +203,12 @@ impl WatchPrinter<'_> {
     }
 }
 
+/// Returns the key of a resource in [`WatchPrinter::printed`].
+fn printed_key(resource: &Value) -> String {
+    let metadata = decode::<ResourceHeader<'_>>(resource).metadata;
+    format!("{}/{}", metadata.namespace, metadata.name)
+}
+
 fn cell_text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -209,16 +225,8 @@ mod tests {
 
     #[test]
     fn unchanged_resource_is_not_printed_again() {
-        let output = &OutputFormat::Table;
-        let style = TableStyle::default();
-        let mut screen = WatchPrinter {
-            output,
-            style,
-            show_labels: false,
-            widest: Vec::new(),
-            time_columns: Vec::new(),
-            printed: BTreeMap::new(),
-        };
+        let output = OutputFormat::Table;
+        let mut screen = printer(&output);
         let table = |phase: &str, age: &str, version: &str| {
             let metadata = json!({"namespace": "acme", "name": "store-1", "resourceVersion": version});
             json!({
@@ -235,5 +243,32 @@ mod tests {
         assert!(!has_changed(table("Fresh", "10s", "1")), "only older");
         assert!(has_changed(table("Stale", "15s", "1")));
         assert!(has_changed(table("Stale", "15s", "2")), "changed where no column shows it");
+    }
+
+    #[test]
+    fn deleted_resource_is_forgotten() {
+        let object = json!({"kind": "Site", "metadata": {"namespace": "acme", "name": "store-1"}});
+        let table = json!({
+            "columnDefinitions": [{"name": "Name"}],
+            "rows": [{"cells": ["store-1"], "object": object}],
+        });
+        for (output, object) in [(OutputFormat::Name, object), (OutputFormat::Table, table)] {
+            let mut screen = printer(&output);
+            for (r#type, remembered) in [("ADDED", 1), ("DELETED", 0)] {
+                assert!(screen.event(decode(&json!({"type": r#type, "object": object}))).is_ok());
+                assert_eq!(screen.printed.len(), remembered, "{output:?}");
+            }
+        }
+    }
+
+    fn printer(output: &OutputFormat) -> WatchPrinter<'_> {
+        WatchPrinter {
+            output,
+            style: TableStyle::default(),
+            show_labels: false,
+            widest: Vec::new(),
+            time_columns: Vec::new(),
+            printed: BTreeMap::new(),
+        }
     }
 }
