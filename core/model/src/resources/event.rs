@@ -1,4 +1,4 @@
-//! The Kubernetes kind `Event`, which nodes derive from their resources for `kubectl describe` and `kubectl get events`.
+//! The Kubernetes kind `Event`, which nodes derive from their resources for `kubectl describe` and `get events`.
 
 use serde::{Deserialize, Serialize};
 

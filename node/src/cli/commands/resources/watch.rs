@@ -85,8 +85,8 @@ struct WatchPrinter<'a> {
     widest: Vec<String>,
     /// Indices of the [`TIME_COLUMNS`] in the table.
     time_columns: Vec<usize>,
-    /// Hash of the last output for each existing resource, used to suppress duplicates when a restarted node resends every
-    /// resource.
+    /// Hash of the last output for each existing resource, used to suppress duplicates when a restarted node resends
+    /// every resource.
     printed: BTreeMap<String, blake3::Hash>,
 }
 
