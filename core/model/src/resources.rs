@@ -2,9 +2,19 @@
 
 pub mod app;
 pub mod content_quota;
+pub mod drift_report;
+pub mod event;
 pub mod hub;
 pub mod hub_status;
+pub mod internal_profile;
+pub mod machine;
 pub mod member;
 pub mod release;
+pub mod profile_status;
 pub mod revocation;
 pub mod rollout;
+pub mod site;
+pub mod site_status;
+pub mod table;
+pub mod view;
+pub mod watch_event;

@@ -21,6 +21,7 @@ pub mod render;
 pub mod resolve;
 pub mod revert;
 pub mod rollouts;
+pub mod sites;
 pub mod spread;
 pub mod status;
 pub mod tokens;

@@ -11,6 +11,7 @@ use driftless_api::{Backend as _, StatusError, node_of, phase};
 use driftless_core::name::{Kind, Scope};
 use driftless_core::store::Store as _;
 use driftless_fleet::clock::now_ms;
+use driftless_fleet::document_counts::listed_count;
 use driftless_fleet::{catch_up, own_revocation};
 use driftless_model::v1::peers::{ALL_PEERS, PeerCut, PeerLink, PeerLinkKind, PeerList};
 use driftless_model::v1::status::{
@@ -112,7 +113,7 @@ impl Runtime {
                     ..Default::default()
                 },
                 hubs: others.map(|hub| hub_summary(&presences, hub)).collect(),
-                profiles: node.replica.names(Kind::Profile, None, &any).len() as u64,
+                profiles: listed_count(&node.replica, Kind::Profile, None) as u64,
                 conflicts: node.replica.conflicted().len() as u64,
                 peers: PeerCounts {
                     connected: connected.count() as u64,

@@ -3,6 +3,7 @@
 //! A watch is a cursor into a feed and keeps no copy of the resources, so watches are cheap and a slow client delays no
 //! other. A client that falls too far behind gets an `ERROR` event with code 410, and must relist.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,11 @@ use driftless_control::error::StatusError;
 use driftless_control::feed::changes::{EventType, FeedObject};
 use driftless_control::feed::object::FeedKey;
 use driftless_control::feed::{Feed, ReadConsistency, expired};
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::meta::ListMeta;
+use driftless_model::resources::watch_event::{ResourceWatchEvent, ResourceWatchEventType};
+use serde::Serialize;
+use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
 
@@ -115,6 +120,15 @@ struct ResourceWatcher {
     _permit: OwnedSemaphorePermit,
 }
 
+/// The metadata of a bookmark, which has no name.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct BookmarkMetadata {
+    resource_version: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    annotations: BTreeMap<&'static str, &'static str>,
+}
+
 impl ResourceWatcher {
     /// Starts at the feed's current version, and queues the current objects if `wants_initial` is set.
     async fn begin(&mut self, wants_initial: bool) -> Result<(), StatusError> {
@@ -124,7 +138,7 @@ impl ResourceWatcher {
         if !wants_initial {
             return Ok(());
         }
-        let selected = changes.objects(None).filter(|object| self.filter.selects(object.selectable()));
+        let selected = changes.objects(None).filter(|object| self.filter.lists_object(&self.feed, object));
         self.initial = selected.cloned().collect();
         // Send in ascending version order, because the client may resume from any version that it has seen.
         self.initial.sort_by_key(|object| std::cmp::Reverse(object.number));
@@ -168,7 +182,7 @@ impl ResourceWatcher {
                 return None;
             }
             if let Err(error) = self.step(&mut lines).await {
-                write_line(&mut lines, "ERROR", &error.to_json());
+                lines.push_str(&ResourceWatchEvent::line(ResourceWatchEventType::Error, error.to_json()));
                 self.is_over = true;
             }
         }
@@ -190,7 +204,7 @@ impl ResourceWatcher {
             );
         }
         if self.initial.is_empty() && std::mem::take(&mut self.needs_initial_bookmark) {
-            self.bookmark(lines, json!({"annotations": {"k8s.io/initial-events-end": "true"}}));
+            self.bookmark(lines, BTreeMap::from([("k8s.io/initial-events-end", "true")]));
         }
         if lines.is_empty() {
             self.take_changes(lines)?;
@@ -220,7 +234,7 @@ impl ResourceWatcher {
         self.is_over |= now >= self.ends_at;
         if self.bookmarks && now >= self.bookmark_at {
             self.bookmark_at = now + BOOKMARK_EVERY;
-            self.bookmark(lines, json!({}));
+            self.bookmark(lines, BTreeMap::new());
         }
         Ok(())
     }
@@ -230,7 +244,8 @@ impl ResourceWatcher {
         let feed = Arc::clone(&self.feed);
         let changes = feed.changes();
         for change in changes.after(self.after).map_err(expired)? {
-            if let Some((event, object)) = change.event(|object| self.filter.selects(object.selectable())) {
+            if let Some((event, object)) = change.event(|object| self.filter.lists_object(&self.feed, object))
+            {
                 self.write(lines, event, object, change.number);
             }
             self.after = change.number;
@@ -245,9 +260,9 @@ impl ResourceWatcher {
         let version = self.api.feeds().versions().format(number);
         if self.as_table {
             let resources = vec![object.to_json(&self.feed, &version)];
-            let metadata = json!({"resourceVersion": version});
+            let metadata = encode(&ListMeta::at_version(version));
             let table = shown_as_table(&self.api, self.feed.subject(), resources, metadata, self.rows);
-            write_line(lines, event.name(), &table);
+            lines.push_str(&ResourceWatchEvent::line(event.name().into(), table));
             return;
         }
         lines.extend([r#"{"type":""#, event.name(), r#"","object":"#]);
@@ -255,8 +270,9 @@ impl ResourceWatcher {
         lines.push_str("}\n");
     }
 
-    fn bookmark(&self, lines: &mut String, mut metadata: Value) {
-        metadata["resourceVersion"] = json!(self.api.feeds().versions().format(self.after));
+    fn bookmark(&self, lines: &mut String, annotations: BTreeMap<&'static str, &'static str>) {
+        let resource_version = self.api.feeds().versions().format(self.after);
+        let metadata = encode(&BookmarkMetadata { resource_version, annotations });
         let subject = self.feed.subject();
         let object = if self.as_table {
             // Go's decoder reads the version from the table's own metadata.
@@ -264,11 +280,6 @@ impl ResourceWatcher {
         } else {
             json!({"apiVersion": subject.api_version(), "kind": subject.name(), "metadata": metadata})
         };
-        write_line(lines, "BOOKMARK", &object);
+        lines.push_str(&ResourceWatchEvent::line(ResourceWatchEventType::Bookmark, object));
     }
-}
-
-fn write_line(lines: &mut String, event: &str, object: &Value) {
-    lines.push_str(&json!({"type": event, "object": object}).to_string());
-    lines.push('\n');
 }

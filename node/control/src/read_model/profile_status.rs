@@ -8,7 +8,12 @@ use std::sync::Arc;
 
 use driftless_core::name::Kind;
 use driftless_core::resolve::{revision, short};
-use serde_json::{Value, json};
+use driftless_model::meta::Condition;
+use driftless_model::resources::internal_profile::ProfileLifecycleView;
+use driftless_model::resources::profile_status::ServedProfileStatus;
+use driftless_model::resources::view::ResourceView;
+use driftless_model::{decode, encode};
+use serde_json::Value;
 
 use super::masks::MASKED;
 use super::resolved_site::{DOCUMENT_DAMAGED, ResolvedSite, condition};
@@ -26,7 +31,7 @@ pub struct ProfileStatusSource {
     revision: String,
     lifecycle: Option<String>,
     /// The stored `status`, in which hubs record rollout steps.
-    stored: Value,
+    stored: ServedProfileStatus,
     /// Site counts in the last published status.
     last_reach: Option<ProfileReach>,
 }
@@ -34,12 +39,11 @@ pub struct ProfileStatusSource {
 impl ProfileStatusSource {
     /// Extracts the relevant fields from a `Profile` resource.
     pub fn of(profile: &Value) -> Self {
-        let spec = &profile["spec"];
-        let lifecycle = spec["lifecycle"].as_str().map(str::to_owned);
+        let ResourceView::<Value, ServedProfileStatus> { spec, status, .. } = decode(profile);
         Self {
-            revision: short(&revision(spec)).to_owned(),
-            lifecycle,
-            stored: profile["status"].clone(),
+            revision: short(&revision(&spec)).to_owned(),
+            lifecycle: decode::<ProfileLifecycleView>(&spec).lifecycle,
+            stored: status,
             last_reach: None,
         }
     }
@@ -167,15 +171,6 @@ fn note(notes: &mut BTreeSet<String>, what: impl FnOnce() -> String) {
 impl ProfileReach {
     /// Returns the status of a profile.
     pub fn status(&self, profile: &ProfileStatusSource) -> Value {
-        let mut status = json!({
-            "revision": profile.revision,
-            "matched": self.matched,
-            "applied": self.applied,
-            "ambiguous": self.ambiguous,
-            "denied": self.denied,
-            "failed": self.failed,
-            "stale": self.stale,
-        });
         let conditions = [
             self.matches(profile.lifecycle.as_deref()),
             self.is_applied(),
@@ -185,14 +180,22 @@ impl ProfileReach {
         ];
         let masked =
             (self.masked > 0).then(|| count_condition(MASKED, self.masked, &self.masks, "LocalOverride"));
-        status["conditions"] = conditions.into_iter().chain(masked).collect();
-        for field in ["moves", "since"].into_iter().filter(|field| !profile.stored[field].is_null()) {
-            status[field] = profile.stored[field].clone();
-        }
-        status
+        encode(&ServedProfileStatus {
+            revision: Some(profile.revision.clone()),
+            matched: Some(self.matched),
+            applied: Some(self.applied),
+            ambiguous: Some(self.ambiguous),
+            denied: Some(self.denied),
+            failed: Some(self.failed),
+            stale: Some(self.stale),
+            conditions: conditions.into_iter().chain(masked).collect(),
+            moves: profile.stored.moves.clone(),
+            since: profile.stored.since.clone(),
+            ..Default::default()
+        })
     }
 
-    fn matches(&self, lifecycle: Option<&str>) -> Value {
+    fn matches(&self, lifecycle: Option<&str>) -> Condition {
         let sites = format!("it applies to {} sites", self.matched);
         match (self.matched, lifecycle) {
             (0, Some(lifecycle @ ("Draft" | "Archived"))) => {
@@ -206,7 +209,7 @@ impl ProfileReach {
         }
     }
 
-    fn is_applied(&self) -> Value {
+    fn is_applied(&self) -> Condition {
         let sites = format!("{} of {} sites run what they should", self.applied, self.matched);
         if let Some(document) = self.damaged.as_ref().filter(|_| self.failed == 0) {
             let message =
@@ -223,7 +226,7 @@ impl ProfileReach {
 }
 
 /// Builds a condition that is true if `sites` is non-zero, with `notes` in its message.
-fn count_condition(kind: &str, sites: u64, notes: &BTreeSet<String>, reason: &str) -> Value {
+fn count_condition(kind: &str, sites: u64, notes: &BTreeSet<String>, reason: &str) -> Condition {
     let listed: Vec<&str> = notes.iter().map(String::as_str).collect();
     match sites {
         0 => condition(kind, "False", "None", ""),

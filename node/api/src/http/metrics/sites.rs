@@ -14,7 +14,10 @@ use driftless_fleet::drift;
 use driftless_fleet::rollout::RolloutPhase;
 use driftless_fleet::site_reports::cluster::OBJECTS;
 use driftless_fleet::site_reports::{OUTSIDE_WINDOW, PREFETCHING};
-use serde_json::{Value, json};
+use driftless_model::meta::ConditionStatus;
+use driftless_model::resources::rollout::RolloutStatusPhase;
+use driftless_model::resources::site_status::SiteAppState;
+use driftless_model::v1::status::{ClusterAppCounts, ClusterAppSummary, FailedClusterApp, SiteDriftCounts};
 use tokio::time::Instant;
 
 use crate::Api;
@@ -69,7 +72,7 @@ struct CachedSiteCounts {
 }
 
 /// Numbers of sites and apps, by state.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 struct SiteStateCounts {
     not_applied: BTreeMap<&'static str, usize>,
     ambiguous: usize,
@@ -80,7 +83,15 @@ struct SiteStateCounts {
     /// The apps in clusters, by state.
     apps: BTreeMap<&'static str, usize>,
     /// Details of the first `FAILED_APPS_MAX` failed apps.
-    failed_apps: Vec<Value>,
+    failed_apps: Vec<FailedClusterApp>,
+}
+
+/// The counts of sites and apps that `/v1/status` shows.
+pub(crate) struct SiteStateSummary {
+    pub(crate) drift: SiteDriftCounts,
+    /// The number of sites by the state of their content.
+    pub(crate) content: BTreeMap<String, u64>,
+    pub(crate) apps: ClusterAppSummary,
 }
 
 /// Returns the metrics of sites.
@@ -90,12 +101,10 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     let label = |name, (value, count): (&str, usize)| (vec![(name, value.to_owned())], count as f64);
     let gauge = |name, help, count: usize| Metric::one(name, help, MetricKind::Gauge, count as f64);
     let reasons = REASONS.map(|reason| (reason, counts.not_applied.get(reason).copied().unwrap_or_default()));
-    let open = rollouts::open(api).await?;
-    let in_phase = |phase| {
-        label(
-            "phase",
-            (&format!("{phase:?}"), open.iter().filter(|open| open["phase"] == json!(phase)).count()),
-        )
+    let open = rollouts::unfinished(api).await?;
+    let in_phase = |phase: RolloutPhase| {
+        let phase = RolloutStatusPhase::from(phase);
+        label("phase", (phase.as_str(), open.iter().filter(|open| open.phase == phase).count()))
     };
     Ok(vec![
         Metric {
@@ -156,11 +165,31 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
 ///
 /// If `reader` gives a namespace and a site, only that namespace is counted and only that site's failed apps are
 /// listed.
-pub(crate) async fn states(api: &Api, reader: Option<(&str, &str)>) -> Result<[Value; 3], StatusError> {
+pub(crate) async fn states(api: &Api, reader: Option<(&str, &str)>) -> Result<SiteStateSummary, StatusError> {
     let mut counts = count(api, reader.map(|(namespace, _)| namespace)).await?;
-    counts.failed_apps.retain(|app| reader.is_none_or(|(_, site)| app["site"] == site));
-    let apps = json!({"states": counts.by_app_state(), "failed": counts.failed_apps});
-    Ok([json!(counts.by_drift()), json!(counts.by_content()), apps])
+    counts.failed_apps.retain(|app| reader.is_none_or(|(_, site)| app.site == site));
+    let of = |counts: &BTreeMap<&str, usize>, state: &str| counts.get(state).copied().unwrap_or(0) as u64;
+    let drift = |status: ConditionStatus| of(&counts.drift, drift::state(status.as_str()));
+    let apps = |state: SiteAppState| of(&counts.apps, state.as_str());
+    Ok(SiteStateSummary {
+        drift: SiteDriftCounts {
+            compliant: drift(ConditionStatus::True),
+            non_compliant: drift(ConditionStatus::False),
+            undetermined: drift(ConditionStatus::Unknown),
+            ..Default::default()
+        },
+        content: CONTENT_STATES.map(|state| (state.to_owned(), of(&counts.content, state))).into(),
+        apps: ClusterAppSummary {
+            states: ClusterAppCounts {
+                ready: apps(SiteAppState::Ready),
+                progressing: apps(SiteAppState::Progressing),
+                failed: apps(SiteAppState::Failed),
+                ..Default::default()
+            },
+            failed: counts.failed_apps,
+            ..Default::default()
+        },
+    })
 }
 
 async fn count(api: &Api, namespace: Option<&str>) -> Result<SiteStateCounts, StatusError> {
@@ -236,24 +265,30 @@ impl SiteStateCounts {
         let name = &site.facts.document;
         let is_fresh = api.backend().presence(name.namespace(), name.name()).phase(api.now_ms()) == "Fresh";
         let compliant = site.compliant(is_fresh).unwrap_or_default();
-        *self.drift.entry(drift::state(compliant["status"].as_str().unwrap_or_default())).or_default() += 1;
+        *self.drift.entry(drift::state(compliant.status.as_str())).or_default() += 1;
         if let Some(state) = site.content_state() {
             *self.content.entry(state).or_default() += 1;
         }
-        for (app, reported) in site.cluster_apps() {
-            let Some(state) = APP_STATES.into_iter().find(|state| reported["state"] == *state) else {
+        for (app, reported) in site.cluster().unwrap_or_default().apps {
+            let Some(state) = APP_STATES.into_iter().find(|state| reported.state.as_str() == *state) else {
                 continue;
             };
             // Objects defined directly by profiles are not an app, and are counted only while they are not ready.
             *self.apps.entry(state).or_default() += usize::from(app != OBJECTS || state != "Ready");
             if state == "Failed" && self.failed_apps.len() < FAILED_APPS_MAX {
-                self.failed_apps.push(json!({
-                    "namespace": name.namespace(), "site": name.name(), "app": app,
-                    "version": reported["version"], "reason": reported["reason"], "message": reported["message"],
-                }));
+                self.failed_apps.push(FailedClusterApp {
+                    namespace: name.namespace().to_owned(),
+                    site: name.name().to_owned(),
+                    app,
+                    version: reported.version,
+                    reason: reported.reason,
+                    message: reported.message,
+                    ..Default::default()
+                });
             }
         }
-        self.unhealthy += usize::from(site.healthy().is_some_and(|healthy| healthy["status"] == "False"));
+        self.unhealthy +=
+            usize::from(site.healthy().is_some_and(|healthy| healthy.status == ConditionStatus::False));
         self.ambiguous += usize::from(!site.outcome.ambiguous.is_empty());
         self.denied += usize::from(!site.outcome.denied.is_empty());
         if let Some(reason) = why_not_applied(api, site) {
@@ -274,7 +309,6 @@ fn why_not_applied(api: &Api, site: &ResolvedSite) -> Option<&'static str> {
     if !api.backend().presence(name.namespace(), name.name()).is_connected {
         return Some(NOT_CONNECTED);
     }
-    let applied = site.applied();
-    let reason = applied["reason"].as_str().unwrap_or_default();
+    let reason = site.applied_condition().reason;
     Some(REASONS.into_iter().find(|known| *known == reason).unwrap_or(OTHER))
 }

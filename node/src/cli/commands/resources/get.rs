@@ -1,7 +1,10 @@
 //! `get` prints resources as a table, as JSON or YAML, or as selected fields.
 
 use clap::Args;
+use driftless_core::name::Kind;
+use driftless_model::decode;
 use driftless_model::request::RequestPath;
+use driftless_model::resources::table::{ResourceTable, ResourceTableRow};
 use hyper::http::uri::PathAndQuery;
 use serde_json::{Value, json};
 
@@ -10,8 +13,10 @@ use crate::cli::client::ClientRequest;
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::{CliResourceType, ResourceArgument, parse_named};
 use crate::cli::failure::CliError;
-use crate::cli::output::table::{TableStyle, add_labels};
-use crate::cli::output::{OutputFormat, SortBy, print, render_objects, render_response};
+use crate::cli::output::table::{TableStyle, add_labels, format_table, parse_table};
+use crate::cli::output::{
+    OutputError, OutputFormat, SortBy, print, render_objects, render_response, take_list_items,
+};
 
 /// Show resources
 #[derive(Debug, Args)]
@@ -129,8 +134,10 @@ impl Get {
             let path = path.with_some("at", self.at.as_deref());
             let path = path.with_some("includeObject", output.wants_table().then(|| self.row_object()));
             let response = match one {
+                // A table of profiles omits the internal ones, which `-o name` lists, as it does in kubectl.
                 ResourceArgument::All(_)
                     if *output == OutputFormat::Name
+                        && resource.kind != Kind::Profile.name()
                         && resource.namespaced
                         && self.shown.sort_by.is_none() =>
                 {
@@ -182,11 +189,12 @@ impl Get {
             }
             return print::out_as(output, &render_objects(&objects, false, output, self.shown.no_headers)?);
         }
-        let groups = group_tables(responses);
+        let tables = responses.into_iter().map(|(resource, response)| Ok((resource, parse_table(response)?)));
+        let groups = group_tables(tables.collect::<Result<_, OutputError>>()?);
         let several = groups.len() > 1;
         let mut shown = 0;
         for (resource, mut table) in groups {
-            if table["rows"].as_array().is_none_or(Vec::is_empty) {
+            if table.rows.is_empty() {
                 continue;
             }
             if several {
@@ -195,9 +203,12 @@ impl Get {
             if self.shown.show_labels {
                 add_labels(&mut table);
             }
+            if let Some(sort_by) = sort_by {
+                sort_by.sort_by_object(&mut table.rows, |row| &row.object)?;
+            }
             let gap = if shown > 0 { "\n" } else { "" };
             shown += 1;
-            print::out(&format!("{gap}{}", render_response(table, output, sort_by, self.style(output))?))?;
+            print::out(&format!("{gap}{}", format_table(&table, self.style(output))))?;
         }
         if shown == 0 {
             let is_list = named
@@ -273,14 +284,15 @@ async fn names(
     resource: CliResourceType,
     path: RequestPath,
 ) -> Result<Value, CliError> {
-    let name = |mut row: Value| Some(row["cells"][0].take());
-    let mut table = session.list_with(&path.with("includeObject", "None"), true, name).await?;
-    let names = table["rows"].as_array_mut().into_iter().flatten();
-    let items: Value = names.map(|name| json!({"metadata": {"name": name.take()}})).collect();
-    let mut list =
-        json!({"apiVersion": driftless_api::GROUP_VERSION, "kind": format!("{}List", resource.kind)});
-    list["items"] = items;
-    Ok(list)
+    let mut items = Vec::new();
+    let keep_name = |row: Value| {
+        let name = decode::<ResourceTableRow>(&row).cells.into_iter().next();
+        items.push(json!({"metadata": {"name": name}}));
+        None
+    };
+    session.list_with(&path.with("includeObject", "None"), true, keep_name).await?;
+    let kind = format!("{}List", resource.kind);
+    Ok(json!({"apiVersion": driftless_api::GROUP_VERSION, "kind": kind, "items": items}))
 }
 
 async fn raw(session: &CliSession, path: &str) -> Result<(), CliError> {
@@ -291,61 +303,41 @@ async fn raw(session: &CliSession, path: &str) -> Result<(), CliError> {
 }
 
 /// Converts an invalid output option into a usage error.
-fn usage<T>(parsed: Result<T, crate::cli::output::OutputError>) -> Result<T, CliError> {
+fn usage<T>(parsed: Result<T, OutputError>) -> Result<T, CliError> {
     parsed.map_err(|error| CliError::Usage(error.to_string()))
 }
 
-fn objects(response: Value) -> Vec<Value> {
-    let kind = response["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(str::to_owned);
-    let version = response["apiVersion"].clone();
-    match (response, kind) {
-        (Value::Object(mut list), Some(kind)) if list.get("items").is_some_and(Value::is_array) => {
-            let Some(Value::Array(mut items)) = list.remove("items") else { return Vec::new() };
-            for item in items.iter_mut().filter_map(Value::as_object_mut) {
-                item.entry("kind").or_insert_with(|| json!(kind));
-                item.entry("apiVersion").or_insert_with(|| version.clone());
-            }
-            items
-        }
-        (object, _) => vec![object],
-    }
+fn objects(mut response: Value) -> Vec<Value> {
+    take_list_items(&mut response).unwrap_or_else(|| vec![response])
 }
 
 /// Merges the tables of consecutive responses for the same kind.
-fn group_tables(responses: Vec<(CliResourceType, Value)>) -> Vec<(CliResourceType, Value)> {
-    let mut groups: Vec<(CliResourceType, Value)> = Vec::new();
-    for (resource, mut response) in responses {
+fn group_tables(tables: Vec<(CliResourceType, ResourceTable)>) -> Vec<(CliResourceType, ResourceTable)> {
+    let mut groups: Vec<(CliResourceType, ResourceTable)> = Vec::new();
+    for (resource, table) in tables {
         match groups.last_mut() {
-            Some((last, table)) if *last == resource => {
-                if let (Some(rows), Value::Array(more)) =
-                    (table["rows"].as_array_mut(), response["rows"].take())
-                {
-                    rows.extend(more);
-                }
-            }
-            _ => groups.push((resource, response)),
+            Some((last, group)) if *last == resource => group.rows.extend(table.rows),
+            _ => groups.push((resource, table)),
         }
     }
     groups
 }
 
 /// Prefixes each row's name with its kind, for output that mixes several kinds.
-fn name_rows(resource: CliResourceType, table: &mut Value) {
-    for row in table["rows"].as_array_mut().into_iter().flatten() {
-        if let Some(name) = row["cells"][0].as_str().map(str::to_owned) {
-            row["cells"][0] = json!(resource.reported(&name));
+fn name_rows(resource: CliResourceType, table: &mut ResourceTable) {
+    for row in &mut table.rows {
+        if let Some(Value::String(name)) = row.cells.first_mut() {
+            *name = resource.reported(name);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use driftless_core::name::Kind;
-
     use super::*;
 
-    fn table(name: &str) -> Value {
-        json!({"kind": "Table", "rows": [{"cells": [name]}]})
+    fn table(name: &str) -> ResourceTable {
+        decode(&json!({"kind": "Table", "rows": [{"cells": [name]}]}))
     }
 
     #[test]
@@ -355,9 +347,9 @@ mod tests {
         let responses = vec![(site, table("a")), (site, table("b")), (profile, table("c"))];
         let mut groups = group_tables(responses);
         assert_eq!(groups.len(), 2);
-        assert_eq!(groups[0].1["rows"].as_array().map(Vec::len), Some(2));
+        assert_eq!(groups[0].1.rows.len(), 2);
         name_rows(site, &mut groups[0].1);
-        assert_eq!(groups[0].1["rows"][1]["cells"][0], "site/b");
+        assert_eq!(groups[0].1.rows[1].cells[0], "site/b");
     }
 
     #[test]
