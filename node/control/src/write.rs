@@ -7,7 +7,7 @@ pub mod blast_radius_limit;
 pub mod enforcement;
 pub mod json_patch;
 mod metadata_rules;
-mod next;
+mod next_state;
 mod older_sites;
 pub mod plan;
 pub mod site_limits;

@@ -18,7 +18,7 @@ use driftless_fleet::rollout::{Rollout, RolloutWriter};
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
-use super::next::{NextState, next};
+use super::next_state::{NextState, next};
 use super::site_limits::BlastRadiusLimits;
 use super::{
     SERVER_METADATA, WriteOperation, WriteOutcome, WriteRequest, check_may_write, enforcement, older_sites,
