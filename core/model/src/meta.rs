@@ -1,10 +1,26 @@
 //! The parts that all resources share, as in Kubernetes' `meta/v1`.
+//!
+//! [`ObjectMeta`] is a decoded copy, for code that only reads. Code that passes a resource on, or writes it back, keeps
+//! it as JSON, because decoding would add defaults and hide values of the wrong type from validation. Such code reads
+//! it through [`RawResource`] and edits it through [`ResourceMut`] and [`MetadataMut`].
+
+mod delete_options;
+mod edit;
+mod fields;
+mod raw;
+mod status;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::UnknownFields;
+
+pub use delete_options::{DeleteOptions, DeletePreconditions};
+pub use edit::{MetadataMut, ResourceMut};
+pub use fields::{LAST_APPLIED_ANNOTATION, MetadataField, ResourceField};
+pub use raw::{RawMetadata, RawResource};
+pub use status::{ApiStatus, ApiStatusCause, ApiStatusDetails, ApiStatusOutcome};
 
 /// A resource of any kind. With the default parameters, it reads only the type and the metadata.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -68,7 +84,7 @@ pub struct ObjectMeta {
 impl ObjectMeta {
     /// Reads the metadata of a resource of any kind, without decoding its spec or status.
     pub fn of(resource: &serde_json::Value) -> Self {
-        crate::decode(&resource["metadata"])
+        crate::decode(RawMetadata::of(resource).json())
     }
 }
 

@@ -92,8 +92,13 @@ impl<'de> Deserializer<'de> for Tolerant<'de> {
         visitor.visit_newtype_struct(self)
     }
 
+    // A view skips most of a resource, so skipping must not walk the value.
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_unit()
+    }
+
     serde::forward_to_deserialize_any! {
-        f32 char bytes byte_buf unit unit_struct tuple tuple_struct enum identifier ignored_any
+        f32 char bytes byte_buf unit unit_struct tuple tuple_struct enum identifier
     }
 }
 

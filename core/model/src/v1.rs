@@ -3,6 +3,7 @@
 pub mod access;
 pub mod active;
 pub mod authority;
+pub mod batch_get;
 pub mod bundle;
 pub mod content;
 pub mod digest;
