@@ -6,8 +6,10 @@
 use axum_core::response::{IntoResponse, Response};
 use driftless_core::name::Document;
 use driftless_identity::AccessError;
+use driftless_model::encode;
+use driftless_model::meta::{ApiStatus, ApiStatusCause, ApiStatusDetails, ApiStatusOutcome};
 use http::{HeaderValue, StatusCode, header};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::kinds::ServedKind;
 use crate::ownership::FieldConflict;
@@ -38,18 +40,30 @@ pub struct StatusError {
     code: StatusCode,
     reason: &'static str,
     message: String,
-    details: Value,
+    details: Option<Box<ApiStatusDetails>>,
     retry_after_s: Option<u32>,
 }
 
 impl StatusError {
     fn new(code: StatusCode, reason: &'static str, message: impl Into<String>) -> Self {
-        Self { code, reason, message: message.into(), details: Value::Null, retry_after_s: None }
+        Self { code, reason, message: message.into(), details: None, retry_after_s: None }
     }
 
     fn about(mut self, named: ResourceName<'_>) -> Self {
-        self.details = json!({"name": named.name, "group": crate::GROUP, "kind": named.plural});
+        let details = self.details_mut();
+        details.name = Some(named.name.to_owned());
+        details.group = Some(crate::GROUP.to_owned());
+        details.kind = Some(named.plural.to_owned());
         self
+    }
+
+    fn with_causes(mut self, causes: impl IntoIterator<Item = ApiStatusCause>) -> Self {
+        self.details_mut().causes = Some(causes.into_iter().collect());
+        self
+    }
+
+    fn details_mut(&mut self) -> &mut ApiStatusDetails {
+        self.details.get_or_insert_default()
     }
 
     /// 400: the request is malformed.
@@ -163,16 +177,10 @@ impl StatusError {
                 format!("Apply failed with {} conflicts: {}", many.len(), lines.join("\n"))
             }
         };
-        let cause = |conflict: &FieldConflict| {
-            json!({
-                "reason": "FieldManagerConflict",
-                "message": format!("conflict with {}", conflict.manager),
-                "field": conflict.field,
-            })
-        };
-        let mut error = Self::new(StatusCode::CONFLICT, "Conflict", message);
-        error.details = json!({"causes": conflicts.iter().map(cause).collect::<Vec<_>>()});
-        error
+        let causes = conflicts.iter().map(|FieldConflict { manager, field }| {
+            cause("FieldManagerConflict", field.clone(), Some(format!("conflict with {manager}")))
+        });
+        Self::new(StatusCode::CONFLICT, "Conflict", message).with_causes(causes)
     }
 
     /// 410: the `resourceVersion` is too old, or from another replica or an earlier run of this node.
@@ -199,34 +207,29 @@ impl StatusError {
             [one] => format!("{} {:?} is invalid: {one}", named.kind, named.name),
             many => format!("{} {:?} is invalid: [{}]", named.kind, named.name, many.join(", ")),
         };
-        let causes: Vec<Value> = causes
+        let causes = causes
             .into_iter()
-            .map(|cause| {
-                json!({"reason": "FieldValueInvalid", "message": cause.message, "field": cause.field})
-            })
-            .collect();
-        let mut error = Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message).about(named);
-        error.details["kind"] = json!(named.kind);
-        error.details["causes"] = Value::Array(causes);
+            .map(|StatusCause { field, message }| cause("FieldValueInvalid", field, Some(message)));
+        let mut error =
+            Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message).about(named).with_causes(causes);
+        error.details_mut().kind = Some(named.kind.to_owned());
         error
     }
 
     /// 422: the request's options are invalid. `kind` is their Kubernetes type, such as `PatchOptions`.
     pub fn invalid_options(kind: &str, causes: Vec<StatusCause>) -> Self {
         let mut error = Self::invalid(ResourceName { plural: kind, kind, name: "" }, causes);
-        error.details["group"] = json!("meta.k8s.io");
-        if let Some(details) = error.details.as_object_mut() {
-            details.remove("name");
-        }
+        let details = error.details_mut();
+        details.group = Some("meta.k8s.io".to_owned());
+        details.name = None;
         error
     }
 
     /// 403: the change affects more sites than the limit allows.
     pub fn too_many_sites(message: impl Into<String>) -> Self {
         // Not 409, because clients automatically retry after a conflict.
-        let mut error = Self::new(StatusCode::FORBIDDEN, "Forbidden", message);
-        error.details = json!({"causes": [{"reason": "TooManySites", "field": "maxSites"}]});
-        error
+        let too_many = cause("TooManySites", "maxSites".to_owned(), None);
+        Self::new(StatusCode::FORBIDDEN, "Forbidden", message).with_causes([too_many])
     }
 
     /// 413: the request exceeds the size limit that `limit` describes.
@@ -297,24 +300,22 @@ impl StatusError {
     }
 
     /// Returns the `Status` object.
-    pub fn to_json(&self) -> Value {
-        let mut status = json!({
-            "kind": "Status",
-            "apiVersion": "v1",
-            "metadata": {},
-            "status": "Failure",
-            "message": self.message,
-            "reason": self.reason,
-            "code": self.code.as_u16(),
-        });
-        if !self.details.is_null() {
-            status["details"] = self.details.clone();
-        }
+    pub fn to_status(&self) -> ApiStatus {
+        let mut details = self.details.as_deref().cloned();
         if let Some(seconds) = self.retry_after_s {
-            // Indexing creates the object if there are no details yet.
-            status["details"]["retryAfterSeconds"] = json!(seconds);
+            details.get_or_insert_default().retry_after_seconds = Some(seconds);
         }
-        status
+        ApiStatus {
+            message: Some(self.message.clone()),
+            reason: Some(self.reason.to_owned()),
+            code: Some(self.code.as_u16()),
+            ..ApiStatus::new(ApiStatusOutcome::Failure, details)
+        }
+    }
+
+    /// Returns the `Status` object as JSON.
+    pub fn to_json(&self) -> Value {
+        encode(&self.to_status())
     }
 }
 
@@ -348,6 +349,10 @@ pub fn named(document: &Document) -> ResourceName<'_> {
         kind: document.kind().name(),
         name: document.name(),
     }
+}
+
+fn cause(reason: &str, field: String, message: Option<String>) -> ApiStatusCause {
+    ApiStatusCause { reason: reason.to_owned(), field, message, ..ApiStatusCause::default() }
 }
 
 #[cfg(test)]

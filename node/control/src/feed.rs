@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
 use driftless_fleet::node_replica::NodeReplica;
+use driftless_model::meta::{MetadataField, MetadataMut, RawResource, ResourceField, ResourceMut};
 use serde_json::Value;
 use tokio::sync::{Mutex as Turn, watch as signal};
 use tokio::time::Instant;
@@ -167,19 +168,18 @@ pub async fn after_write(
     let gone = Some(feed.changes().last()).filter(|_| !is_dry_run);
     let version = object.map(|object| object.number).or(gone).map(|number| versions.format(number));
     let mut resource = render_stored(control, view);
-    if let Some(metadata) = resource["metadata"].as_object_mut() {
-        metadata.remove("resourceVersion");
-        metadata.extend(version.map(|version| ("resourceVersion".to_owned(), version.into())));
-    }
+    MetadataMut::of(&mut resource).set_or_remove(MetadataField::ResourceVersion, version);
     let durable = *control.node().positions().borrow();
     if let Some((_, status)) =
         StatusTracker::default().of(control, std::slice::from_ref(view), durable).await?.pop()
     {
-        resource["status"] = status;
+        ResourceMut::new(&mut resource).set(ResourceField::Status, status);
     }
     Ok(AfterWrite {
         text: resource.to_string(),
-        status: resource.get("status").map(|status| status.to_string().into()),
+        status: RawResource::new(&resource)
+            .get(ResourceField::Status)
+            .map(|status| status.to_string().into()),
     })
 }
 

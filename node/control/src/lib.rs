@@ -6,7 +6,7 @@
 //!
 //! | module | role |
 //! | --- | --- |
-//! | [`write`](mod@write) | admission: merge patches and server-side apply, validation, enforced paths, the limit on affected sites |
+//! | [`write`](mod@write) | the entry for clients' writes, and their admission: merging, validation, enforced paths, the limit on affected sites |
 //! | [`read_model`] | the resolved configuration and the computed status of each site and profile, updated incrementally |
 //! | [`feed`] | a watch cache for each kind, as in the Kubernetes API server |
 //! | [`rollouts`] | the rollout controller, a level-triggered reconcile loop around `driftless_fleet::rollout` |

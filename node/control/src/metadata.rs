@@ -13,15 +13,20 @@ use std::collections::BTreeMap;
 
 use driftless_core::document::NODE_ANNOTATIONS as PREFIX;
 use driftless_fleet::deletion::{DELETION, FINALIZER};
+use driftless_model::meta::{
+    MetadataField, MetadataMut, RawMetadata, RawResource, ResourceField, ResourceMut,
+};
 use serde_json::{Map, Value, json};
 
 use crate::ownership::Ownership;
 use long_text::{joined, split};
 
 /// List-valued metadata fields, each with the annotation prefix of its elements.
-const LISTS: [(&str, &str); 2] = [("finalizers", FINALIZER), ("ownerReferences", "owner.")];
+const LISTS: [(MetadataField, &str); 2] =
+    [(MetadataField::Finalizers, FINALIZER), (MetadataField::OwnerReferences, "owner.")];
 /// String-valued metadata fields, each with the annotation that stores it.
-const TEXTS: [(&str, &str); 2] = [("deletionTimestamp", DELETION), ("generateName", "generate-name")];
+const TEXTS: [(MetadataField, &str); 2] =
+    [(MetadataField::DeletionTimestamp, DELETION), (MetadataField::GenerateName, "generate-name")];
 /// Annotation prefix of field managers.
 const MANAGER: &str = "manager.";
 /// Annotation prefix of the chunks of long annotations.
@@ -42,7 +47,7 @@ pub fn to_served(stored: &Value) -> Value {
 /// Adds `metadata.managedFields` to a resource, if any field has a manager.
 pub(crate) fn show_managers(resource: &mut Value, owners: &Ownership) {
     if !owners.is_empty() {
-        resource["metadata"]["managedFields"] = owners.to_json();
+        MetadataMut::of(resource).set(MetadataField::ManagedFields, owners.to_json());
     }
 }
 
@@ -50,15 +55,15 @@ pub(crate) fn show_managers(resource: &mut Value, owners: &Ownership) {
 pub fn to_served_with_ownership(stored: &Value) -> (Value, Ownership) {
     let (metadata, owners) = served_metadata(stored);
     let mut resource = stored.clone();
-    if let Some(stored) = resource.get_mut("metadata") {
-        *stored = metadata;
+    if RawResource::new(stored).get(ResourceField::Metadata).is_some() {
+        ResourceMut::new(&mut resource).set(ResourceField::Metadata, metadata);
     }
     (resource, owners)
 }
 
 /// Like [`to_served_with_ownership`], but returns only the metadata instead of the whole resource.
 pub(crate) fn served_metadata(stored: &Value) -> (Value, Ownership) {
-    let mut metadata = stored["metadata"].clone();
+    let mut metadata = RawMetadata::of(stored).json().clone();
     let managers = decode_reserved(&mut metadata).unwrap_or_default();
     let owners = Ownership::from_texts(managers.values().map(String::as_str), stored, &metadata);
     (metadata, owners)
@@ -66,11 +71,12 @@ pub(crate) fn served_metadata(stored: &Value) -> (Value, Ownership) {
 
 /// Converts reserved annotations to metadata fields in place, and returns the field manager annotations.
 fn decode_reserved(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
-    let metadata = metadata.as_object_mut()?;
-    let annotations = metadata.get_mut("annotations")?.as_object_mut()?;
-    if !annotations.keys().any(|key| is_reserved(key)) {
+    if !RawMetadata::new(metadata).annotations()?.keys().any(|key| is_reserved(key)) {
         return None;
     }
+    let generation = RawMetadata::new(metadata).generation();
+    let mut metadata = MetadataMut::new(metadata);
+    let annotations = metadata.annotations();
     let mut hidden = take_hidden(annotations);
     let long = take_named(&mut hidden, LONG);
     for (key, text) in joined(&long) {
@@ -79,19 +85,17 @@ fn decode_reserved(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
             None => drop(annotations.insert(key, json!(text))),
         }
     }
-    if annotations.is_empty() {
-        metadata.remove("annotations");
-    }
+    metadata.remove_if_empty(MetadataField::Annotations);
     for (field, name) in TEXTS {
         if let Some(text) = hidden.get(name) {
-            metadata.insert(field.to_owned(), json!(text));
+            metadata.set(field, text.as_str());
         }
     }
-    if metadata.contains_key("deletionTimestamp") {
-        metadata.insert("deletionGracePeriodSeconds".to_owned(), json!(0));
+    if metadata.get(MetadataField::DeletionTimestamp).is_some() {
+        metadata.set(MetadataField::DeletionGracePeriodSeconds, 0);
         // As in Kubernetes, marking a resource for deletion increments its generation.
-        if let Some(generation) = metadata.get("generation").and_then(Value::as_u64) {
-            metadata.insert("generation".to_owned(), json!(generation + 1));
+        if let Some(generation) = generation {
+            metadata.set(MetadataField::Generation, generation + 1);
         }
     }
     for (field, name) in LISTS {
@@ -100,7 +104,7 @@ fn decode_reserved(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
         elements.sort_by_key(|(index, element)| (*index, element.to_string()));
         if !elements.is_empty() {
             let elements: Value = elements.into_iter().map(|(_, element)| element).collect();
-            metadata.insert(field.to_owned(), elements);
+            metadata.set(field, elements);
         }
     }
     Some(take_named(&mut hidden, MANAGER))
@@ -110,12 +114,11 @@ fn decode_reserved(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
 /// replaces.
 pub fn to_stored(mut resource: Value, owners: &Ownership, before: Option<&Value>) -> Value {
     let managers = owners.to_texts(&resource);
-    let Some(metadata) = resource.get_mut("metadata").and_then(Value::as_object_mut) else {
+    let Some(mut metadata) = MetadataMut::existing(&mut resource) else {
         return resource;
     };
-    metadata.remove("managedFields");
-    metadata.remove("deletionGracePeriodSeconds");
-    let known = before.and_then(|before| before.pointer("/metadata/annotations")?.as_object());
+    metadata.remove_all(&[MetadataField::ManagedFields, MetadataField::DeletionGracePeriodSeconds]);
+    let known = before.and_then(|before| RawMetadata::of(before).annotations());
     let mut hidden: Vec<(String, String)> =
         managers.into_iter().map(|(name, text)| (format!("{MANAGER}{}", digest(&name)), text)).collect();
     for (field, name) in TEXTS {
@@ -128,7 +131,7 @@ pub fn to_stored(mut resource: Value, owners: &Ownership, before: Option<&Value>
             hidden.extend(encode_list(name, elements, known));
         }
     }
-    let mut annotations = match metadata.remove("annotations") {
+    let mut annotations = match metadata.remove(MetadataField::Annotations) {
         Some(Value::Object(annotations)) => annotations,
         _ => Map::new(),
     };
@@ -137,7 +140,7 @@ pub fn to_stored(mut resource: Value, owners: &Ownership, before: Option<&Value>
         annotations.insert(format!("{PREFIX}{LONG}{key}"), json!(part));
     }
     if !annotations.is_empty() {
-        metadata.insert("annotations".to_owned(), annotations.into());
+        metadata.set(MetadataField::Annotations, annotations);
     }
     resource
 }

@@ -16,7 +16,11 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use serde::{Serialize, Serializer};
+use driftless_model::decode;
+use driftless_model::meta::{
+    LAST_APPLIED_ANNOTATION as LAST_APPLIED, MetadataField, MetadataMut, RawMetadata, RawResource,
+};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::GROUP_VERSION;
@@ -31,22 +35,8 @@ const ANCIENT: &str = "ancient-changes";
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 /// kubectl's manager name for server-side apply. Such applies also update its last-applied annotation.
 const KUBECTL: &str = "kubectl";
-/// Annotation in which kubectl keeps the manifest of its last client-side apply.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-
-/// Metadata fields that the server sets, and that therefore no manager owns.
-const OWNED_BY_NONE: [&str; 10] = [
-    "name",
-    "namespace",
-    "creationTimestamp",
-    "deletionTimestamp",
-    "deletionGracePeriodSeconds",
-    "selfLink",
-    "uid",
-    "generation",
-    "managedFields",
-    "resourceVersion",
-];
+/// The only format of field sets that Kubernetes defines.
+const FIELDS_TYPE: &str = "FieldsV1";
 
 /// Field manager, identified by name and operation. A client that both applies and updates counts as two.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,19 +122,19 @@ impl Ownership {
     pub(crate) fn from_json(entries: &Value) -> Option<Self> {
         let mut owners = BTreeMap::new();
         for entry in entries.as_array()? {
-            let text = |key: &str| entry[key].as_str().unwrap_or_default();
-            if text("fieldsType") != "FieldsV1" || text("apiVersion").is_empty() {
+            let entry: SentManagedFields<'_> = decode(entry);
+            if entry.fields_type != FIELDS_TYPE || entry.api_version.is_empty() {
                 return None;
             }
             let manager = FieldManager {
-                operation: ManagerOperation::parse(text("operation"))?,
-                name: text("manager").to_owned(),
-                subresource: text("subresource").to_owned(),
+                operation: ManagerOperation::parse(entry.operation)?,
+                name: entry.manager.to_owned(),
+                subresource: entry.subresource.to_owned(),
             };
-            let fields = entry.get("fieldsV1").map_or(Some(FieldSet::default()), FieldSet::from_json)?;
-            let time = entry["time"].as_str().map(str::to_owned);
+            let fields = FieldSet::from_json(&entry.fields_v1)?;
+            let time = entry.time.as_str().map(str::to_owned);
             // Entries for other API versions do not refer to fields of this one.
-            if text("apiVersion") == GROUP_VERSION && !fields.is_empty() {
+            if entry.api_version == GROUP_VERSION && !fields.is_empty() {
                 owners.insert(manager, OwnedFields { fields, time });
             }
         }
@@ -210,10 +200,10 @@ impl Ownership {
             other => other,
         };
         let mut resource = resource?;
-        if applied.manager == KUBECTL
-            && let Some(text) = resource["metadata"]["annotations"].get_mut(LAST_APPLIED)
-        {
-            *text = json!(format!("{}\n", without_last_applied(applied.config)));
+        let annotations = RawMetadata::of(&resource).annotations();
+        if applied.manager == KUBECTL && annotations.is_some_and(|all| all.contains_key(LAST_APPLIED)) {
+            let manifest = format!("{}\n", without_last_applied(applied.config));
+            MetadataMut::of(&mut resource).annotations().insert(LAST_APPLIED.to_owned(), manifest.into());
         }
         Ok(resource)
     }
@@ -305,7 +295,7 @@ impl Serialize for Ownership {
             operation: manager.operation.name(),
             api_version: GROUP_VERSION,
             time: owned.time.as_deref(),
-            fields_type: "FieldsV1",
+            fields_type: FIELDS_TYPE,
             fields_v1: &owned.fields,
             subresource: &manager.subresource,
         }))
@@ -327,6 +317,25 @@ struct ManagedFieldsEntry<'a> {
     subresource: &'a str,
 }
 
+/// One entry of `metadata.managedFields` as a client sent it.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct SentManagedFields<'a> {
+    manager: &'a str,
+    operation: &'a str,
+    api_version: &'a str,
+    /// The time of the entry; ignored unless it is a string.
+    time: Value,
+    fields_type: &'a str,
+    #[serde(default = "no_fields")]
+    fields_v1: Value,
+    subresource: &'a str,
+}
+
+fn no_fields() -> Value {
+    json!({})
+}
+
 impl FieldManager {
     /// Formats the manager as Kubernetes does in conflict errors.
     fn shown(&self) -> String {
@@ -342,11 +351,14 @@ impl FieldManager {
     }
 }
 
-/// Returns the fields that no manager owns.
+/// Returns the fields that no manager owns: those that identify the resource, and those that the server sets.
 fn unowned() -> &'static FieldSet {
     static UNOWNED: LazyLock<FieldSet> = LazyLock::new(|| {
         let member = |field: &str| (format!("f:{field}"), FieldSet::at_root(true));
-        let metadata = ("f:metadata".to_owned(), FieldSet::with_root(OWNED_BY_NONE.map(member).into()));
+        let fields =
+            [MetadataField::Name, MetadataField::Namespace].iter().chain(MetadataField::SERVER_MANAGED);
+        let fields = fields.map(|field| member(field.key())).collect();
+        let metadata = ("f:metadata".to_owned(), FieldSet::with_root(fields));
         FieldSet::with_root([member("apiVersion"), member("kind"), metadata].into())
     });
     &UNOWNED
@@ -354,9 +366,9 @@ fn unowned() -> &'static FieldSet {
 
 /// Returns the fields that kubectl's last client-side apply set and that are unchanged since.
 fn last_applied(live: &Value) -> Option<FieldSet> {
-    let text = live["metadata"]["annotations"][LAST_APPLIED].as_str()?;
+    let text = RawMetadata::of(live).annotation(LAST_APPLIED)?;
     let applied: Value = serde_json::from_str(text).ok()?;
-    if applied["apiVersion"] != GROUP_VERSION {
+    if RawResource::new(&applied).api_version() != Some(GROUP_VERSION) {
         return None;
     }
     let FieldDiff { removed, changed } = compare(Some(&applied), Some(live), MergeShape::Resource);
@@ -365,8 +377,8 @@ fn last_applied(live: &Value) -> Option<FieldSet> {
 
 fn without_last_applied(config: &Value) -> Value {
     let mut config = config.clone();
-    if let Some(annotations) = config.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
-        annotations.remove(LAST_APPLIED);
+    if let Some(mut metadata) = MetadataMut::existing(&mut config) {
+        metadata.remove_annotation(LAST_APPLIED);
     }
     config
 }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use driftless_model::meta::{LAST_APPLIED_ANNOTATION, RawResource};
 use serde_json::Value;
 
 use crate::error::StatusError;
@@ -72,19 +73,14 @@ pub fn is_same_log(one: &str, other: &str) -> bool {
 /// The hash is part of `metadata.selfLink`. With it, another node can tell whether the client read the
 /// current content.
 pub fn content_hash(resource: &Value) -> String {
-    let metadata = &resource["metadata"];
-    let labels = metadata["labels"].as_object().filter(|labels| !labels.is_empty());
-    let mut annotations: BTreeMap<&str, &Value> = metadata["annotations"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(key, text)| (key.as_str(), text))
-        .collect();
-    if let Some(key) = LAST_APPLIED.rsplit('/').next() {
-        annotations.remove(key.replace("~1", "/").as_str());
-    }
+    let resource = RawResource::new(resource);
+    let labels = resource.metadata().labels().filter(|labels| !labels.is_empty());
+    let annotations = resource.metadata().annotations().into_iter().flatten();
+    let mut annotations: BTreeMap<&str, &Value> =
+        annotations.map(|(key, text)| (key.as_str(), text)).collect();
+    annotations.remove(LAST_APPLIED_ANNOTATION);
     let annotations = Some(annotations).filter(|annotations| !annotations.is_empty());
-    let written = serde_json::to_vec(&(labels, annotations, &resource["spec"])).expect("values are JSON");
+    let written = serde_json::to_vec(&(labels, annotations, resource.spec())).expect("values are JSON");
     blake3::hash(&written).to_hex()[..CONTENT_DIGITS].to_owned()
 }
 
@@ -92,7 +88,7 @@ fn clip(text: &str) -> String {
     text.chars().take(40).collect()
 }
 
-/// Annotation in which kubectl keeps the last applied manifest.
+/// JSON pointer of the annotation in which kubectl keeps the last applied manifest.
 pub const LAST_APPLIED: &str = "/metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration";
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use driftless_core::replica::before;
 use driftless_core::resolve::SelectorReach;
 use driftless_core::store::StoreError;
 use driftless_fleet::node_replica::NodeReplica;
+use driftless_model::meta::RawResource;
 use serde_json::Value;
 
 use crate::provenance::is_related;
@@ -47,7 +48,8 @@ impl ChangeSelection {
             let Ok(past) = before(&held.history(&document)?, &event.id()) else { return Ok(None) };
             views.extend(past.and_then(|past| past.view(&document)));
         }
-        Ok(Some(Self { specs: views.iter().map(|view| view.resource["spec"].clone()).collect(), document }))
+        let specs = views.iter().map(|view| RawResource::new(&view.resource).spec().clone()).collect();
+        Ok(Some(Self { specs, document }))
     }
 
     /// Returns a predicate for whether the change may affect a site.

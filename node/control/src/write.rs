@@ -1,134 +1,248 @@
-//! Write path: turns a client's request into one change of the replica, or an error.
+//! The write path: admits a client's request, and turns it into one change of the replica or into an error.
 //!
-//! Each request is planned against the current state, and the plan is written only if that state is unchanged. A
-//! rejected write stages nothing.
+//! [`write()`] is the entry for every create, update, patch and delete of a resource. A write has three forms: the
+//! [`WriteRequest`] that says what the client wants, the private plan that adds the resource before and after, and the
+//! [`DocumentWrite`] from which the replica makes an event.
+//!
+//! # Admission, in order
+//! The first step that fails ends the write, and a rejected write has staged nothing.
+//!
+//! | | step | module |
+//! | --- | --- | --- |
+//! | 1 | **Authorisation.** The caller may write this document at this node. | [`WriteRequest::authorize`] |
+//! | 2 | **Readiness.** The node is enrolled, is not revoked, and is not catching up after a restore. | here |
+//! | 3 | **Preconditions.** The document exists, or does not, with the `uid` and version that the client expects. | `plan` |
+//! | 4 | **Merge.** The patch or the server-side apply yields the next state and its field ownership. | `next_state`, `json_patch` |
+//! | 5 | **Validation.** The next state satisfies the rules for metadata and the schema of its kind. | `metadata_rules`, the replica |
+//! | 6 | **Rules of single kinds.** A release is immutable, and older hubs and sites understand the change. | `kind_rules`, `older_sites` |
+//! | 7 | **Enforcement.** An override changes no enforced path, and only what its site allows. | `enforcement` |
+//! | 8 | **Site limit.** No more sites change than the client and the namespace allow. | [`site_limits`] |
+//!
+//! An admitted write collects its [`warnings`] and is staged, unless it is a dry run. The writer thread commits it
+//! together with its neighbours, and only then does [`write()`] return.
+//!
+//! # Where admission runs
+//! Most writes run steps 2 to 8 and are staged in one command on the writer thread, so no other write can interleave.
+//! If step 7 or 8 has to resolve the sites of a namespace, that would stall the writer thread, so it runs on other
+//! threads with optimistic concurrency: the plan is staged only if the document and all objects of the namespace are
+//! unchanged, and is otherwise made again. Sites that are created, relabelled or report other claims in the meantime
+//! are not rechecked.
+//!
+//! # Other writes
+//! - [`write_in_command`] runs steps 2 to 7 for a revert, which must derive its operation from the history in the same
+//!   command that stages it.
+//! - [`acknowledge_conflicts`] changes no value, so it needs only steps 1 and 2.
+//! - What a node writes by itself (rollout steps, statuses) and the entries of the embedded store are not requests for
+//!   a resource. They go straight to the replica, which checks the author's permission and the schema of every write.
 
-pub mod blast_radius_limit;
-pub mod enforcement;
-pub mod json_patch;
+pub(crate) mod enforcement;
+mod json_patch;
+mod kind_rules;
 mod metadata_rules;
 mod next_state;
 mod older_sites;
-pub mod plan;
+mod plan;
+mod request;
 pub mod site_limits;
 pub mod warnings;
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow::{self, Break, Continue};
 
-use driftless_core::event::{BatchId, NOTE_BYTES_MAX};
+use driftless_core::event::NOTE_BYTES_MAX;
+use driftless_core::ids::EventId;
 use driftless_core::name::Document;
-use driftless_core::replica::{View, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, View, WriteError};
 use driftless_core::schema::{self, FieldError};
 use driftless_core::store::StoreError;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::{catch_up, own_revocation};
-use serde_json::{Value, json};
+use driftless_identity::caller::Caller;
+use driftless_model::meta::{MetadataField, MetadataMut, ResourceField, ResourceMut};
+use serde_json::Value;
 
 use crate::documents::views;
-use crate::error::named;
-use crate::error::{ResourceName, StatusCause, StatusError};
+use crate::error::{StatusCause, StatusError, named};
+use crate::impact::ImpactComparison;
+use crate::read_model::resolved_sites::{SiteUsage, site_usage};
+use crate::read_model::sites::every_fact_and;
 use crate::threads::blocking;
 use crate::{Control, GROUP_VERSION};
-use driftless_identity::caller::Caller;
 use plan::WritePlan;
+use site_limits::BlastRadiusLimits;
 
-/// Server-managed metadata fields, which are ignored when clients send them.
-const SERVER_METADATA: [&str; 8] = [
-    "uid",
-    "resourceVersion",
-    "generation",
-    "creationTimestamp",
-    "deletionTimestamp",
-    "deletionGracePeriodSeconds",
-    "managedFields",
-    "selfLink",
-];
+pub use request::{FieldValidation, WriteOperation, WriteOutcome, WriteRequest};
 
-/// Write operation that a client requests.
-#[derive(Debug, Clone)]
-pub enum WriteOperation {
-    /// Create the document with this content.
-    Create(Value),
-    /// Replace the document by this content.
-    Replace(Value),
-    /// Apply a merge patch (RFC 7396).
-    Merge(Value),
-    /// Apply a JSON patch (RFC 6902).
-    JsonPatch(Value),
-    /// Server-side apply of a configuration. The document need not exist.
-    Apply {
-        /// The fields that the field manager wants to own.
-        config: Value,
-        /// Whether to take over fields that other managers own.
-        is_forced: bool,
-    },
-    /// Delete the document.
-    Delete,
+/// Maximum number of planning attempts per request under concurrent writes.
+const ATTEMPTS_MAX: usize = 5;
+
+/// Admits a write, and returns once it is durable.
+///
+/// It tries the ways to satisfy the site limit from the cheapest to the most expensive: the kind of the document rules
+/// out that a limit is exceeded; few enough sites use the document; or resolving every site shows that few enough
+/// change.
+pub async fn write(control: &Control, mut request: WriteRequest) -> Result<WriteOutcome, StatusError> {
+    if enforcement::needs_all_sites(&request) {
+        return write_after_resolving(control, request).await;
+    }
+    if !request.max_sites.is_some_and(|limit| limit.can_be_exceeded_by(&request.document)) {
+        request = match write_without_resolving(control, request, None).await? {
+            Break(outcome) => return Ok(outcome),
+            Continue(request) => request,
+        };
+    }
+    // A client that sets its own limit also expects warnings about sites that would fail, which requires resolving
+    // them.
+    let usage = site_usage(control, &request.document).await?;
+    if let Some(usage) = usage.filter(|usage| request.max_sites.is_none() || usage.sites == 0) {
+        request = match write_without_resolving(control, request, Some(usage)).await? {
+            Break(outcome) => return Ok(outcome),
+            Continue(request) => request,
+        };
+    }
+    write_after_resolving(control, request).await
 }
 
-/// How to handle fields that are not in a kind's schema (Kubernetes `fieldValidation`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UnknownFields {
-    /// Reject the request with 422 (the default).
-    Invalid,
-    /// Reject the request with 400 (`Strict`).
-    Refused,
-    /// Drop the fields silently (`Ignore`).
-    Dropped,
-    /// Drop the fields and list them in warnings (`Warn`).
-    Warned,
-}
-
-/// Authorised request to write one document.
-#[derive(Debug, Clone)]
-pub struct WriteRequest {
-    /// The document to write.
-    pub document: Document,
-    /// The change to make.
-    pub operation: WriteOperation,
-    /// The authenticated client.
-    pub caller: Caller,
-    /// The reason to record in the history.
-    pub reason: String,
-    /// Id of the command that this write is part of.
-    pub batch: Option<BatchId>,
-    /// Time of the write, in milliseconds since the Unix epoch.
-    pub time_ms: u64,
-    /// Name of the client's field manager.
-    pub manager: String,
-    /// How to treat fields that the kind does not have.
-    pub unknown_fields: UnknownFields,
-    /// Precondition of a deletion: the log position at which the client read the document.
-    pub version: Option<u64>,
-    /// Precondition of a deletion: the uid (incarnation) that the client expects.
-    pub uid: Option<String>,
-    /// Whether to validate and preview the write without storing it.
-    pub dry_run: bool,
-    /// Whether the caller of the write path checks the override against enforced paths itself, at all sites that it
-    /// could apply to, so that planning skips that check.
-    pub is_within_bounds: bool,
-}
-
-/// Result of a write.
-#[derive(Debug, Clone)]
-pub struct WriteOutcome {
-    /// The resource after the write or dry run; for a deletion, its last state.
-    pub view: View,
-    /// Whether the document is new.
-    pub created: bool,
-    /// Whether the document was deleted. False while finalizers block the deletion.
-    pub deleted: bool,
-    /// Warnings about effects on sites, as far as these were computed.
-    pub warnings: Vec<String>,
-}
-
-/// Plans and stages a write in a single command on the writer thread, so that no other write can interleave.
-pub fn write(
+/// Admits and stages a write inside a command that already runs on the writer thread.
+///
+/// It applies no site limit and ignores `request.max_sites`: the caller must have passed a dry run of all its writes to
+/// [`check_together`](crate::impact::check_together). A selector override is checked at every site on this thread.
+pub fn write_in_command(
     control: &Control,
     held: &mut NodeReplica,
     request: WriteRequest,
 ) -> Result<WriteOutcome, StatusError> {
-    WritePlan::new(control, held, request)?.write(control, held)
+    let plan = admit(control, held, request)?;
+    if enforcement::needs_all_sites(&plan.request) {
+        enforcement::check(control, held, &plan)?;
+    }
+    plan.stage(control, held)
+}
+
+/// Resolves the conflicts at the JSON pointers `paths`, or all if there are none, by confirming their winning values.
+///
+/// Returns the event once it is durable, or `None` if there was no such conflict.
+pub async fn acknowledge_conflicts(
+    control: &Control,
+    caller: &Caller,
+    document: Document,
+    paths: Vec<String>,
+    reason: &str,
+) -> Result<Option<EventId>, StatusError> {
+    caller
+        .may_write_document(control.local(), &document)
+        .map_err(|why| StatusError::forbidden(named(&document), &why))?;
+    let change = ChangeRequest::Acknowledge(paths);
+    let write = DocumentWrite::new(document.clone(), change, &caller.name, control.now_ms()).because(reason);
+    let written = control.write(move |held| {
+        check_may_write(held)?;
+        held.write(write).map_err(|error| refusal(&document, error))
+    });
+    Ok(written.await??.event)
+}
+
+/// Admits and stages a write in one command on the writer thread, or returns the request if it might exceed a site
+/// limit.
+///
+/// `usage` bounds the number of changed sites. Without it, the caller must have ruled out the client's limit.
+async fn write_without_resolving(
+    control: &Control,
+    request: WriteRequest,
+    usage: Option<SiteUsage>,
+) -> Result<ControlFlow<WriteOutcome, WriteRequest>, StatusError> {
+    let own = control.clone();
+    let written = control.write(move |held| {
+        let limits = BlastRadiusLimits::on(held, &request.document, request.max_sites)?;
+        let is_limited = limits.of_namespace.is_some_and(|limit| limit.can_be_exceeded_by(&request.document));
+        if is_limited && usage.is_none() {
+            return Ok(Continue(request));
+        }
+        let plan = admit(&own, held, request)?.with_limits(limits).with_warnings(&own, held)?;
+        if usage.is_some_and(|usage| !site_limits::allow_all_users(&plan, usage)) {
+            return Ok(Continue(plan.request));
+        }
+        plan.stage(&own, held).map(Break)
+    });
+    written.await?
+}
+
+/// Plans a write, checks its effect on every site off the writer thread, and stages it if nothing has changed since.
+async fn write_after_resolving(
+    control: &Control,
+    request: WriteRequest,
+) -> Result<WriteOutcome, StatusError> {
+    for _ in 0..ATTEMPTS_MAX {
+        let (plan, comparison) = admit_at_all_sites(control, request.clone()).await?;
+        if request.dry_run {
+            return Ok(plan.preview());
+        }
+        let own = control.clone();
+        let written = control.write(move |held| {
+            let inputs = own.inputs(held, plan.document().namespace()).map_err(StatusError::internal)?;
+            if !inputs.is_same(comparison.before()) {
+                return Ok(None);
+            }
+            check_may_write(held)?;
+            if !plan.is_current(held)? {
+                return Ok(None);
+            }
+            // The site of an override may have changed what it allows.
+            if !enforcement::needs_all_sites(&plan.request) {
+                enforcement::check(&own, held, &plan)?;
+            }
+            plan.stage(&own, held).map(Some)
+        });
+        if let Some(outcome) = written.await?? {
+            return Ok(outcome);
+        }
+    }
+    Err(StatusError::not_yet(
+        "the node could not count the sites that this would change, because others write at the same time; try again in a moment. Nothing was changed",
+    ))
+}
+
+/// Runs steps 2 to 7 of admission. If enforcement needs all sites, it is left to the caller.
+fn admit(control: &Control, held: &NodeReplica, request: WriteRequest) -> Result<WritePlan, StatusError> {
+    let _step = tracing::trace_span!("plan").entered();
+    check_may_write(held)?;
+    let plan = WritePlan::new(control, held, request)?;
+    kind_rules::check(control, held, &plan)?;
+    if !enforcement::needs_all_sites(&plan.request) {
+        enforcement::check(control, held, &plan)?;
+    }
+    Ok(plan)
+}
+
+/// Runs steps 2 to 8 of admission on one read of the replica, and resolves the sites on other threads.
+async fn admit_at_all_sites(
+    control: &Control,
+    request: WriteRequest,
+) -> Result<(WritePlan, ImpactComparison), StatusError> {
+    let (own, namespace) = (control.clone(), request.document.namespace().to_owned());
+    let read = every_fact_and(control, &namespace, move |held| -> Result<_, StatusError> {
+        let limits = BlastRadiusLimits::on(held, &request.document, request.max_sites)?;
+        let plan = admit(&own, held, request)?.with_limits(limits).with_warnings(&own, held)?;
+        let changed = vec![(plan.document().clone(), plan.resource().cloned())];
+        let comparison = ImpactComparison::of(&own, held, plan.document().namespace(), changed);
+        Ok((plan, comparison.map_err(StatusError::internal)?))
+    });
+    let (sites, planned) = read.await?;
+    let (mut plan, comparison) = planned?;
+    let own = control.clone();
+    let checked = blocking(move || {
+        let comparison = comparison.with_sites(sites);
+        if enforcement::needs_all_sites(&plan.request) {
+            comparison.check_bounds(&own)?;
+        }
+        let mut of_sites = match plan.limits.allowed(0) {
+            Some(_) => warnings::of_sites(&comparison.within(&own, plan.limits)?),
+            None => vec![],
+        };
+        of_sites.extend(comparison.has_idle_override().then(|| warnings::NO_SITE.to_owned()));
+        plan.warnings = [of_sites, plan.warnings].concat();
+        Ok((plan, comparison))
+    });
+    checked.await?
 }
 
 /// Appends `words` to a reason, truncating the reason so that the result fits the size limit.
@@ -142,7 +256,7 @@ pub fn reason_with(reason: &str, words: &str) -> String {
 ///
 /// A node that just joined serves requests before it has received its own enrolment. A restored node first
 /// has to catch up. Both conditions end by themselves, so the node asks the client to try again.
-pub fn check_may_write(held: &NodeReplica) -> Result<(), StatusError> {
+pub(crate) fn check_may_write(held: &NodeReplica) -> Result<(), StatusError> {
     if let Some(why) = own_revocation::hub_block_reason(held).map_err(StatusError::internal)? {
         return Err(StatusError::node_revoked(why));
     }
@@ -158,54 +272,9 @@ pub fn check_may_write(held: &NodeReplica) -> Result<(), StatusError> {
     ))
 }
 
-fn invalid(named: ResourceName<'_>, causes: Vec<StatusCause>) -> StatusError {
-    StatusError::invalid(named, causes)
-}
-
 /// Converts validation errors to the causes of a `Status`.
-pub fn causes(errors: Vec<FieldError>) -> Vec<StatusCause> {
+fn causes(errors: Vec<FieldError>) -> Vec<StatusCause> {
     errors.into_iter().map(|error| StatusCause { field: error.field, message: error.message }).collect()
-}
-
-/// Returns the part of a resource that clients may write.
-///
-/// It drops server-managed metadata, and the status of kinds that operators write. It also checks that the kind, name
-/// and namespace in the content match `document`.
-fn written_part(document: &Document, mut resource: Value) -> Result<Value, StatusError> {
-    let Some(fields) = resource.as_object_mut() else {
-        return Err(StatusError::bad_request("a resource is a JSON object"));
-    };
-    for (key, expected) in [("apiVersion", GROUP_VERSION), ("kind", document.kind().name())] {
-        match fields.remove(key) {
-            None => {}
-            Some(Value::String(found)) if found == expected => {}
-            Some(found) => {
-                return Err(StatusError::bad_request(format!(
-                    "{key} is {found}, the path says {expected:?}"
-                )));
-            }
-        }
-    }
-    if !document.is_site_written() {
-        fields.remove("status");
-    }
-    if let Some(metadata) = fields.get_mut("metadata").and_then(Value::as_object_mut) {
-        for key in SERVER_METADATA {
-            metadata.remove(key);
-        }
-        for (key, expected) in [("name", document.name()), ("namespace", document.namespace())] {
-            match metadata.remove(key) {
-                None => {}
-                Some(Value::String(found)) if found == expected => {}
-                Some(found) => {
-                    return Err(StatusError::bad_request(format!(
-                        "metadata.{key} is {found}, the path says {expected:?}; names cannot change"
-                    )));
-                }
-            }
-        }
-    }
-    Ok(resource)
 }
 
 /// Fills in the identity of planned resources, and validates them as a write would.
@@ -222,7 +291,7 @@ pub async fn planned_resources(
         let resource = with_identity(&document, resource);
         let before = current.get(&document).map(|view| &*view.resource);
         schema::validate_change(document.kind().name(), document.name(), before, &resource)
-            .map_err(|errors| invalid(named(&document), causes(errors)))?;
+            .map_err(|errors| StatusError::invalid(named(&document), causes(errors)))?;
         Ok((document, resource))
     };
     blocking(move || planned.into_iter().map(check).collect()).await?
@@ -230,22 +299,22 @@ pub async fn planned_resources(
 
 /// Sets the kind, name and namespace of a resource to those of its document.
 pub fn with_identity(document: &Document, mut resource: Value) -> Value {
-    resource["apiVersion"] = json!(GROUP_VERSION);
-    resource["kind"] = json!(document.kind().name());
-    if !resource["metadata"].is_object() {
-        resource["metadata"] = json!({});
-    }
-    resource["metadata"]["name"] = json!(document.name());
+    ResourceMut::new(&mut resource)
+        .set(ResourceField::ApiVersion, GROUP_VERSION)
+        .set(ResourceField::Kind, document.kind().name());
+    let mut metadata = MetadataMut::of(&mut resource);
+    metadata.set(MetadataField::Name, document.name());
     if !document.namespace().is_empty() {
-        resource["metadata"]["namespace"] = json!(document.namespace());
+        metadata.set(MetadataField::Namespace, document.namespace());
     }
     resource
 }
 
 /// Converts an error of the replica to an error of the API.
-pub fn refusal(document: &Document, error: WriteError) -> StatusError {
+fn refusal(document: &Document, error: WriteError) -> StatusError {
     let named = named(document);
-    let whole = |message: String| invalid(named, vec![StatusCause { field: String::new(), message }]);
+    let whole =
+        |message: String| StatusError::invalid(named, vec![StatusCause { field: String::new(), message }]);
     match error {
         WriteError::AlreadyExists(_) => StatusError::already_exists(named),
         WriteError::NotFound(_) => StatusError::not_found(named),
@@ -253,7 +322,7 @@ pub fn refusal(document: &Document, error: WriteError) -> StatusError {
         WriteError::Forbidden(_) | WriteError::UnknownAuthor(_) => {
             StatusError::forbidden(named, &error.to_string())
         }
-        WriteError::Invalid { errors, .. } => invalid(named, causes(errors)),
+        WriteError::Invalid { errors, .. } => StatusError::invalid(named, causes(errors)),
         WriteError::Exhausted(_) => whole(error.to_string()),
         WriteError::Forked => StatusError::unavailable(error.to_string()),
         WriteError::Flatten(error) => whole(error.to_string()),
@@ -271,6 +340,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use driftless_core::name::Kind;
     use driftless_core::store::LowDiskSpace;
+    use serde_json::json;
 
     use super::*;
 

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use driftless_core::name::Document;
 use driftless_core::replica::View;
+use driftless_model::meta::{MetadataField, MetadataMut, RawMetadata};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::kinds::ServedKind;
 use crate::metadata;
@@ -64,27 +65,31 @@ pub struct EncodedResource {
 impl EncodedResource {
     /// Serialises a resource without its version, and without its status if the node computes that.
     pub fn new(resource: &Value, is_status_computed: bool) -> Self {
-        Self::with(resource["metadata"].clone(), &Ownership::default(), resource, is_status_computed)
+        Self::with(
+            RawMetadata::of(resource).json().clone(),
+            &Ownership::default(),
+            resource,
+            is_status_computed,
+        )
     }
 
     /// Encodes a document as clients see it.
     pub fn of(view: &View, is_status_computed: bool) -> Self {
         let (mut metadata, owners) = metadata::served_metadata(&view.resource);
-        metadata["selfLink"] = self_link(view).into();
+        MetadataMut::new(&mut metadata).set(MetadataField::SelfLink, self_link(view));
         Self::with(metadata, &owners, &view.resource, is_status_computed)
     }
 
     /// Serialises a resource, substituting the given metadata and managed fields.
     fn with(mut metadata: Value, owners: &Ownership, resource: &Value, is_status_computed: bool) -> Self {
-        let selectable = json!({"metadata": {
-            "name": metadata["name"],
-            "namespace": metadata["namespace"],
-            "labels": metadata["labels"],
-        }});
-        let uid = metadata["uid"].clone();
-        if let Some(fields) = metadata.as_object_mut() {
-            fields.remove("resourceVersion");
+        let raw = RawMetadata::new(&metadata);
+        let mut selectable = Value::Null;
+        let mut selected = MetadataMut::of(&mut selectable);
+        for field in [MetadataField::Name, MetadataField::Namespace, MetadataField::Labels] {
+            selected.set(field, raw.value(field).clone());
         }
+        let uid = raw.value(MetadataField::Uid).clone();
+        MetadataMut::new(&mut metadata).remove(MetadataField::ResourceVersion);
         let mut text = Vec::with_capacity(TEXT_BYTES);
         if !owners.is_empty() {
             text.extend_from_slice(br#""managedFields":"#);
@@ -156,8 +161,9 @@ pub fn opening(api_version: &str, kind: &str) -> String {
 /// Renders a current or past resource as stored, without a computed status.
 pub fn render_stored(control: &Control, view: &View) -> Value {
     let mut resource = metadata::to_served(&view.resource);
-    resource["metadata"]["resourceVersion"] = json!(control.versions().format(view.version));
-    resource["metadata"]["selfLink"] = json!(self_link(view));
+    MetadataMut::of(&mut resource)
+        .set(MetadataField::ResourceVersion, control.versions().format(view.version))
+        .set(MetadataField::SelfLink, self_link(view));
     resource
 }
 
@@ -179,6 +185,8 @@ pub(super) fn self_link(view: &View) -> String {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
     use super::*;
 
     #[test]

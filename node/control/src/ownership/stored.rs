@@ -5,6 +5,7 @@
 
 use std::cell::OnceCell;
 
+use driftless_model::meta::{RawMetadata, RawResource};
 use serde_json::{Value, json};
 
 use super::field_set::FieldSet;
@@ -25,7 +26,7 @@ impl Ownership {
         let text = |(manager, owned): (&FieldManager, &OwnedFields)| {
             let all = if manager.operation == ManagerOperation::Apply { &applied } else { &updated };
             let all: &FieldSet =
-                all.get_or_init(|| all_fields(resource, &resource["metadata"], manager.operation));
+                all.get_or_init(|| all_fields(resource, RawMetadata::of(resource).json(), manager.operation));
             let is_rest = || match self.0.len() {
                 1 => owned.fields == *all,
                 _ => owned.fields == all.difference(&self.fields_of_others(manager)),
@@ -94,7 +95,7 @@ fn parsed(text: &str) -> Option<(FieldManager, Option<String>, Value)> {
 /// Returns the fields that a manager owns if it wrote the whole resource.
 fn all_fields(resource: &Value, metadata: &Value, operation: ManagerOperation) -> FieldSet {
     // Hubs write the status of these kinds for rollouts.
-    let is_of_hubs = matches!(resource["kind"].as_str(), Some("Profile" | "App" | "Rollout"));
+    let is_of_hubs = matches!(RawResource::new(resource).kind(), Some("Profile" | "App" | "Rollout"));
     let mut fields = FieldSet::default();
     for (key, value) in resource.as_object().into_iter().flatten() {
         let value = match key.as_str() {

@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::json::canonical::same_value;
-use serde_json::{Map, Value, json};
+use driftless_model::{decode, encode};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use super::field_set::FieldSet;
 
@@ -225,7 +227,14 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
 /// Returns the path element of a list's item.
 fn element(item: &Value, shape: MergeShape) -> String {
     match shape {
-        MergeShape::Owners => format!("k:{}", json!({"uid": item["uid"]})),
+        MergeShape::Owners => format!("k:{}", encode(&decode::<OwnerMergeKey>(item))),
         _ => format!("v:{item}"),
     }
+}
+
+/// The field by which owner references merge, as the client sent it.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct OwnerMergeKey {
+    uid: Value,
 }

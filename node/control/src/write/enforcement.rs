@@ -15,8 +15,12 @@ use driftless_core::store::StoreError;
 use driftless_fleet::inputs::{NamespaceInputs, SiteFacts};
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
+use driftless_model::decode;
+use driftless_model::meta::RawResource;
+use serde::Deserialize;
 use serde_json::Value;
 
+use super::plan::WritePlan;
 use super::{WriteOperation, WriteRequest};
 use crate::Control;
 use crate::error::{StatusCause, StatusError, named};
@@ -26,7 +30,7 @@ use crate::provenance::register;
 const CAUSES_MAX: usize = 20;
 
 /// Returns whether a write is a selector override, which must be checked at many sites, off the writer thread.
-pub(crate) fn concern_many(request: &WriteRequest) -> bool {
+pub(super) fn needs_all_sites(request: &WriteRequest) -> bool {
     let document = &request.document;
     document.kind() == Kind::Override
         && document.owner().is_none()
@@ -62,19 +66,11 @@ pub(crate) fn check_at_all(
 
 /// Checks a planned override. It costs one resolution for an override of one site, and one per site for an
 /// override with a selector.
-pub(crate) fn check(
-    control: &Control,
-    held: &NodeReplica,
-    document: &Document,
-    override_: &Value,
-    now_ms: u64,
-) -> Result<(), StatusError> {
-    if document.kind() != Kind::Override {
-        return Ok(());
-    }
-    let causes =
-        causes(control, held, document, &override_["spec"], now_ms).map_err(StatusError::internal)?;
-    refused(document, causes)
+pub(super) fn check(control: &Control, held: &NodeReplica, plan: &WritePlan) -> Result<(), StatusError> {
+    let document = plan.document();
+    let (Kind::Override, Some(resource)) = (document.kind(), plan.resource()) else { return Ok(()) };
+    let causes = causes(control, held, document, RawResource::new(resource).spec(), plan.request.time_ms);
+    refused(document, causes.map_err(StatusError::internal)?)
 }
 
 fn causes(
@@ -142,19 +138,18 @@ fn unknown_site(site: &Document) -> StatusCause {
 /// Describes the paths that a site allows local overrides to change, and who set that.
 fn what_is_allowed(site: &SiteFacts, state: &DocumentState) -> String {
     let name = site.document.name();
-    let local = &site.resource["spec"]["localOverride"];
-    if local["allow"] != true {
+    let local = LocalOverrideBounds::of(site);
+    if !local.allow {
         return format!("site/{name} allows none (spec.localOverride.allow{})", writer(state, "allow"));
     }
-    let paths = local["paths"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let paths = paths.collect::<Vec<_>>().join(", ");
+    let paths = local.paths.join(", ");
     format!("site/{name} allows {paths} (spec.localOverride.paths{})", writer(state, "paths"))
 }
 
 /// Returns an error if a local override would last longer than its site allows.
 fn too_long(spec: &Value, site: &SiteFacts, state: &DocumentState, now_ms: u64) -> Option<StatusCause> {
-    let lifetime = site.resource.pointer("/spec/localOverride/maxTTL")?.as_str()?;
-    let Some(lifetime_ms) = parse_duration(lifetime) else {
+    let lifetime = LocalOverrideBounds::of(site).max_ttl?;
+    let Some(lifetime_ms) = parse_duration(&lifetime) else {
         let (name, writer) = (site.document.name(), writer(state, "maxTTL"));
         let message = format!(
             "site/{name} limits a local override to {lifetime:?}, which is not a duration \
@@ -163,8 +158,8 @@ fn too_long(spec: &Value, site: &SiteFacts, state: &DocumentState, now_ms: u64) 
         return Some(StatusCause { field: "spec".to_owned(), message });
     };
     let latest_ms = now_ms.saturating_add(lifetime_ms);
-    let expires_at = spec["expiresAt"].as_str();
-    let is_within = expires_at.and_then(parse_rfc3339).is_some_and(|at_ms| at_ms <= latest_ms);
+    let expires_at = decode::<OverrideExpiry>(spec).expires_at;
+    let is_within = expires_at.as_deref().and_then(parse_rfc3339).is_some_and(|at_ms| at_ms <= latest_ms);
     let field = if expires_at.is_some() { "spec.expiresAt" } else { "spec.permanent" };
     (!is_within).then(|| StatusCause {
         field: field.to_owned(),
@@ -184,4 +179,34 @@ fn writer(state: &DocumentState, field: &str) -> String {
     written.map_or(String::new(), |(event, origin)| {
         format!(", set by {} at {} in event {}", origin.by, rfc3339(origin.time_ms), event.short())
     })
+}
+
+/// The part of a site's spec that this check reads.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct SiteBounds {
+    local_override: LocalOverrideBounds,
+}
+
+/// What a site lets a local override do.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LocalOverrideBounds {
+    allow: bool,
+    paths: Vec<String>,
+    #[serde(rename = "maxTTL")]
+    max_ttl: Option<String>,
+}
+
+impl LocalOverrideBounds {
+    fn of(site: &SiteFacts) -> Self {
+        decode::<SiteBounds>(RawResource::new(&site.resource).spec()).local_override
+    }
+}
+
+/// The part of an override's spec that says how long it lasts.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct OverrideExpiry {
+    expires_at: Option<String>,
 }

@@ -2,22 +2,25 @@
 //!
 //! It then updates field ownership, and converts the result to the stored form.
 
+use driftless_core::name::Document;
 use driftless_core::replica::{PlannedResource, View, merge_patch};
 use driftless_core::schema;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::rollout::keep_status;
 use driftless_format::time::rfc3339;
+use driftless_model::decode;
+use driftless_model::meta::{
+    MetadataField, MetadataMut, RawMetadata, RawResource, ResourceField, ResourceMut,
+};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::metadata_rules::{self, normalized};
-use super::{
-    UnknownFields, WriteOperation, WriteRequest, causes, json_patch, refusal, with_identity, written_part,
-};
-use crate::Control;
+use super::{FieldValidation, WriteOperation, WriteRequest, causes, json_patch, refusal, with_identity};
 use crate::error::{StatusCause, StatusError, named};
 use crate::metadata;
 use crate::ownership::{ApplyParams, Ownership};
-use crate::resource_version;
+use crate::{Control, GROUP_VERSION, resource_version};
 
 /// State of a document after a planned write.
 #[derive(Debug, Clone)]
@@ -29,7 +32,7 @@ pub(super) enum NextState {
 }
 
 /// Computes the state that a request leads to, and warnings about the request.
-pub(super) fn next(
+pub(super) fn next_state(
     control: &Control,
     held: &NodeReplica,
     request: &WriteRequest,
@@ -40,15 +43,7 @@ pub(super) fn next(
     let (mut live, known) = before.map(|view| metadata::to_served_with_ownership(&view.resource)).unzip();
     let known = known.unwrap_or_default();
     // Render `managedFields` only for requests that can refer to it, because it is as large as the resource.
-    let sees_managers = match &request.operation {
-        WriteOperation::Merge(patch) => patch.pointer("/metadata/managedFields").is_some(),
-        WriteOperation::JsonPatch(_) => true,
-        WriteOperation::Create(_)
-        | WriteOperation::Replace(_)
-        | WriteOperation::Apply { .. }
-        | WriteOperation::Delete => false,
-    };
-    if let Some(live) = live.as_mut().filter(|_| sees_managers) {
+    if let Some(live) = live.as_mut().filter(|_| can_refer_to_managers(&request.operation)) {
         metadata::show_managers(live, &known);
     }
     let (mut resource, owners) = match (&request.operation, before, &live) {
@@ -77,32 +72,44 @@ pub(super) fn next(
         }
     };
     if let (Some(before), Some(live)) = (before, &live) {
-        let uid = &resource["metadata"]["uid"];
-        let is_patch = matches!(request.operation, WriteOperation::Merge(_) | WriteOperation::JsonPatch(_));
-        if is_patch && !uid.is_null() && *uid != live["metadata"]["uid"] {
-            let message = format!("Invalid value: {uid}: field is immutable");
-            let cause = StatusCause { field: "metadata.uid".to_owned(), message };
-            return Err(StatusError::invalid(named(document), vec![cause]));
+        if matches!(request.operation, WriteOperation::Merge(_) | WriteOperation::JsonPatch(_)) {
+            check_uid_unchanged(document, live, &resource)?;
         }
         check_identity(control, before, live, &resource)?;
     }
-    let managed = resource.pointer_mut("/metadata/managedFields").map(Value::take);
+    let managed =
+        MetadataMut::existing(&mut resource).and_then(|mut sent| sent.remove(MetadataField::ManagedFields));
     let mut resource = normalized(with_identity(document, written_part(document, resource)?));
     let warnings = without_unknown(request, before, &mut resource)?;
     metadata_rules::check(document, live.as_ref(), &resource)?;
-    if let Some(mark) = live.as_ref().and_then(|live| live.pointer("/metadata/deletionTimestamp")) {
-        resource["metadata"]["deletionTimestamp"] = mark.clone();
+    if let Some(mark) =
+        live.as_ref().and_then(|live| RawMetadata::of(live).get(MetadataField::DeletionTimestamp))
+    {
+        MetadataMut::of(&mut resource).set(MetadataField::DeletionTimestamp, mark.clone());
     }
     let owners = owners.unwrap_or_else(|| {
         let mut owners = sent_owners(managed.as_ref()).unwrap_or(known);
         owners.update(live.as_ref(), &resource, &request.manager, &now);
         owners
     });
-    let is_marked = resource["metadata"]["deletionTimestamp"].is_string();
-    let has_finalizers = resource["metadata"]["finalizers"].is_array();
-    let mut resource = metadata::to_stored(resource, &owners, before.map(|view| &*view.resource));
+    Ok((into_stored(held, request, before, resource, &owners)?, warnings))
+}
+
+/// Converts a merged resource to the stored form, and validates it against its schema. Removing the last finalizer
+/// from a resource that is marked for deletion deletes it.
+fn into_stored(
+    held: &NodeReplica,
+    request: &WriteRequest,
+    before: Option<&View>,
+    resource: Value,
+    owners: &Ownership,
+) -> Result<NextState, StatusError> {
+    let document = &request.document;
+    let is_marked = RawMetadata::of(&resource).deletion_timestamp().is_some();
+    let has_finalizers = RawMetadata::of(&resource).finalizers().is_some();
+    let mut resource = metadata::to_stored(resource, owners, before.map(|view| &*view.resource));
     if is_marked && !has_finalizers {
-        return Ok((NextState::Gone(resource), warnings));
+        return Ok(NextState::Gone(resource));
     }
     if let Some(error) = keep_status(held, document, before, &mut resource).map_err(StatusError::internal)? {
         return Err(StatusError::invalid(named(document), causes(vec![error])));
@@ -114,18 +121,29 @@ pub(super) fn next(
         _ => PlannedResource::new(document, before, resource),
     };
     let planned = planned.map_err(|error| refusal(document, error))?;
-    Ok((NextState::Resource(Box::new(planned)), warnings))
+    Ok(NextState::Resource(Box::new(planned)))
+}
+
+fn can_refer_to_managers(operation: &WriteOperation) -> bool {
+    match operation {
+        WriteOperation::Merge(patch) => RawMetadata::of(patch).get(MetadataField::ManagedFields).is_some(),
+        WriteOperation::JsonPatch(_) => true,
+        WriteOperation::Create(_)
+        | WriteOperation::Replace(_)
+        | WriteOperation::Apply { .. }
+        | WriteOperation::Delete => false,
+    }
 }
 
 /// Plans a deletion, or sets `deletionTimestamp` if finalizers block it.
 fn deleted(before: &View, live: &Value, owners: &Ownership, now: &str) -> Result<NextState, StatusError> {
-    let metadata = &live["metadata"];
-    if !metadata["finalizers"].is_array() {
+    let metadata = RawMetadata::of(live);
+    if metadata.finalizers().is_none() {
         return Ok(NextState::Gone((*before.resource).clone()));
     }
     let mut marked = live.clone();
-    if !metadata["deletionTimestamp"].is_string() {
-        marked["metadata"]["deletionTimestamp"] = json!(now);
+    if metadata.deletion_timestamp().is_none() {
+        MetadataMut::of(&mut marked).set(MetadataField::DeletionTimestamp, now);
     }
     let marked = metadata::to_stored(marked, owners, Some(&before.resource));
     let planned = PlannedResource::patched(before, json!({}), marked);
@@ -144,12 +162,16 @@ fn applied(
     control: &Control,
 ) -> Result<Value, StatusError> {
     let document = &request.document;
-    for field in ["/apiVersion", "/kind", "/metadata/name"] {
-        if !config.pointer(field).is_some_and(Value::is_string) {
-            return Err(StatusError::bad_request(format!("{field} is required in an apply patch")));
-        }
+    let sent = RawResource::new(config);
+    let required = [
+        ("/apiVersion", sent.api_version()),
+        ("/kind", sent.kind()),
+        ("/metadata/name", sent.metadata().name()),
+    ];
+    if let Some((pointer, _)) = required.iter().find(|(_, value)| value.is_none()) {
+        return Err(StatusError::bad_request(format!("{pointer} is required in an apply patch")));
     }
-    if config.pointer("/metadata/managedFields").is_some_and(|fields| !fields.is_null()) {
+    if !sent.metadata().value(MetadataField::ManagedFields).is_null() {
         return Err(StatusError::bad_request("metadata.managedFields must be nil"));
     }
     if let Some((before, live)) = live {
@@ -164,14 +186,13 @@ fn applied(
 /// Applies a JSON Patch. If the patch mentions a `resourceVersion` that is still current, the patched resource shows
 /// that version, so that a `test` on it passes.
 fn patched(control: &Control, before: &View, live: &Value, patch: &Value) -> Result<Value, StatusError> {
-    const VERSION: &str = "/metadata/resourceVersion";
-    let named_versions =
-        patch.as_array().into_iter().flatten().filter(|operation| operation["path"] == VERSION);
+    let operations: Vec<JsonPatchOperand<'_>> = decode(patch);
+    let named_versions = operations.iter().filter(|operation| operation.path == "/metadata/resourceVersion");
     let is_present = |version: &&str| matches!(control.position_read(&before.document, version), Ok(Some(at)) if at == before.version);
-    let version = named_versions.filter_map(|operation| operation["value"].as_str()).find(is_present);
+    let version = named_versions.map(|operation| operation.value).find(is_present);
     let version = version.map_or_else(|| control.versions().format(before.version), str::to_owned);
     let mut live = live.clone();
-    live["metadata"]["resourceVersion"] = json!(version);
+    MetadataMut::of(&mut live).set(MetadataField::ResourceVersion, version);
     json_patch::apply(&live, patch).map_err(|error| match error {
         json_patch::PatchError::Malformed(_) => StatusError::bad_request(error.to_string()),
         _ => {
@@ -181,6 +202,25 @@ fn patched(control: &Control, before: &View, live: &Value, patch: &Value) -> Res
     })
 }
 
+/// The path of a JSON Patch operation, and its value if that is a string.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct JsonPatchOperand<'a> {
+    path: &'a str,
+    value: &'a str,
+}
+
+/// Rejects a patch that changes the `uid`. In a whole resource, the `uid` is a precondition instead.
+fn check_uid_unchanged(document: &Document, live: &Value, patched: &Value) -> Result<(), StatusError> {
+    let uid = RawMetadata::of(patched).value(MetadataField::Uid);
+    if uid.is_null() || uid == RawMetadata::of(live).value(MetadataField::Uid) {
+        return Ok(());
+    }
+    let message = format!("Invalid value: {uid}: field is immutable");
+    let cause = StatusCause { field: MetadataField::Uid.to_string(), message };
+    Err(StatusError::invalid(named(document), vec![cause]))
+}
+
 /// Enforces the `uid` and `resourceVersion` preconditions in a submitted resource.
 fn check_identity(
     control: &Control,
@@ -188,21 +228,57 @@ fn check_identity(
     live: &Value,
     resource: &Value,
 ) -> Result<(), StatusError> {
-    let text = |field: &str| resource["metadata"][field].as_str().unwrap_or_default();
+    let sent = RawMetadata::of(resource);
     let conflict = || StatusError::conflict(named(&before.document));
-    if !text("uid").is_empty() && live["metadata"]["uid"] != text("uid") {
+    if sent.uid().is_some_and(|uid| !uid.is_empty() && RawMetadata::of(live).uid() != Some(uid)) {
         return Err(conflict());
     }
-    match control.position_read(&before.document, text("resourceVersion")) {
+    match control.position_read(&before.document, sent.resource_version().unwrap_or_default()) {
         Ok(version) if version.is_none_or(|version| version == before.version) => Ok(()),
         Ok(_) => Err(conflict()),
         // A version from another node cannot be compared, but the content hash in `selfLink` can.
-        Err(error) if error.reason() == "Expired" => match text("selfLink").rsplit_once('#') {
-            Some((_, content)) if content == resource_version::content_hash(&before.resource) => Ok(()),
-            _ => Err(conflict()),
-        },
+        Err(error) if error.reason() == "Expired" => {
+            match sent.self_link().and_then(|link| link.rsplit_once('#')) {
+                Some((_, content)) if content == resource_version::content_hash(&before.resource) => Ok(()),
+                _ => Err(conflict()),
+            }
+        }
         Err(error) => Err(error),
     }
+}
+
+/// Returns the part of a resource that clients may write.
+///
+/// It drops server-managed metadata, and the status of kinds that operators write. It also checks that the kind, name
+/// and namespace in the content match `document`.
+fn written_part(document: &Document, mut resource: Value) -> Result<Value, StatusError> {
+    if !resource.is_object() {
+        return Err(StatusError::bad_request("a resource is a JSON object"));
+    }
+    let mut fields = ResourceMut::new(&mut resource);
+    for (field, expected) in
+        [(ResourceField::ApiVersion, GROUP_VERSION), (ResourceField::Kind, document.kind().name())]
+    {
+        if let Some(found) = fields.remove(field).filter(|found| found != expected) {
+            return Err(StatusError::bad_request(format!("{field} is {found}, the path says {expected:?}")));
+        }
+    }
+    if !document.is_site_written() {
+        fields.remove(ResourceField::Status);
+    }
+    if let Some(mut metadata) = MetadataMut::existing(&mut resource) {
+        metadata.remove_all(MetadataField::SERVER_MANAGED);
+        for (field, expected) in
+            [(MetadataField::Name, document.name()), (MetadataField::Namespace, document.namespace())]
+        {
+            if let Some(found) = metadata.remove(field).filter(|found| found != expected) {
+                return Err(StatusError::bad_request(format!(
+                    "{field} is {found}, the path says {expected:?}; names cannot change"
+                )));
+            }
+        }
+    }
+    Ok(resource)
 }
 
 /// Parses the `managedFields` that a client sent, if any. `[]` or `[{}]` clears all ownership.
@@ -221,17 +297,17 @@ fn without_unknown(
     before: Option<&View>,
     resource: &mut Value,
 ) -> Result<Vec<String>, StatusError> {
-    if request.unknown_fields == UnknownFields::Invalid {
+    if request.field_validation == FieldValidation::Reject {
         return Ok(vec![]);
     }
     let before = before.map(|view| &*view.resource);
     let unknown = schema::take_unknown(request.document.kind().name(), before, resource);
     let unknown: Vec<String> = unknown.into_iter().map(|field| format!("unknown field {field:?}")).collect();
-    match request.unknown_fields {
-        UnknownFields::Refused if !unknown.is_empty() => {
+    match request.field_validation {
+        FieldValidation::Strict if !unknown.is_empty() => {
             Err(StatusError::bad_request(format!("strict decoding error: {}", unknown.join(", "))))
         }
-        UnknownFields::Warned => Ok(unknown),
+        FieldValidation::Warn => Ok(unknown),
         _ => Ok(vec![]),
     }
 }

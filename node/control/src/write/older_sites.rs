@@ -9,6 +9,7 @@ use driftless_core::store::StoreError;
 use driftless_fleet::hubs::capabilities::{NodeVersion, lacking};
 use driftless_fleet::inputs::SiteFacts;
 use driftless_fleet::node_replica::NodeReplica;
+use driftless_model::meta::RawResource;
 use serde_json::Value;
 
 use crate::Control;
@@ -30,8 +31,9 @@ pub(super) fn refusal(
         return of_site(control, held, document, after);
     }
     let (kind, name) = (document.kind(), document.name());
-    let Some((field, new)) = reach(kind, name, &after["spec"]) else { return Ok(None) };
-    let old = before.and_then(|before| reach(kind, name, &before["spec"])).map(|(_, reach)| reach);
+    let Some((field, new)) = reach(kind, name, RawResource::new(after).spec()) else { return Ok(None) };
+    let old =
+        before.and_then(|before| reach(kind, name, RawResource::new(before).spec())).map(|(_, reach)| reach);
     if old.as_ref() == Some(&new) {
         return Ok(None);
     }
@@ -81,5 +83,7 @@ fn reach<'a>(kind: Kind, name: &'a str, spec: &'a Value) -> Option<(&'static str
 }
 
 fn nodes(site: &SiteFacts) -> impl Iterator<Item = NodeVersion> {
-    site.report.iter().flat_map(|report| NodeVersion::of_site(site.document.name(), &report["status"]))
+    site.report
+        .iter()
+        .flat_map(|report| NodeVersion::of_site(site.document.name(), RawResource::new(report).status()))
 }

@@ -1,11 +1,20 @@
 //! Blast radius limits: the client's and the namespace's limits on how many sites a change may affect.
+//!
+//! This is the last step of admission. Counting the changed sites exactly means resolving all of them, so the module
+//! also offers two upper bounds that suffice for most writes: the kind of the document, and the number of sites that use it.
 
 use driftless_core::name::{Document, Kind};
 use driftless_fleet::hubs::site_limit::{self, LIMIT, PERMIT, PROFILE};
 use driftless_fleet::node_replica::NodeReplica;
+use driftless_model::decode;
+use driftless_model::meta::RawResource;
+use serde::Deserialize;
 use serde_json::Value;
 
+use super::plan::WritePlan;
 use crate::error::StatusError;
+use crate::impact::concerns_many;
+use crate::read_model::resolved_sites::SiteUsage;
 
 /// Minimum number of sites that a percentage limit allows, so that a small fleet can be changed as a whole.
 const SITES_MIN: usize = 10;
@@ -15,7 +24,7 @@ const SITES_MIN: usize = 10;
 pub enum MaxSites {
     /// An absolute number of sites.
     Count(usize),
-    /// A percentage of the sites in the affected namespaces, but at least [`SITES_MIN`].
+    /// A percentage of the sites in the affected namespaces, but at least ten sites.
     Percent(u8),
     /// No client limit, but permission to exceed the namespace's limit up to this many sites.
     Permit(usize),
@@ -41,6 +50,21 @@ impl MaxSites {
             None => text.parse().ok().map(Self::Count),
         };
         parsed.ok_or_else(|| format!("{text:?} is neither a count nor a percentage such as 25%"))
+    }
+
+    /// Returns whether a change of the document could exceed the limit. A `Site` and an override of one site affect one
+    /// site.
+    pub(super) fn can_be_exceeded_by(self, document: &Document) -> bool {
+        let is_one = match document.kind() {
+            Kind::Site => true,
+            Kind::Override => document.owner().is_some(),
+            _ => false,
+        };
+        match self {
+            Self::Permit(_) => false,
+            Self::Count(0) if is_one => true,
+            Self::Count(_) | Self::Percent(_) => concerns_many(document),
+        }
     }
 
     fn of(self, sites: usize) -> usize {
@@ -138,6 +162,31 @@ impl BlastRadiusLimits {
         }
         self.of_client.map_or(Ok(()), |of_client| of_client.check(changed, sites, first))
     }
+}
+
+/// Returns whether a plan is within its limits even if every site that uses the document changes.
+pub(super) fn allow_all_users(plan: &WritePlan, usage: SiteUsage) -> bool {
+    plan.limits.allowed(usage.total).is_none_or(|allowed| usage.sites <= allowed)
+        && affects_only_users_at(plan, usage.position)
+}
+
+/// Returns whether a plan can affect only sites that used the document at a log position.
+fn affects_only_users_at(plan: &WritePlan, position: u64) -> bool {
+    let is_profile = plan.document().kind() == Kind::Profile;
+    let Some(before) = &plan.before else { return !is_profile };
+    let targeting = |profile: &Value| decode::<ProfileTargeting>(RawResource::new(profile).spec());
+    before.version <= position
+        && (!is_profile
+            || plan.resource().is_none_or(|after| targeting(after) == targeting(&before.resource)))
+}
+
+/// The fields of a profile's spec that decide which sites use it. They are only compared.
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct ProfileTargeting {
+    selector: Value,
+    lifecycle: Value,
+    revision: Value,
 }
 
 /// Returns the limit of a namespace, or why its text cannot be read.

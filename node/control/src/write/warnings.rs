@@ -1,26 +1,58 @@
 //! Warnings about accepted changes, as `Warning` headers that kubectl shows.
 
+use std::collections::BTreeMap;
+
 use driftless_core::name::{Document, Kind};
+use driftless_core::replica::View;
 use driftless_core::resolve::unprotected;
 use driftless_core::store::StoreError;
 use driftless_fleet::inputs::pin;
 use driftless_fleet::node_replica::NodeReplica;
+use driftless_fleet::rollout::Rollout;
+use driftless_model::decode;
+use driftless_model::meta::RawResource;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::Control;
 use crate::impact::{ChangedSite, SiteEffect};
 use crate::kinds::ServedKind;
+use crate::read_model::masks;
 use crate::write::site_limits::SITES_NAMED_MAX;
 
 /// Condition types that produce a warning when true.
-const BAD: [&str; 3] = ["Ambiguous", "Failed", crate::read_model::masks::MASKED];
+const BAD: [&str; 3] = ["Ambiguous", "Failed", masks::MASKED];
 
 /// Warning about a profile or override that selects no site. `ignoreWarning=NothingMatched` suppresses it.
 ///
 /// The `import` command of releases before 0.3.0 matches its first five words, so those must not change.
 pub(crate) const NO_SITE: &str =
     "its selector matches no site; `driftless get sites --show-labels` shows their labels";
+
+/// Returns the warnings about a planned change that can be found without resolving all sites. `resource` is `None` for
+/// a deletion.
+pub(super) fn of_change(
+    control: &Control,
+    held: &NodeReplica,
+    document: &Document,
+    resource: Option<&Value>,
+) -> Result<Vec<String>, StoreError> {
+    let mut warnings = vec![];
+    if let (Kind::Rollout, Some(resource)) = (document.kind(), resource) {
+        let view = View { document: document.clone(), resource: resource.clone().into(), version: 0 };
+        let obstacle = Rollout::of(held, view)?.obstacle(held)?;
+        warnings.extend(obstacle.map(|wait| format!("it waits: {}", wait.message)));
+    }
+    if control.local().site.is_none() {
+        warnings.extend(of_provisional(held, document)?);
+    }
+    if let Some(resource) = resource {
+        warnings.extend(of_variables(control, held, document, resource)?);
+        warnings.extend(masks::warning(control, held, document, resource)?);
+    }
+    Ok(warnings)
+}
 
 /// Returns warnings about sites that a change leaves without a valid configuration: one sentence for each
 /// cause.
@@ -53,10 +85,12 @@ pub fn of_resource(
     ignored: Option<WarningCode>,
 ) -> Vec<String> {
     // A site may write any status, so treat a malformed one as having no conditions.
-    let status = status.map_or_else(|| WarningStatus::deserialize(&resource["status"]), serde_json::from_str);
+    let raw = RawResource::new(resource);
+    let status = status.map_or_else(|| WarningStatus::deserialize(raw.status()), serde_json::from_str);
     let conditions = status.unwrap_or_default().conditions;
-    let is_unmatched = resource["spec"]["selector"]["matchAll"] != true
-        && conditions.iter().any(|found| found.r#type == "Matched" && found.reason == "NothingMatched");
+    let is_unmatched =
+        conditions.iter().any(|found| found.r#type == "Matched" && found.reason == "NothingMatched")
+            && !decode::<WarningSpec>(raw.spec()).selector.match_all;
     let is_reported = |kind: &str| kind == "Failed" && !of_sites.is_empty();
     let bad =
         conditions.into_iter().filter_map(|WarningCondition { r#type: kind, status, message, .. }| {
@@ -68,6 +102,20 @@ pub fn of_resource(
     let all = of_sites.iter().cloned().chain(bad).chain(idle);
     let wanted = all.filter(|warning| ignored != Some(WarningCode::NothingMatched) || warning != NO_SITE);
     wanted.map(|warning| format!("{name}: {warning}")).collect()
+}
+
+/// The part of a spec that warnings read.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct WarningSpec {
+    selector: WarningSelector,
+    vars: BTreeMap<String, IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct WarningSelector {
+    match_all: bool,
 }
 
 /// The part of a status that warnings read.
@@ -96,7 +144,7 @@ fn of_profile(document: &Document, profile: &Value) -> Vec<String> {
             "it is pinned to revision {pin}, and sites stay there until a rollout or spec.revision moves them"
         )
     });
-    let unprotected = unprotected(&profile["spec"]);
+    let unprotected = unprotected(RawResource::new(profile).spec());
     let unprotected = (!unprotected.is_empty()).then(|| {
         let paths = unprotected.join(", ");
         format!("spec.enforced does not protect an empty map: write {{$replace: {{}}}} at {paths}")
@@ -105,19 +153,18 @@ fn of_profile(document: &Document, profile: &Value) -> Vec<String> {
 }
 
 /// Returns warnings about variables that a site or an override sets, but no profile declares.
-pub(crate) fn of_variables(
+fn of_variables(
     control: &Control,
     held: &NodeReplica,
     document: &Document,
     resource: &Value,
 ) -> Result<Vec<String>, StoreError> {
-    let given: Vec<String> =
-        resource["spec"]["vars"].as_object().into_iter().flat_map(|vars| vars.keys().cloned()).collect();
+    let given = decode::<WarningSpec>(RawResource::new(resource).spec()).vars;
     if given.is_empty() {
         return Ok(vec![]);
     }
     let inputs = control.inputs(held, document.namespace())?;
-    let unknown = given.into_iter().filter(|name| !inputs.declares(name));
+    let unknown = given.into_keys().filter(|name| !inputs.declares(name));
     Ok(unknown
         .map(|name| format!("spec.vars.{name} has no effect: no profile declares this variable"))
         .collect())

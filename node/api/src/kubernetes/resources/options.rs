@@ -2,9 +2,9 @@
 
 use axum::http::{HeaderMap, Uri, header};
 use driftless_control::error::{StatusCause, StatusError};
-use driftless_control::write::UnknownFields;
+use driftless_control::write::FieldValidation;
+use driftless_model::meta::DeleteOptions;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::http::request::{self, is_true};
 
@@ -27,7 +27,7 @@ struct RawWriteOptions {
 pub(super) struct WriteOptions {
     /// Name of the client's field manager.
     pub(super) manager: String,
-    pub(super) unknown_fields: UnknownFields,
+    pub(super) field_validation: FieldValidation,
     /// Whether a server-side apply takes over fields that other managers own.
     pub(super) is_forced: bool,
 }
@@ -50,15 +50,15 @@ impl WriteOptions {
         if let Some(policy) = given.propagation_policy.filter(|policy| !is_policy(policy)) {
             refuse("propagationPolicy", format!("Unsupported value: {policy:?}"));
         }
-        let unknown_fields = match given.field_validation.as_str() {
-            "" => UnknownFields::Invalid,
-            "Strict" => UnknownFields::Refused,
-            "Warn" => UnknownFields::Warned,
-            "Ignore" => UnknownFields::Dropped,
+        let field_validation = match given.field_validation.as_str() {
+            "" => FieldValidation::Reject,
+            "Strict" => FieldValidation::Strict,
+            "Warn" => FieldValidation::Warn,
+            "Ignore" => FieldValidation::Ignore,
             other => {
                 let supported = "supported values: \"Ignore\", \"Strict\", \"Warn\"";
                 refuse("fieldValidation", format!("Unsupported value: {other:?}: {supported}"));
-                UnknownFields::Invalid
+                FieldValidation::Reject
             }
         };
         let manager = given.field_manager;
@@ -81,7 +81,7 @@ impl WriteOptions {
             return Err(StatusError::invalid_options(kind, causes));
         }
         let manager = if manager.is_empty() { program(headers) } else { manager };
-        Ok(Self { manager, unknown_fields, is_forced: is_true(given.force.as_deref()) })
+        Ok(Self { manager, field_validation, is_forced: is_true(given.force.as_deref()) })
     }
 }
 
@@ -92,8 +92,8 @@ fn is_policy(text: &str) -> bool {
 }
 
 /// Checks the options in the body of a deletion.
-pub(super) fn check_deletion(options: &Value) -> Result<(), StatusError> {
-    match options["propagationPolicy"].as_str() {
+pub(super) fn check_deletion(options: &DeleteOptions) -> Result<(), StatusError> {
+    match options.propagation_policy.as_deref() {
         Some(policy) if !is_policy(policy) => {
             let cause = StatusCause {
                 field: "propagationPolicy".to_owned(),

@@ -1,22 +1,24 @@
 //! Kubernetes-style create, update, patch and delete of resources.
 
-use std::collections::BTreeMap;
-
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts as _, Path, Request};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use driftless_control::error::StatusError;
+use driftless_control::error::{StatusCause, StatusError};
 use driftless_control::feed::ResourceType;
 use driftless_control::feed::object::render_stored;
 use driftless_control::feed::{ReadConsistency, after_write};
 use driftless_control::impact::{check_together, limits_in};
-use driftless_control::kinds::ServedKind;
 use driftless_control::read_model::statuses::affects_status;
-use driftless_control::write::blast_radius_limit::write_within;
-use driftless_control::write::{UnknownFields, WriteOperation, WriteOutcome, WriteRequest, warnings};
+use driftless_control::write::{
+    FieldValidation, WriteOperation, WriteOutcome, WriteRequest, warnings, write,
+};
 use driftless_core::name::{Document, Kind};
+use driftless_model::meta::{
+    ApiStatus, ApiStatusDetails, ApiStatusOutcome, DeleteOptions, MetadataField, MetadataMut, RawMetadata,
+};
+use driftless_model::{decode, encode};
 use serde_json::{Value, json};
 use tracing::{Instrument as _, trace_span};
 
@@ -35,8 +37,6 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
-/// Field manager of writes that the node makes itself, such as reverts.
-const OWN_MANAGER: &str = "driftless";
 /// Maximum number of names that a node tries for one `generateName`.
 const GENERATED_NAMES_MAX: usize = 8;
 /// Maximum length of the part of a generated name that the client chose, in bytes.
@@ -85,6 +85,20 @@ impl MutatingRequest {
             other => Err(StatusError::unsupported_media_type(other, &format!("{JSON}, {YAML}"))),
         }
     }
+
+    /// Parses and validates the body of a deletion, and adds a dry run that it asks for to `query`.
+    async fn delete_options(
+        headers: &HeaderMap,
+        raw: Body,
+        query: &mut WriteQuery,
+    ) -> Result<DeleteOptions, StatusError> {
+        let options: DeleteOptions = decode(&Self::resource(headers, raw).await?.value);
+        check_deletion(&options)?;
+        if options.is_dry_run() {
+            query.set_dry_run();
+        }
+        Ok(options)
+    }
 }
 
 /// `POST` on a collection.
@@ -96,22 +110,21 @@ pub(crate) async fn create(change: MutatingRequest) -> WriteResponse {
     if !resource.is_object() {
         return Err(StatusError::bad_request("a resource is a map"));
     }
-    let text = |pointer: &str| resource.pointer(pointer).and_then(Value::as_str).map(str::to_owned);
+    let metadata = RawMetadata::of(&resource);
     if target.served.namespaced() && target.namespace.is_none() {
-        target.namespace = Some(text("/metadata/namespace").unwrap_or_else(|| api.local().namespace.clone()));
+        target.namespace = Some(metadata.namespace().unwrap_or(&api.local().namespace).to_owned());
     }
-    let name = text("/metadata/name").unwrap_or_default();
-    let base = text("/metadata/generateName").unwrap_or_default();
+    let name = metadata.name().unwrap_or_default().to_owned();
+    let base = metadata.generate_name().unwrap_or_default().to_owned();
     if !name.is_empty() || base.is_empty() {
-        let operation = WriteOperation::Create(resource);
-        let request = creation(&api, &target, &name, operation, caller, &query, &options).await?;
+        let request = creation(&api, &target, &name, resource, caller, &query, &options).await?;
         return finish(&api, request, &query, body_warnings).await;
     }
     for _ in 1..GENERATED_NAMES_MAX {
         let name = generated(&base)?;
-        resource["metadata"]["name"] = json!(name);
-        let operation = WriteOperation::Create(resource.clone());
-        let request = creation(&api, &target, &name, operation, caller.clone(), &query, &options).await?;
+        MetadataMut::of(&mut resource).set(MetadataField::Name, name.as_str());
+        let request =
+            creation(&api, &target, &name, resource.clone(), caller.clone(), &query, &options).await?;
         match finish(&api, request, &query, body_warnings.clone()).await {
             Err(error) if error.reason() == "AlreadyExists" => {}
             answer => return answer,
@@ -125,22 +138,22 @@ async fn creation(
     api: &Api,
     target: &ResourceTarget,
     name: &str,
-    operation: WriteOperation,
+    resource: Value,
     caller: Caller,
     query: &WriteQuery,
     options: &WriteOptions,
 ) -> Result<WriteRequest, StatusError> {
     let namespace = target.namespace.as_deref().unwrap_or_default();
     let document = Document::new(target.served.kind, namespace, name).map_err(|error| {
-        let field = if name.is_empty() { "metadata.name is required".to_owned() } else { error.to_string() };
-        let is_generated =
-            matches!(&operation, WriteOperation::Create(resource) if !resource["metadata"]["generateName"].is_null());
-        let fields = ["metadata.generateName", "metadata.name"].into_iter().skip(usize::from(!is_generated));
-        let cause =
-            |name: &str| driftless_control::error::StatusCause { field: name.to_owned(), message: field.clone() };
+        let message =
+            if name.is_empty() { "metadata.name is required".to_owned() } else { error.to_string() };
+        let is_generated = !RawMetadata::of(&resource).value(MetadataField::GenerateName).is_null();
+        let fields =
+            is_generated.then_some(MetadataField::GenerateName).into_iter().chain([MetadataField::Name]);
+        let cause = |field: MetadataField| StatusCause { field: field.to_string(), message: message.clone() };
         StatusError::invalid(target.named(name), fields.map(cause).collect())
     })?;
-    options.request(api, document, operation, caller, query).await
+    options.request(api, document, WriteOperation::Create(resource), caller, query).await
 }
 
 /// Returns a name that begins with `base`, and ends with random letters and digits.
@@ -194,32 +207,24 @@ pub(crate) async fn delete(change: MutatingRequest) -> WriteResponse {
     let options = change.options("DeleteOptions")?;
     let MutatingRequest { api, path, caller, mut query, headers, body, .. } = change;
     let (target, document) = path.document(&api)?;
-    let given = MutatingRequest::resource(&headers, body).await?.value;
-    check_deletion(&given)?;
-    let text = |pointer: &str| given.pointer(pointer).and_then(Value::as_str);
-    query.dry_run_also(&given["dryRun"]);
+    let preconditions = MutatingRequest::delete_options(&headers, body, &mut query).await?.preconditions;
     let mut request = options.request(&api, document, WriteOperation::Delete, caller, &query).await?;
-    request.uid = text("/preconditions/uid").map(str::to_owned);
-    let version = text("/preconditions/resourceVersion").unwrap_or_default();
-    request.version = api.position_read(&request.document, version)?;
+    request.uid = preconditions.uid;
+    request.version = api.position_read(&request.document, &preconditions.resource_version)?;
     let document = request.document.clone();
     let is_dry_run = request.dry_run;
-    let outcome = write_within(&api, request, query.max_sites()?).await?;
+    let outcome = write(&api, request).await?;
     if !outcome.deleted {
         return respond(&api, outcome, is_dry_run, vec![], None).await;
     }
-    let deleted = Json(json!({
-        "kind": "Status",
-        "apiVersion": "v1",
-        "metadata": {},
-        "status": "Success",
-        "details": {
-            "name": document.name(),
-            "group": crate::GROUP,
-            "kind": target.served.plural,
-            "uid": outcome.view.resource["metadata"]["uid"],
-        },
-    }));
+    let details = ApiStatusDetails {
+        name: Some(document.name().to_owned()),
+        group: Some(crate::GROUP.to_owned()),
+        kind: Some(target.served.plural.to_owned()),
+        uid: RawMetadata::of(&outcome.view.resource).uid().map(str::to_owned),
+        ..ApiStatusDetails::default()
+    };
+    let deleted = Json(encode(&ApiStatus::new(ApiStatusOutcome::Success, Some(details))));
     let warning_texts = warnings::of_resource(&document, &Value::Null, None, &outcome.warnings, None);
     Ok(http::warnings::with(deleted.into_response(), &warning_texts))
 }
@@ -232,9 +237,7 @@ pub(crate) async fn delete_collection(change: MutatingRequest) -> WriteResponse 
     let options = change.options("DeleteOptions")?;
     let MutatingRequest { api, path, caller, mut query, uri, headers, body } = change;
     let selection: ListQuery = request::query(&uri)?;
-    let given = MutatingRequest::resource(&headers, body).await?.value;
-    check_deletion(&given)?;
-    query.dry_run_also(&given["dryRun"]);
+    MutatingRequest::delete_options(&headers, body, &mut query).await?;
     let requested_max = query.max_sites()?;
     let target = path.target()?;
     let kind = target.served.kind;
@@ -261,7 +264,7 @@ pub(crate) async fn delete_collection(change: MutatingRequest) -> WriteResponse 
     let mut deleted = vec![];
     for document in selected {
         let request = options.request(&api, document, WriteOperation::Delete, caller.clone(), &query).await?;
-        match write_within(&api, request, requested_max).await {
+        match write(&api, request).await {
             Ok(outcome) => deleted.push(render_stored(&api, &outcome.view)),
             // Another client deleted it first.
             Err(error) if error.reason() == "NotFound" => {}
@@ -282,7 +285,7 @@ async fn finish(
     body_warnings: Vec<String>,
 ) -> WriteResponse {
     let is_dry_run = request.dry_run;
-    let outcome = write_within(api, request, query.max_sites()?).await?;
+    let outcome = write(api, request).await?;
     respond(api, outcome, is_dry_run, body_warnings, query.ignore_warning).await
 }
 
@@ -312,11 +315,11 @@ impl WriteOptions {
         }
         let body_warnings: Vec<String> =
             duplicates.iter().map(|path| format!("duplicate field {path:?}")).collect();
-        match self.unknown_fields {
-            UnknownFields::Refused if !body_warnings.is_empty() => {
+        match self.field_validation {
+            FieldValidation::Strict if !body_warnings.is_empty() => {
                 Err(StatusError::bad_request(format!("strict decoding error: {}", body_warnings.join(", "))))
             }
-            UnknownFields::Dropped => Ok((value, vec![])),
+            FieldValidation::Ignore => Ok((value, vec![])),
             _ => Ok((value, body_warnings)),
         }
     }
@@ -330,11 +333,16 @@ impl WriteOptions {
         query: &WriteQuery,
     ) -> Result<WriteRequest, StatusError> {
         let request = new_write(api, document, operation, caller, query).await?;
-        Ok(WriteRequest { manager: self.manager.clone(), unknown_fields: self.unknown_fields, ..request })
+        Ok(WriteRequest {
+            manager: self.manager.clone(),
+            field_validation: self.field_validation,
+            max_sites: query.max_sites()?,
+            ..request
+        })
     }
 }
 
-/// Builds a write request, after checking that the caller may write the document on this node.
+/// Builds an authorised write request with the reason, batch and dry run of the query string.
 pub(crate) async fn new_write(
     api: &Api,
     document: Document,
@@ -342,39 +350,11 @@ pub(crate) async fn new_write(
     caller: Caller,
     query: &WriteQuery,
 ) -> Result<WriteRequest, StatusError> {
-    let named = driftless_control::error::named(&document);
-    ServedKind::by_kind(document.kind())
-        .may_be_written()
-        .map_err(|why| StatusError::forbidden(named, &why))?;
-    if let Err(mut why) = caller.may_write_document(api.local(), &document) {
-        if api.local().site.is_some() && !document.is_site_written() {
-            why = format!("{why}; {}", hub_hint(api).await?);
-        }
-        return Err(StatusError::forbidden(named, &why));
-    }
+    let request = WriteRequest::authorize(api, caller, document, operation).await?;
     Ok(WriteRequest {
-        document,
-        operation,
-        caller,
         reason: query.reason.clone(),
         batch: query.batch()?,
-        time_ms: api.now_ms(),
-        manager: OWN_MANAGER.to_owned(),
-        unknown_fields: UnknownFields::Invalid,
-        version: None,
-        uid: None,
         dry_run: query.dry_run()?,
-        is_within_bounds: false,
+        ..request
     })
-}
-
-/// Returns a hint to write on a hub instead. It names no kubeconfig context, because the caller may have none for a
-/// hub.
-async fn hub_hint(api: &Api) -> Result<String, StatusError> {
-    let hubs = api.read(|held| held.names(Kind::Hub, None, &BTreeMap::new())).await?;
-    let names: Vec<&str> = hubs.iter().map(Document::name).collect();
-    let hub = if names.is_empty() { "a hub".to_owned() } else { format!("the hub {}", names.join(" or ")) };
-    Ok(format!(
-        "write it at {hub}, where `driftless kubeconfig --user NAME --role operator` makes a kubeconfig"
-    ))
 }
