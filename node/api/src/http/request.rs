@@ -234,11 +234,9 @@ impl WriteQuery {
         self.batch.as_deref().map(parse).transpose()
     }
 
-    /// Makes the request a dry run if `entries`, the `dryRun` list of the options in its body, contains `All`.
-    pub(crate) fn dry_run_also(&mut self, entries: &Value) {
-        if entries.as_array().is_some_and(|entries| entries.iter().any(|entry| entry == "All")) {
-            self.dry_run = Some("All".to_owned());
-        }
+    /// Makes the request a dry run, as the options in the body of a deletion can ask.
+    pub(crate) fn set_dry_run(&mut self) {
+        self.dry_run = Some("All".to_owned());
     }
 
     pub(crate) fn dry_run(&self) -> Result<bool, StatusError> {

@@ -17,8 +17,7 @@ use driftless_control::feed::ResourceType;
 use driftless_control::feed::{ReadConsistency, object};
 use driftless_control::write::warnings::of_provisional;
 use driftless_core::name::{Document, Kind};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use driftless_model::v1::batch_get::{BatchGetItem, BatchGetRequest, BatchGetResponse};
 
 use crate::http::request;
 use crate::http::warnings;
@@ -28,19 +27,6 @@ use crate::{Api, Caller};
 const NAMED_MAX: usize = 1_024;
 /// Maximum number of warnings in one response. Proxies limit the size of headers.
 const WARNINGS_MAX: usize = 10;
-
-#[derive(Deserialize)]
-struct ImpactRequest {
-    resources: Vec<BatchGetItem>,
-}
-
-#[derive(Deserialize)]
-struct BatchGetItem {
-    kind: String,
-    #[serde(default)]
-    namespace: String,
-    name: String,
-}
 
 /// Returns the requested resources in request order, with null for each missing one.
 pub(crate) async fn batch_get(
@@ -52,7 +38,7 @@ pub(crate) async fn batch_get(
     let refused = |why: &dyn Display| {
         StatusError::bad_request(format!("expected {{resources: [{{kind, namespace, name}}]}}: {why}"))
     };
-    let batch: ImpactRequest =
+    let batch: BatchGetRequest =
         serde_json::from_value(request::json(&headers, body).await?).map_err(|error| refused(&error))?;
     if batch.resources.len() > NAMED_MAX {
         return Err(StatusError::bad_request(format!("one request reads at most {NAMED_MAX} resources")));
@@ -92,6 +78,6 @@ pub(crate) async fn batch_get(
         let object = feed.changes().object(&object::FeedKey::of(document)).cloned()?;
         Some(object.written_json(feed, api.feeds().versions()))
     };
-    let resources: Vec<Option<Value>> = documents.iter().map(resource).collect();
-    Ok(warnings::with(Json(json!({"resources": resources})).into_response(), &provisional))
+    let response = BatchGetResponse { resources: documents.iter().map(resource).collect() };
+    Ok(warnings::with(Json(response).into_response(), &provisional))
 }

@@ -12,15 +12,14 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use driftless_control::authorization::{check_reading_in, check_reading_site};
 use driftless_control::documents::document;
-use driftless_control::error::{StatusError, named};
+use driftless_control::error::StatusError;
 use driftless_control::provenance::conflict_json;
 use driftless_control::read_model::masks::MaskedValue;
 use driftless_control::read_model::sites::some_sites;
 use driftless_control::resource_version::LAST_APPLIED;
-use driftless_control::write::{check_may_write, refusal};
+use driftless_control::write::acknowledge_conflicts;
 use driftless_core::document::DocumentState;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, DocumentWrite, Precondition};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -158,24 +157,10 @@ pub(crate) async fn acknowledge(
     })?;
     let document =
         document(&api, &acknowledgement.kind, acknowledgement.namespace.as_deref(), &acknowledgement.name)?;
-    caller
-        .may_write_document(api.local(), &document)
-        .map_err(|why| StatusError::forbidden(named(&document), &why))?;
-    let write = DocumentWrite {
-        document: document.clone(),
-        change: ChangeRequest::Acknowledge(acknowledgement.paths),
-        by: caller.name,
-        reason: acknowledgement.reason,
-        time_ms: api.now_ms(),
-        precondition: Precondition::None,
-        author: None,
-    };
-    let written = api.write(move |held| {
-        check_may_write(held)?;
-        held.write(write).map_err(|error| refusal(&document, error))
-    });
-    let written = written.await??;
-    Ok(Json(json!({"event": written.event.map(|event| event.to_string())})))
+    let event =
+        acknowledge_conflicts(&api, &caller, document, acknowledgement.paths, &acknowledgement.reason)
+            .await?;
+    Ok(Json(json!({"event": event.map(|event| event.to_string())})))
 }
 
 fn document_json(document: &Document, state: &DocumentState) -> Option<Value> {

@@ -28,7 +28,7 @@ use driftless_control::read_model::statuses::affects_status;
 use driftless_control::resource_version::LAST_APPLIED;
 use driftless_control::trace::{ChangeName, find_readable};
 use driftless_control::write::site_limits::BlastRadiusLimits;
-use driftless_control::write::{WriteOperation, WriteRequest, reason_with, write};
+use driftless_control::write::{WriteOperation, WriteRequest, reason_with, write_in_command};
 use driftless_core::document::{DELETED_PATH, DocumentState, Stamped, is_node_annotation, view};
 use driftless_core::event::{EXTENSION_CHECKPOINT, Event, NOTE_BYTES_MAX, RegisterOperation};
 use driftless_core::name::Kind;
@@ -149,7 +149,7 @@ fn apply_revert(
         return Ok(answer);
     }
     let is_deletion = matches!(plan.operation, WriteOperation::Delete);
-    let outcome = write(api, held, WriteRequest { operation: plan.operation, ..request })?;
+    let outcome = write_in_command(api, held, WriteRequest { operation: plan.operation, ..request })?;
     answer["after"] = if is_deletion { Value::Null } else { metadata::to_served(&outcome.view.resource) };
     if !is_dry_run {
         let history = held.history(&document).map_err(StatusError::internal)?;
