@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use driftless_core::name::Kind;
 use driftless_format::yaml;
+use driftless_model::meta::{MetadataField, RawResource};
 use serde_json::Value;
 
 use crate::cli::arguments::{Intent, Limit};
@@ -62,10 +64,7 @@ impl PatchCommand {
             PatchType::Merge => session.merge_patch(&path, &patch).await?,
             PatchType::Json => session.json_patch(&path, &patch).await?,
         };
-        let same =
-            before["spec"] == after["spec"] && before["metadata"]["labels"] == after["metadata"]["labels"];
-        let same = same && before["metadata"]["annotations"] == after["metadata"]["annotations"];
-        let verb = if same { "patched (no change)" } else { "patched" };
+        let verb = if is_unchanged(&before, &after) { "patched (no change)" } else { "patched" };
         print::out(&format!("{} {verb}{}\n", resource.reported(name), self.intent.suffix()))
     }
 
@@ -89,5 +88,45 @@ impl PatchCommand {
             (1, Some(value @ Value::Array(_)), PatchType::Json) => Ok(value),
             _ => Err(CliError::Usage(format!("{name}: a patch of this type is {expected}"))),
         }
+    }
+}
+
+/// Returns whether two states of a resource agree in everything that a patch can write.
+///
+/// The `resourceVersion` cannot tell, because a dry run keeps it and a change of a computed status advances it.
+fn is_unchanged(before: &Value, after: &Value) -> bool {
+    let (before, after) = (RawResource::new(before), RawResource::new(after));
+    let kind = after.kind().and_then(|kind| kind.parse().ok());
+    let is_status_written = matches!(kind, Some(Kind::SiteStatus | Kind::Machine | Kind::DriftReport));
+    let metadata = [
+        MetadataField::Labels,
+        MetadataField::Annotations,
+        MetadataField::Finalizers,
+        MetadataField::OwnerReferences,
+        MetadataField::GenerateName,
+    ];
+    before.spec() == after.spec()
+        && metadata.into_iter().all(|field| before.metadata().value(field) == after.metadata().value(field))
+        && (!is_status_written || before.status() == after.status())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn status_counts_as_a_change_only_if_clients_write_it() {
+        let resource = |kind: &str, phase: &str| json!({"kind": kind, "status": {"phase": phase}});
+        assert!(!is_unchanged(&resource("Machine", "Running"), &resource("Machine", "Failed")));
+        assert!(is_unchanged(&resource("Machine", "Running"), &resource("Machine", "Running")));
+        assert!(is_unchanged(&resource("Site", "Fresh"), &resource("Site", "Stale")));
+    }
+
+    #[test]
+    fn removing_a_finalizer_counts_as_a_change() {
+        let before = json!({"kind": "App", "metadata": {"finalizers": ["example.com/cleanup"]}});
+        assert!(!is_unchanged(&before, &json!({"kind": "App", "metadata": {}})));
     }
 }
