@@ -13,9 +13,10 @@ use std::collections::BTreeSet;
 use driftless_api::concerns_many;
 use driftless_core::name::{Document, Kind};
 use driftless_format::yaml::{ParsedDocument, read_inputs};
+use driftless_model::meta::{MetadataField, MetadataMut, RawResource};
 use driftless_model::request::RequestPath;
 use futures_util::{StreamExt as _, stream};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::arguments::{Limit, ManifestFiles};
 use super::client::resource_names::{CliResourceType, of_manifest};
@@ -127,7 +128,7 @@ pub(super) fn from_documents(
 
 fn manifest(mut value: Value, session_namespace: &str, at: String) -> Result<ResourceManifest, String> {
     let (resource, namespace, name) = of_manifest(&value)?;
-    if let Some(path) = null_below(&value["spec"], "spec") {
+    if let Some(path) = null_below(RawResource::new(&value).spec(), "spec") {
         return Err(format!(
             "{path} is null. kubectl's merge patch reads null as \"remove\", so it is not kept: leave the line out, or write \
              {{$delete: true}} to remove what a lower layer sets, {{$null: true}} for a null in the configuration"
@@ -137,7 +138,7 @@ fn manifest(mut value: Value, session_namespace: &str, at: String) -> Result<Res
     drop_nulls(&mut value);
     let namespace = namespace.unwrap_or_else(|| session_namespace.to_owned());
     if resource.namespaced {
-        value["metadata"]["namespace"] = json!(namespace);
+        MetadataMut::of(&mut value).set(MetadataField::Namespace, namespace.as_str());
     }
     Ok(ResourceManifest { resource, namespace, name, value, location: at })
 }
@@ -228,6 +229,8 @@ pub(super) async fn send_all<'a, C, T>(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use std::cell::{Cell, RefCell};
+
+    use serde_json::json;
 
     use super::*;
 

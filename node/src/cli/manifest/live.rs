@@ -1,8 +1,10 @@
 //! Bulk reads: the current state of many resources, and the resources that match a selector.
 
-use driftless_model::request::RequestPath;
+use driftless_model::decode;
+use driftless_model::meta::{Resource, ResourceList};
+use driftless_model::v1::batch_get::{BatchGetItem, BatchGetRequest};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::CliResourceType;
@@ -21,19 +23,22 @@ pub(in crate::cli) async fn fetch_live(
     session: &CliSession,
     targets: &[ResourceKey],
 ) -> Result<Vec<Option<Value>>, CliError> {
-    let path = RequestPath::new("/v1/resources");
     let responses = stream::iter(targets.chunks(RESOURCES_PER_REQUEST_MAX)).map(async |targets| {
-        let name = |(resource, namespace, name): &ResourceKey| {
-            json!({"kind": resource.kind, "namespace": namespace, "name": name})
+        let item = |(resource, namespace, name): &ResourceKey| BatchGetItem {
+            kind: resource.kind.to_owned(),
+            namespace: namespace.clone(),
+            name: name.clone(),
         };
-        let request = json!({"resources": targets.iter().map(name).collect::<Vec<_>>()});
-        match session.post(&path, &request).await?["resources"].take() {
-            Value::Array(found) if found.len() == targets.len() => Ok(found),
-            _ => Err(CliError::unexpected_response("a bulk read", "it does not have an entry for every requested resource")),
+        let request = BatchGetRequest { resources: targets.iter().map(item).collect() };
+        let found = session.call(&request).await?.body.resources;
+        if found.len() != targets.len() {
+            let why = "it does not have an entry for every requested resource";
+            return Err(CliError::unexpected_response("a bulk read", why));
         }
+        Ok(found)
     });
-    let found: Vec<Vec<Value>> = responses.buffered(CONCURRENT_READS_MAX).try_collect().await?;
-    Ok(found.into_iter().flatten().map(|found| Some(found).filter(|found| !found.is_null())).collect())
+    let found: Vec<Vec<Option<Value>>> = responses.buffered(CONCURRENT_READS_MAX).try_collect().await?;
+    Ok(found.into_iter().flatten().collect())
 }
 
 /// Lists the resources of a kind in the session's namespace, optionally filtered by a label selector.
@@ -43,8 +48,7 @@ pub(in crate::cli) async fn matching(
     selector: Option<&str>,
 ) -> Result<Vec<ResourceKey>, CliError> {
     let path = resource.path(Some(&session.namespace), None).with_some("labelSelector", selector);
-    let list = session.list(&path, false).await?;
-    let names = list["items"].as_array().into_iter().flatten();
-    let names = names.filter_map(|item| item["metadata"]["name"].as_str());
-    Ok(names.map(|name| (resource, session.namespace.clone(), name.to_owned())).collect())
+    let list: ResourceList<Resource> = decode(&session.list(&path, false).await?);
+    let names = list.items.into_iter().map(|item| item.metadata.name).filter(|name| !name.is_empty());
+    Ok(names.map(|name| (resource, session.namespace.clone(), name)).collect())
 }

@@ -1,17 +1,19 @@
 //! Impact preview: asks the node which sites a set of changes would affect, and formats the response.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use driftless_core::name::Kind;
 use driftless_core::schema;
 use driftless_fleet::hubs::site_limit::{PERMIT, permit};
 use driftless_model::encode;
-use driftless_model::meta::ObjectMeta;
+use driftless_model::meta::{
+    MetadataField, MetadataMut, ObjectMeta, RawResource, ResourceField, ResourceMut,
+};
 use driftless_model::request::{Decoded, Parameter};
 use driftless_model::v1::impact::{
     ChangeImpact, ChangeImpactRequest, ImpactedPath, PlannedDeletion, SiteImpactEffect,
 };
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
 
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::CliResourceType;
@@ -104,19 +106,18 @@ impl PlannedChanges {
 /// Reduces a resource to the fields that a site's configuration can depend on, dropping the status and most
 /// annotations, which often make up the bulk of it.
 fn impact_fields(resource: &Value) -> Value {
-    let metadata = &resource["metadata"];
-    let permit: BTreeMap<_, _> =
-        permit(resource).map(|permit| (PERMIT, permit.to_string())).into_iter().collect();
-    json!({
-        "kind": resource["kind"],
-        "metadata": {
-            "namespace": metadata["namespace"],
-            "name": metadata["name"],
-            "labels": metadata["labels"].as_object().cloned().unwrap_or_default(),
-            "annotations": permit,
-        },
-        "spec": resource["spec"],
-    })
+    let raw = RawResource::new(resource);
+    let permit = permit(resource).map(|permit| (PERMIT.to_owned(), Value::String(permit.to_string())));
+    let mut reduced = Value::Null;
+    ResourceMut::new(&mut reduced)
+        .set(ResourceField::Kind, raw.kind())
+        .set(ResourceField::Spec, raw.spec().clone());
+    MetadataMut::of(&mut reduced)
+        .set(MetadataField::Namespace, raw.metadata().namespace())
+        .set(MetadataField::Name, raw.metadata().name())
+        .set(MetadataField::Labels, raw.metadata().labels().cloned().unwrap_or_default())
+        .set(MetadataField::Annotations, Map::from_iter(permit));
+    reduced
 }
 
 /// Returns whether a site's configuration can depend on resources of this kind.
@@ -192,6 +193,8 @@ fn path_line(path: &ImpactedPath) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -10,53 +10,60 @@
 
 use driftless_api::is_same_log;
 use driftless_core::name::Document;
-use serde_json::{Map, Value, json};
+use driftless_model::meta::{
+    LAST_APPLIED_ANNOTATION, MetadataField, MetadataMut, RawMetadata, RawResource, ResourceField, ResourceMut,
+};
+use serde_json::{Map, Value};
 
 /// Annotation that stores the last applied manifest, shared with kubectl.
-pub(in crate::cli) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub(in crate::cli) const LAST_APPLIED: &str = LAST_APPLIED_ANNOTATION;
 
 /// Metadata field with the version at which a manifest was exported. It is kept in the last-applied annotation, so that
 /// the same file can be applied repeatedly.
-const VERSION: &str = "resourceVersion";
+const VERSION: MetadataField = MetadataField::ResourceVersion;
 /// Server-set fields of `metadata`, other than `resourceVersion`.
-const SERVER_FIELDS: [&str; 6] =
-    ["uid", "generation", "creationTimestamp", "deletionTimestamp", "managedFields", "selfLink"];
+const SERVER_FIELDS: [MetadataField; 6] = [
+    MetadataField::Uid,
+    MetadataField::Generation,
+    MetadataField::CreationTimestamp,
+    MetadataField::DeletionTimestamp,
+    MetadataField::ManagedFields,
+    MetadataField::SelfLink,
+];
 
 /// Returns the manifest with a last-applied annotation that records its own content.
 pub(in crate::cli) fn with_last_applied(manifest: &Value) -> Value {
     let mut remembered = without(manifest, &SERVER_FIELDS);
     // Match kubectl's format: `annotations` present even if empty, without this annotation, and a trailing newline.
-    match remembered["metadata"]["annotations"].as_object_mut() {
-        Some(annotations) => drop(annotations.remove(LAST_APPLIED)),
-        None => remembered["metadata"]["annotations"] = json!({}),
-    }
+    MetadataMut::of(&mut remembered).annotations().remove(LAST_APPLIED);
     let mut annotated = without(&remembered, &[VERSION]);
-    annotated["metadata"]["annotations"][LAST_APPLIED] = json!(format!("{remembered}\n"));
+    MetadataMut::of(&mut annotated)
+        .annotations()
+        .insert(LAST_APPLIED.to_owned(), format!("{remembered}\n").into());
     annotated
 }
 
 /// Returns the last applied manifest from the live resource's annotation, if it has one.
 pub(in crate::cli) fn last_applied(live: &Value) -> Option<Value> {
-    serde_json::from_str(live["metadata"]["annotations"][LAST_APPLIED].as_str()?).ok()
+    serde_json::from_str(RawMetadata::of(live).annotation(LAST_APPLIED)?).ok()
 }
 
 /// Returns the manifest without the given `metadata` fields, and without `status` unless a site writes it.
-fn without(manifest: &Value, metadata_fields: &[&str]) -> Value {
+fn without(manifest: &Value, metadata_fields: &[MetadataField]) -> Value {
     let mut manifest = manifest.clone();
-    if let Some(metadata) = manifest.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.retain(|key, _| !metadata_fields.contains(&key.as_str()));
+    if let Some(mut metadata) = MetadataMut::existing(&mut manifest) {
+        metadata.remove_all(metadata_fields);
     }
-    let is_site_written = document(&manifest).is_some_and(|document| document.is_site_written());
-    if let Some(fields) = manifest.as_object_mut().filter(|_| !is_site_written) {
-        fields.remove("status");
+    if !document(&manifest).is_some_and(|document| document.is_site_written()) {
+        ResourceMut::new(&mut manifest).remove(ResourceField::Status);
     }
     manifest
 }
 
 fn document(manifest: &Value) -> Option<Document> {
-    let metadata = |key: &str| manifest["metadata"][key].as_str();
-    let kind = manifest["kind"].as_str()?.parse().ok()?;
-    Document::new(kind, metadata("namespace").unwrap_or_default(), metadata("name")?).ok()
+    let metadata = RawMetadata::of(manifest);
+    let kind = RawResource::new(manifest).kind()?.parse().ok()?;
+    Document::new(kind, metadata.namespace().unwrap_or_default(), metadata.name()?).ok()
 }
 
 /// Returns the three-way merge patch from `live` to `desired`, or `None` if nothing needs to change.
@@ -65,26 +72,22 @@ fn document(manifest: &Value) -> Option<Document> {
 pub(in crate::cli) fn patch(live: &Value, desired: &Value) -> Option<Value> {
     let last = without(&last_applied(live).unwrap_or_default(), &SERVER_FIELDS);
     let last_unversioned = without(&last, &[VERSION]);
-    let mut patch = between(&last_unversioned, desired, live);
+    let mut patch = Value::Object(between(&last_unversioned, desired, live));
     // A manifest that differs only in its version needs no new annotation.
     let remembered = last_applied(desired).map(|manifest| without(&manifest, &[VERSION]));
     if remembered.is_some_and(|manifest| manifest == last_unversioned) {
         drop_last_applied(&mut patch);
     }
-    (!patch.is_empty()).then_some(Value::Object(patch))
+    patch.as_object().is_some_and(|fields| !fields.is_empty()).then_some(patch)
 }
 
 /// Removes the last-applied annotation from a patch, along with any enclosing maps that become empty.
-fn drop_last_applied(patch: &mut Map<String, Value>) {
-    let Some(metadata) = patch.get_mut("metadata").and_then(Value::as_object_mut) else { return };
-    if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
-        annotations.remove(LAST_APPLIED);
-        if annotations.is_empty() {
-            metadata.remove("annotations");
-        }
-    }
+fn drop_last_applied(patch: &mut Value) {
+    let Some(mut metadata) = MetadataMut::existing(patch) else { return };
+    metadata.remove_annotation(LAST_APPLIED);
+    metadata.remove_if_empty(MetadataField::Annotations);
     if metadata.is_empty() {
-        patch.remove("metadata");
+        ResourceMut::new(patch).remove(ResourceField::Metadata);
     }
 }
 
@@ -93,7 +96,8 @@ fn drop_last_applied(patch: &mut Map<String, Value>) {
 /// That is the case if the manifest has an older `resourceVersion` from this node, other than the one recorded by the
 /// last apply.
 pub(in crate::cli) fn is_outdated(manifest: &Value, live: &Value) -> bool {
-    let version = |resource: &Value| resource["metadata"][VERSION].as_str().unwrap_or_default().to_owned();
+    let version =
+        |resource: &Value| RawMetadata::of(resource).resource_version().unwrap_or_default().to_owned();
     let read_at = version(manifest);
     let now = version(live);
     let applied_from = last_applied(live).map(|last| version(&last)).unwrap_or_default();
@@ -157,6 +161,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use driftless_core::testing::random::{Random, seeds};
+    use serde_json::json;
 
     use super::*;
 

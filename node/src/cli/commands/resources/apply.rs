@@ -4,7 +4,12 @@ use clap::Args;
 use driftless_core::json::pointer;
 use driftless_core::name::Kind;
 use driftless_core::replica::merge_patch;
+use driftless_model::meta::{
+    MetadataField, MetadataMut, RawMetadata, RawResource, ResourceField, ResourceMut,
+};
 use driftless_model::request::{Parameter, RequestPath};
+use driftless_model::{decode, encode};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::cli::arguments::{Intent, Limit, ManifestFiles};
@@ -126,7 +131,10 @@ impl Apply {
             // Create a new profile as a draft first. A draft applies to no site, so it can be the rollout's base
             // revision.
             let mut draft = manifest.clone();
-            merge_patch(&mut draft.value, &serde_json::json!({"spec": {"lifecycle": "Draft"}}));
+            let mut patch = Value::Null;
+            let spec = ManifestLifecycle { lifecycle: Some("Draft") };
+            ResourceMut::new(&mut patch).set(ResourceField::Spec, encode(&spec));
+            merge_patch(&mut draft.value, &patch);
             apply(session, &draft, write_parameters).await?;
             live = session.find(&manifest.path()).await?;
         }
@@ -162,12 +170,20 @@ impl ApplyStep {
     fn can_roll_out(&self) -> bool {
         match self.manifest.resource.kind {
             "Profile" => {
-                self.live.is_some()
-                    || self.manifest.value["spec"].get("lifecycle").is_none_or(|is| is == "Published")
+                let spec: ManifestLifecycle<'_> = decode(RawResource::new(&self.manifest.value).spec());
+                self.live.is_some() || matches!(spec.lifecycle, None | Some("Published"))
             }
             kind => kind == "App" && self.live.is_some(),
         }
     }
+}
+
+/// The part of a profile's spec that says whether it applies to sites.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct ManifestLifecycle<'a> {
+    #[serde(borrow)]
+    lifecycle: Option<&'a str>,
 }
 
 impl AsRef<ResourceManifest> for ApplyStep {
@@ -297,7 +313,8 @@ async fn apply_to_live(
         let is_outdated = three_way::is_outdated(&manifest.value, &live);
         // Optimistic concurrency: the node rejects the patch if the resource has changed since it was computed.
         let read_at = if is_outdated { &manifest.value } else { &live };
-        patch["metadata"]["resourceVersion"] = read_at["metadata"]["resourceVersion"].clone();
+        MetadataMut::of(&mut patch)
+            .set(MetadataField::ResourceVersion, RawMetadata::of(read_at).resource_version());
         match session.merge_patch(&parameters(manifest.path()), &patch).await {
             Ok(_) => {
                 outcome = ManifestOutcome::Configured;

@@ -2,9 +2,11 @@
 
 use clap::Args;
 use driftless_format::yaml::to_yaml;
+use driftless_model::encode;
+use driftless_model::meta::{MetadataField, MetadataMut, ResourceField, ResourceMut};
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cli::arguments::ManifestFiles;
 use crate::cli::client::context::CliSession;
@@ -87,12 +89,20 @@ impl Diff {
         match output {
             OutputFormat::Table | OutputFormat::Wide => print::out(&text(&impact))?,
             output => {
-                let answer = json!({"differences": differences, "impact": impact.json});
+                let answer = encode(&DiffReport { differences, impact: impact.json });
                 print::out_as(&output, &render_objects(&[answer], true, &output, false)?)?;
             }
         }
         Ok(differs)
     }
+}
+
+/// The result of the command, as `-o json` prints it.
+#[derive(Serialize)]
+struct DiffReport<'a> {
+    differences: Vec<ManifestDifference<'a>>,
+    /// The node's impact response, as it was received.
+    impact: Value,
 }
 
 /// The difference between a manifest and its live resource, as `-o json` prints it.
@@ -129,20 +139,18 @@ pub(in crate::cli::commands) fn comparable_yaml(resource: &Value) -> String {
     if resource.is_null() {
         return String::new();
     }
-    if let Some(fields) = resource.as_object_mut() {
-        fields.remove("status");
-    }
-    if let Some(metadata) = resource["metadata"].as_object_mut() {
-        for key in ["managedFields", "resourceVersion", "selfLink", "generation", "uid", "creationTimestamp"]
-        {
-            metadata.remove(key);
-        }
-        if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
-            annotations.remove(three_way::LAST_APPLIED);
-        }
-        if metadata.get("annotations") == Some(&json!({})) {
-            metadata.remove("annotations");
-        }
+    ResourceMut::new(&mut resource).remove(ResourceField::Status);
+    if let Some(mut metadata) = MetadataMut::existing(&mut resource) {
+        metadata.remove_all(&[
+            MetadataField::ManagedFields,
+            MetadataField::ResourceVersion,
+            MetadataField::SelfLink,
+            MetadataField::Generation,
+            MetadataField::Uid,
+            MetadataField::CreationTimestamp,
+        ]);
+        metadata.remove_annotation(three_way::LAST_APPLIED);
+        metadata.remove_if_empty(MetadataField::Annotations);
     }
     to_yaml(&resource)
 }

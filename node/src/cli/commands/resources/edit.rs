@@ -5,6 +5,7 @@
 //! If the result is invalid or the node rejects it, the editor reopens with the error at the top. Leaving that text
 //! unchanged cancels the edit.
 
+use std::fmt::Display;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use driftless_format::yaml::{parse, to_yaml};
+use driftless_model::meta::{MetadataField, RawResource, ResourceField};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
@@ -112,18 +114,23 @@ impl EditCommand {
 
 /// Parses the edited text into a resource, checking that its kind, name and namespace are unchanged.
 fn parse_edited(edited: &str, live: &Value) -> Result<Value, CliError> {
-    let namespace = live["metadata"]["namespace"].as_str().unwrap_or_default();
+    let live = RawResource::new(live);
+    let namespace = live.metadata().namespace().unwrap_or_default();
     let manifests = from_documents(parse("edited", edited.as_bytes())?, namespace)?;
     let [manifest] = manifests.as_slice() else {
         return Err(CliError::Refused("the edited file must contain exactly one resource".to_owned()));
     };
-    let same = |pointer: &str| manifest.value.pointer(pointer) == live.pointer(pointer);
-    match ["/kind", "/metadata/name", "/metadata/namespace"].into_iter().find(|pointer| !same(pointer)) {
+    let edited = RawResource::new(&manifest.value);
+    let immutable = |field: &dyn Display| {
+        Err(CliError::Refused(format!("{field} cannot be changed; create another resource instead")))
+    };
+    if edited.kind() != live.kind() {
+        return immutable(&ResourceField::Kind);
+    }
+    let mut identity = [MetadataField::Name, MetadataField::Namespace].into_iter();
+    match identity.find(|field| edited.metadata().get(*field) != live.metadata().get(*field)) {
+        Some(field) => immutable(&field),
         None => Ok(manifest.value.clone()),
-        Some(pointer) => Err(CliError::Refused(format!(
-            "{} cannot be changed; create another resource instead",
-            pointer.trim_start_matches('/').replace('/', ".")
-        ))),
     }
 }
 

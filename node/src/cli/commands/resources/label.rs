@@ -2,6 +2,7 @@
 
 use clap::Args;
 use driftless_core::replica::merge_patch;
+use driftless_model::meta::{MetadataField, MetadataMut, RawMetadata};
 use serde_json::{Map, Value, json};
 
 use crate::cli::arguments::{Intent, Limit};
@@ -66,20 +67,20 @@ pub struct MetadataChangeArgs {
 
 impl Label {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
-        self.change.run(session, "labels", "labeled").await
+        self.change.run(session, MetadataField::Labels, "labeled").await
     }
 }
 
 impl Annotate {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
-        self.change.run(session, "annotations", "annotated").await
+        self.change.run(session, MetadataField::Annotations, "annotated").await
     }
 }
 
 type KeyChanges = Vec<(String, Option<String>)>;
 
 impl MetadataChangeArgs {
-    async fn run(self, session: &CliSession, field: &'static str, done: &str) -> Result<(), CliError> {
+    async fn run(self, session: &CliSession, field: MetadataField, done: &str) -> Result<(), CliError> {
         let (named, changes) = self.split()?;
         let targets = self.targets(session, named).await?;
         let mut steps = Vec::with_capacity(targets.len());
@@ -91,9 +92,13 @@ impl MetadataChangeArgs {
                 // Request the missing resource to get the node's own NotFound error.
                 None => session.get(&resource.path(Some(namespace), Some(name))).await?,
             };
-            let fields = patch(&live["metadata"][field], &changes, self.overwrite)
+            let fields = patch(RawMetadata::of(&live).value(field), &changes, self.overwrite)
                 .map_err(|why| CliError::Refused(format!("{} {why}", resource.reported(name))))?;
-            let change = fields.map(|fields| json!({"metadata": {field: fields}}));
+            let change = fields.map(|fields| {
+                let mut change = Value::Null;
+                MetadataMut::of(&mut change).set(field, fields);
+                change
+            });
             if let Some(change) = &change {
                 let mut would_be = live.clone();
                 merge_patch(&mut would_be, change);
