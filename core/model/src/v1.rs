@@ -6,6 +6,7 @@ pub mod audit;
 pub mod audit_verify;
 pub mod authority;
 pub mod blame;
+pub mod batch_get;
 pub mod bundle;
 pub mod changes;
 pub mod conflicts;

@@ -12,14 +12,13 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use driftless_control::authorization::{check_reading_in, check_reading_site};
 use driftless_control::documents::document;
-use driftless_control::error::{StatusError, named};
+use driftless_control::error::StatusError;
 use driftless_control::provenance::attributed_conflict;
 use driftless_control::read_model::sites::some_sites;
 use driftless_control::resource_version::LAST_APPLIED;
-use driftless_control::write::{check_may_write, refusal};
+use driftless_control::write::acknowledge_conflicts;
 use driftless_core::document::DocumentState;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, DocumentWrite, Precondition};
 use driftless_model::encode;
 use driftless_model::v1::conflicts::{
     AcknowledgeConflictsRequest, AcknowledgeConflictsResponse, ConflictedDocument, ConflictsRequest,
@@ -151,24 +150,8 @@ pub(crate) async fn acknowledge(
     })?;
     let document =
         document(&api, &acknowledgement.kind, acknowledgement.namespace.as_deref(), &acknowledgement.name)?;
-    caller
-        .may_write_document(api.local(), &document)
-        .map_err(|why| StatusError::forbidden(named(&document), &why))?;
-    let write = DocumentWrite {
-        document: document.clone(),
-        change: ChangeRequest::Acknowledge(acknowledgement.paths),
-        by: caller.name,
-        reason: acknowledgement.reason,
-        time_ms: api.now_ms(),
-        precondition: Precondition::None,
-        author: None,
-    };
-    let written = api.write(move |held| {
-        check_may_write(held)?;
-        held.write(write).map_err(|error| refusal(&document, error))
-    });
-    let written = written.await??;
-    let event = written.event.map(|event| event.to_string());
+let event = acknowledge_conflicts(&api, &caller, document, acknowledgement.paths, &acknowledgement.reason).await?;
+    let event = event.map(|event| event.to_string());
     Ok(Json(encode(&AcknowledgeConflictsResponse { event, ..Default::default() })))
 }
 
