@@ -1,7 +1,7 @@
 //! Output formats of a configuration: JSON, YAML, `KEY=value` lines, Helm values, and a Kubernetes ConfigMap.
 //!
-//! The functions are pure, so every node writes equal bytes for equal configurations. A configuration is
-//! `{site, namespace, configHash, values, apps}`, as resolution and edges produce it. Other fields are not
+//! The functions are pure, so every node writes equal bytes for equal configurations. A configuration is the JSON form
+//! of an [`ActiveConfig`], of which only `site`, `namespace`, `configHash`, `values` and `apps` are
 //! written. An edge writes JSON, YAML and lines as files.
 
 mod env;
@@ -9,7 +9,10 @@ mod env_reading;
 
 use driftless_core::resolve::path::{PathError, ValuePath};
 use driftless_core::schema::names::{check_dns_label, check_name};
-use serde_json::{Map, Value, json};
+use driftless_model::decode;
+use driftless_model::meta::ObjectMeta;
+use driftless_model::v1::active::ActiveConfig;
+use serde_json::{Value, json};
 
 use crate::yaml::{Dialect, YamlStrictness, is_printable, parse_as, to_yaml};
 
@@ -147,22 +150,18 @@ fn select_subtree(config: &Value, path: &str) -> Result<Value, FormatError> {
 
 /// Renders Helm values. Nulls are kept: in Helm they remove the chart's default, which is their intended meaning.
 fn helm(shown: &Value, path: Option<&str>) -> Result<String, FormatError> {
-    if !shown["values"].is_object() {
+    let ActiveConfig { site, namespace, config_hash, values, apps, .. } = decode(shown);
+    if !values.is_object() {
         return Err(FormatError::NoMap(path.unwrap_or("values").to_owned()));
     }
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let mut out = comment(&format!(
-        "site {}, namespace {}, configuration {}",
-        text(&shown["site"]),
-        text(&shown["namespace"]),
-        text(&shown["configHash"]),
-    ));
-    for (name, app) in shown["apps"].as_object().into_iter().flatten() {
-        let details = [("version", ""), ("channel", "channel "), ("digest", "")];
-        let details = details.iter().filter_map(|(key, word)| Some(format!("{word}{}", app[key].as_str()?)));
-        out.push_str(&comment(&format!("app {name}: {}", details.collect::<Vec<_>>().join(", "))));
+    let mut out = comment(&format!("site {site}, namespace {namespace}, configuration {config_hash}"));
+    for (name, app) in apps {
+        let version = Some(app.version).filter(|version| !version.is_empty());
+        let details = [version, app.channel.map(|channel| format!("channel {channel}")), app.digest];
+        let details: Vec<String> = details.into_iter().flatten().collect();
+        out.push_str(&comment(&format!("app {name}: {}", details.join(", "))));
     }
-    out.push_str(&to_yaml(&shown["values"]));
+    out.push_str(&to_yaml(&values));
     Ok(out)
 }
 
@@ -174,23 +173,23 @@ fn comment(text: &str) -> String {
 }
 
 fn config_map(shown: &Value, shape: &ConfigOutputOptions) -> Result<String, FormatError> {
-    let site = shown["site"].as_str().unwrap_or_default();
+    let ActiveConfig { site, namespace: fleet_namespace, config_hash, .. } = decode(shown);
     let name = shape.name.clone().unwrap_or_else(|| format!("{site}-config"));
     check_name(&name).map_err(|why| FormatError::Name { field: "name", why })?;
-    let mut metadata = Map::new();
-    metadata.insert("name".to_owned(), json!(name));
     if let Some(namespace) = &shape.namespace {
         check_dns_label(namespace).map_err(|why| FormatError::Name { field: "namespace", why })?;
-        metadata.insert("namespace".to_owned(), json!(namespace));
     }
-    metadata.insert("labels".to_owned(), json!({"app.kubernetes.io/managed-by": "driftless"}));
-    metadata.insert(
-        "annotations".to_owned(),
-        json!({
-            "driftless.dev/site": format!("{}/{site}", shown["namespace"].as_str().unwrap_or_default()),
-            "driftless.dev/config-hash": shown["configHash"],
-        }),
-    );
+    let metadata = ObjectMeta {
+        name,
+        namespace: shape.namespace.clone().unwrap_or_default(),
+        labels: [("app.kubernetes.io/managed-by".to_owned(), "driftless".to_owned())].into(),
+        annotations: [
+            ("driftless.dev/site".to_owned(), format!("{fleet_namespace}/{site}")),
+            ("driftless.dev/config-hash".to_owned(), config_hash),
+        ]
+        .into(),
+        ..ObjectMeta::default()
+    };
     let key = shape.key.as_deref().unwrap_or(KEY);
     check_key(key)?;
     let content = match key.rsplit_once('.').map(|(_, ending)| ending) {

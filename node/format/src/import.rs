@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::schema::names::check_dns_label;
+use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 
 use crate::limit;
@@ -473,6 +474,22 @@ fn text(value: &Value) -> Option<String> {
         Value::String(text) => Some(text.clone()),
         Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
         Value::Null | Value::Array(_) | Value::Object(_) => None,
+    }
+}
+
+/// A field of an imported document, read by [`text`]. It is `None` unless the field is a string, number or boolean.
+#[derive(Default)]
+struct ScalarText(Option<String>);
+
+impl ScalarText {
+    fn non_empty(&self) -> Option<String> {
+        self.0.clone().filter(|text| !text.is_empty())
+    }
+}
+
+impl<'de> Deserialize<'de> for ScalarText {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Value::deserialize(deserializer).map(|value| Self(text(&value)))
     }
 }
 

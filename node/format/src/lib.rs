@@ -8,7 +8,29 @@
 //! - [`time`], [`size`], [`text`] and [`limit`] handle timestamps, byte sizes, character encodings and size-limited
 //!   reads.
 //!
-//! The crate opens no sockets and does not access a replica.
+//! The data model is JSON: every parser returns a `serde_json::Value`, and every printer takes one.
+//!
+//! # Guarantees
+//! - Output is deterministic, so all nodes write equal bytes for equal configurations, and a repeated import changes
+//!   only the resources whose input changed.
+//! - Input is untrusted: its size, its nesting and the expansion of aliases and compressed data are limited.
+//! - A manifest with a scalar that YAML implementations read differently, such as `no`, is rejected.
+//! - The crate opens no sockets and does not access a replica.
+//!
+//! # Example
+//! ```
+//! use driftless_format::config::{self, ConfigFormat, ConfigOutputOptions};
+//! use driftless_format::yaml;
+//!
+//! let documents = yaml::parse("config.yaml", b"site: store-17\nvalues: {pos: {tills: 3}}\n")?;
+//! let lines = config::write(&documents[0].value, ConfigFormat::Env, &ConfigOutputOptions::default())?;
+//! assert!(lines.contains("CONFIG_POS_TILLS=3\n"));
+//! assert!(yaml::parse("site.yaml", b"country: no\n").is_err());
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! The formats are supported, but the Rust API is internal to Driftless: the crate `driftless` does not re-export it,
+//! and it may change in any release.
 
 pub mod archive;
 mod compat;

@@ -6,15 +6,81 @@ pub(super) mod version;
 use std::collections::BTreeMap;
 
 use driftless_core::name::Kind;
+use driftless_model::{decode, encode};
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use super::helm::version::{SemanticVersion, release_suffix};
-use super::{ImportContext, ImportError, ImportProblem, text};
+use super::{ImportContext, ImportError, ImportProblem, ScalarText};
 use crate::yaml::{self, Dialect, ParsedDocument, Sink, YamlStrictness};
 
 const CHART_MEDIA_TYPE: &str = "application/vnd.cncf.helm.chart.content.v1.tar+gzip";
 const HELM_INDEX: &str = "index of a Helm repository";
+
+/// One version of a chart, as a Helm repository index lists it.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct HelmIndexEntry {
+    version: ScalarText,
+    digest: ScalarText,
+    created: ScalarText,
+    deprecated: ScalarText,
+    description: ScalarText,
+    urls: Vec<ScalarText>,
+    app_version: ScalarText,
+    kube_version: ScalarText,
+    /// `application` or `library`.
+    r#type: ScalarText,
+}
+
+/// The spec of the Release of a chart version.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ChartReleaseSpec<'a> {
+    app: &'a str,
+    version: &'a str,
+    digest: &'a str,
+    /// One artifact for each URL of the chart.
+    artifacts: Vec<ChartArtifact<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    app_version: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kube_version: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#type: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    created: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    deprecated: bool,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ChartArtifact<'a> {
+    media_type: &'a str,
+    digest: &'a str,
+    url: &'a str,
+}
+
+/// The spec of the App of a chart.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ChartAppSpec<'a> {
+    /// The version of each channel.
+    channels: BTreeMap<&'a str, &'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    description: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<ChartAppSource<'a>>,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ChartAppSource<'a> {
+    /// The URL of the Helm repository.
+    helm: &'a str,
+}
 
 /// A validated chart version from a Helm repository index.
 struct ChartVersion {
@@ -26,8 +92,9 @@ struct ChartVersion {
     deprecated: bool,
     description: Option<String>,
     urls: Vec<String>,
-    /// Additional fields that are copied to the `Release` spec.
-    kept: Vec<(&'static str, String)>,
+    app_version: Option<String>,
+    kube_version: Option<String>,
+    is_library: bool,
 }
 
 /// Streaming collector for a Helm index. Each entry is reduced to the needed fields as it is parsed, because most of an
@@ -126,21 +193,29 @@ fn chart_to_app(
     // Emit the Releases before the App, whose channels refer to them.
     for release in releases.values() {
         let name = release_name(chart, release);
-        let artifact = |url| json!({"mediaType": CHART_MEDIA_TYPE, "digest": release.digest, "url": url});
-        let artifacts: Vec<Value> = release.urls.iter().map(artifact).collect();
-        let mut spec =
-            json!({"app": chart, "version": release.text, "digest": release.digest, "artifacts": artifacts});
-        release.kept.iter().for_each(|(field, text)| spec[field] = Value::from(text.as_str()));
-        if let Some(created) = release.created {
-            spec["created"] = Value::from(created.to_string());
-        }
-        if release.deprecated {
-            spec["deprecated"] = Value::Bool(true);
-        }
-        import.emit(Kind::Release, &name, Map::new(), vec![("spec", spec)]);
+        import.emit(Kind::Release, &name, Map::new(), vec![("spec", encode(&release_spec(chart, release)))]);
     }
     if !releases.is_empty() {
         emit_app(import, chart, &releases);
+    }
+}
+
+fn release_spec<'a>(chart: &'a str, release: &'a ChartVersion) -> ChartReleaseSpec<'a> {
+    let digest = &release.digest;
+    ChartReleaseSpec {
+        app: chart,
+        version: &release.text,
+        digest,
+        artifacts: release
+            .urls
+            .iter()
+            .map(|url| ChartArtifact { media_type: CHART_MEDIA_TYPE, digest, url })
+            .collect(),
+        app_version: release.app_version.as_deref(),
+        kube_version: release.kube_version.as_deref(),
+        r#type: release.is_library.then_some("library"),
+        created: release.created.map(|created| created.to_string()),
+        deprecated: release.deprecated,
     }
 }
 
@@ -154,30 +229,22 @@ fn emit_app(import: &mut ImportContext<'_>, chart: &str, releases: &BTreeMap<Str
             .filter(|release| of(release))
             .max_by_key(|release| (&release.version, &release.text))
     };
-    let mut channels = Map::new();
-    if let Some(stable) = newest(&|release| !release.version.is_prerelease()) {
-        channels.insert("stable".to_owned(), Value::from(stable.text.as_str()));
-    }
-    let mut spec = json!({});
-    if let Some(beta) = newest(&|_| true) {
-        channels.insert("beta".to_owned(), Value::from(beta.text.as_str()));
-        if let Some(description) = &beta.description {
-            spec["description"] = Value::from(description.as_str());
-        }
-    }
-    spec["channels"] = Value::Object(channels);
-    if let Some(repository) = &import.options.repository {
-        spec["source"] = json!({"helm": repository});
-    }
+    let (stable, beta) = (newest(&|release| !release.version.is_prerelease()), newest(&|_| true));
+    let channels = [("stable", stable), ("beta", beta)].into_iter();
+    let spec = encode(&ChartAppSpec {
+        channels: channels.filter_map(|(channel, release)| Some((channel, release?.text.as_str()))).collect(),
+        description: beta.and_then(|beta| beta.description.as_deref()),
+        source: import.options.repository.as_deref().map(|helm| ChartAppSource { helm }),
+    });
     import.emit(Kind::App, chart, Map::new(), vec![("spec", spec)]);
 }
 
 fn read(import: &ImportContext<'_>, chart: &str, entry: &Value) -> Result<ChartVersion, ImportProblem> {
-    let filled = |field: &str| text(&entry[field]).filter(|text| !text.is_empty());
-    let version = filled("version").unwrap_or_default();
+    let entry: HelmIndexEntry = decode(entry);
+    let version = entry.version.non_empty().unwrap_or_default();
     let fail = |why: String| ImportProblem { at: format!("chart {chart} {version}"), why };
     let parsed = SemanticVersion::parse(&version).map_err(|error| fail(error.to_string()))?;
-    let digest = filled("digest").map(|digest| {
+    let digest = entry.digest.non_empty().map(|digest| {
         let lower = digest.to_ascii_lowercase();
         let hex = lower.strip_prefix("sha256:").unwrap_or(&lower);
         let is_digest = hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -185,37 +252,36 @@ fn read(import: &ImportContext<'_>, chart: &str, entry: &Value) -> Result<ChartV
         is_digest.then(|| format!("sha256:{hex}")).ok_or_else(wrong)
     });
     let digest = digest.transpose()?.unwrap_or_default();
-    let created = filled("created").map(|created| {
+    let created = entry.created.non_empty().map(|created| {
         let why = format!("created is {created:?}, not a time of RFC 3339 such as 2026-01-31T10:00:00Z");
         created.parse().map_err(|_| fail(why))
     });
     let created = created.transpose()?;
-    let urls = entry["urls"].as_array().into_iter().flatten().map(|url| {
-        let url = text(url).filter(|url| !url.is_empty()).ok_or("one of its urls is not a string")?;
+    let urls = entry.urls.iter().map(|url| {
+        let url = url.non_empty().ok_or("one of its urls is not a string")?;
         url::resolve(import.options.repository.as_deref(), &url)
     });
     let urls: Vec<String> = urls.collect::<Result<_, _>>().map_err(fail)?;
     if urls.is_empty() {
         return Err(fail("it has no urls".to_owned()));
     }
-    let deprecated = match filled("deprecated").map(|word| word.to_ascii_lowercase()).as_deref() {
+    let deprecated = match entry.deprecated.non_empty().map(|word| word.to_ascii_lowercase()).as_deref() {
         None | Some("false" | "no" | "off") => false,
         Some("true" | "yes" | "on") => true,
         Some(other) => return Err(fail(format!("deprecated is {other:?}, neither true nor false"))),
     };
-    let is_library = filled("type").is_some_and(|word| word.eq_ignore_ascii_case("library"));
-    let kept = ["appVersion", "kubeVersion"].into_iter().filter_map(|field| Some((field, filled(field)?)));
-    let kept = kept.chain(is_library.then(|| ("type", "library".to_owned()))).collect();
-    let description = text(&entry["description"]);
+    let is_library = entry.r#type.non_empty().is_some_and(|word| word.eq_ignore_ascii_case("library"));
     let release = ChartVersion {
         version: parsed,
         text: version.clone(),
         digest,
         created,
         deprecated,
-        description,
+        description: entry.description.0,
         urls,
-        kept,
+        app_version: entry.app_version.non_empty(),
+        kube_version: entry.kube_version.non_empty(),
+        is_library,
     };
     import.check_name(Kind::Release, &release_name(chart, &release)).map_err(fail)?;
     Ok(release)

@@ -24,6 +24,7 @@ mod lookup;
 mod merge;
 mod nodes;
 mod resources;
+mod specs;
 mod template;
 mod values;
 

@@ -1,13 +1,17 @@
 //! Converts Kubernetes nodes, and tables of machines, to Machines.
 
-use std::collections::BTreeSet;
+mod node;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::Kind;
+use driftless_model::{decode, encode};
 use serde_json::{Map, Value, json};
 
 use super::table::{CsvTable, has_column, whole_number};
-use super::{ImportContext, ImportError, text};
+use super::{ImportContext, ImportError};
 use crate::yaml::{self, Dialect, ParsedDocument, Sink, YamlStrictness};
+use node::{ImportedMachineSpec, KubeNode};
 
 /// The columns of a table of machines, and what each becomes. A table needs the first three.
 const COLUMNS: [(&str, &str); 5] = [
@@ -87,85 +91,12 @@ impl Sink for KubernetesNodeSink {
 
 impl ImportedNode {
     fn of(at: String, node: &Value) -> Self {
-        let [kind, name] =
-            [&node["kind"], &node["metadata"]["name"]].map(|value| text(value).unwrap_or_default());
-        Self { at, kind, name, body: json!(body(node)).to_string() }
+        let node: KubeNode = decode(node);
+        let mut body = vec![("spec", encode(&node.machine_spec()))];
+        body.extend(node.machine_status().map(|status| ("status", encode(&status))));
+        let [kind, name] = [node.kind, node.metadata.name].map(|field| field.0.unwrap_or_default());
+        Self { at, kind, name, body: json!(body).to_string() }
     }
-}
-
-/// Returns the spec and the status of a node's Machine.
-fn body(node: &Value) -> Vec<(&'static str, Value)> {
-    let status = &node["status"];
-    let labels = &node["metadata"]["labels"];
-    let info = &status["nodeInfo"];
-    let first = |candidates: &[&Value]| {
-        candidates.iter().find_map(|value| text(value).filter(|text| !text.is_empty()))
-    };
-    let mut spec = Map::new();
-    let mut put = |key: &str, value: Option<Value>| {
-        if let Some(value) = value {
-            spec.insert(key.to_owned(), value);
-        }
-    };
-    put("capacity", texts(&status["capacity"]));
-    put("allocatable", texts(&status["allocatable"]));
-    put("labels", texts(labels));
-    let os =
-        first(&[&info["operatingSystem"], &labels["kubernetes.io/os"], &labels["beta.kubernetes.io/os"]]);
-    put("os", os.map(Value::from));
-    let arch =
-        first(&[&info["architecture"], &labels["kubernetes.io/arch"], &labels["beta.kubernetes.io/arch"]]);
-    put("arch", arch.map(Value::from));
-    put("kubeletVersion", first(&[&info["kubeletVersion"]]).map(Value::from));
-    put("kernelVersion", first(&[&info["kernelVersion"]]).map(Value::from));
-    put("containerRuntime", first(&[&info["containerRuntimeVersion"]]).map(Value::from));
-    put("gpu", gpus(&status["capacity"]).map(Value::from));
-    let model = labels
-        .as_object()
-        .into_iter()
-        .flatten()
-        .find(|(key, _)| key.ends_with("/gpu.product") || key.ends_with("/gpu-card-model"));
-    put("model", model.and_then(|(_, model)| text(model)).map(Value::from));
-    let mut body = vec![("spec", Value::Object(spec))];
-    if let Some(conditions) = status["conditions"].as_array() {
-        body.push(("status", readiness(conditions)));
-    }
-    body
-}
-
-/// Returns the conditions that change with a node's state, without the fields that change with every
-/// heartbeat.
-fn readiness(conditions: &[Value]) -> Value {
-    let is_true = |status: &Value| text(status).is_some_and(|status| status.eq_ignore_ascii_case("true"));
-    let ready =
-        conditions.iter().any(|condition| condition["type"] == "Ready" && is_true(&condition["status"]));
-    let kept: Vec<Value> = conditions
-        .iter()
-        .map(|condition| {
-            let fields = ["type", "status", "reason", "lastTransitionTime"];
-            let fields = fields
-                .iter()
-                .filter_map(|key| Some(((*key).to_owned(), Value::from(text(&condition[*key])?))));
-            Value::Object(fields.collect())
-        })
-        .collect();
-    json!({"ready": ready, "conditions": kept})
-}
-
-/// Converts the values of a map of quantities or labels to strings, including unquoted numbers.
-fn texts(map: &Value) -> Option<Value> {
-    let map = map.as_object()?;
-    Some(Value::Object(
-        map.iter().filter_map(|(key, value)| Some((key.clone(), Value::from(text(value)?)))).collect(),
-    ))
-}
-
-fn gpus(capacity: &Value) -> Option<u64> {
-    let counted =
-        capacity.as_object()?.iter().filter(|(key, _)| key.ends_with("/gpu") || key.ends_with("/gpu-count"));
-    let mut counts = counted.filter_map(|(_, value)| text(value)?.parse::<u64>().ok());
-    let first = counts.next()?;
-    Some(counts.fold(first, u64::saturating_add))
 }
 
 /// Reads `sn,cpu_milli,memory_mib,gpu,model`, in any order, row by row.
@@ -207,17 +138,13 @@ pub(super) fn import_csv(import: &mut ImportContext<'_>, text: &str) -> Result<(
             }
         };
         let Some(name) = machine_name(import, &at, field("sn"), &mut seen) else { continue };
-        let mut capacity = Map::new();
-        capacity.extend(cpu.map(|milli| ("cpu".to_owned(), Value::from(cores(milli)))));
-        capacity.extend(memory.map(|mib| ("memory".to_owned(), Value::from(format!("{mib}Mi")))));
-        let mut spec = json!({"capacity": capacity});
-        if let Some(gpu) = gpu {
-            spec["gpu"] = Value::from(gpu);
-        }
-        if !field("model").is_empty() {
-            spec["model"] = Value::from(field("model"));
-        }
-        import.emit(Kind::Machine, &name, Map::new(), vec![("spec", spec)]);
+        let mut capacity = BTreeMap::new();
+        capacity.extend(cpu.map(|milli| ("cpu".to_owned(), cores(milli))));
+        capacity.extend(memory.map(|mib| ("memory".to_owned(), format!("{mib}Mi"))));
+        let model = Some(field("model").to_owned()).filter(|model| !model.is_empty());
+        let spec =
+            ImportedMachineSpec { capacity: Some(capacity), gpu, model, ..ImportedMachineSpec::default() };
+        import.emit(Kind::Machine, &name, Map::new(), vec![("spec", encode(&spec))]);
     }
     Ok(())
 }

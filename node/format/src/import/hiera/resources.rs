@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::Kind;
 use driftless_core::schema::values::{DELETE, REPLACE};
+use driftless_model::encode;
 use serde_json::{Map, Value, json};
 
 use super::layers::{HieraDataFile, HieraLayer, Layers};
@@ -12,6 +13,7 @@ use super::levels::{HIERARCHY, LEVELS_MAX};
 use super::lookup::{Claims, Lookup, LookupInterrupt};
 use super::merge::Strategy;
 use super::nodes::{PuppetNode, PuppetNodeTable, VariableSource, label_value, name_of};
+use super::specs::{HieraOverrideSpec, HieraProfileSpec, HieraSelector, HieraSelectorTerm};
 use super::values::{ValueShape, difference, escaped, is_large, literal, overlay, parts, storable};
 use crate::import::{ImportContext, ImportError, LIKE_LABEL, join_truncated};
 use crate::yaml::UNREPRESENTABLE;
@@ -142,7 +144,7 @@ impl<'l> Profiles<'l> {
                         "{file} becomes the profile {name}, because {stem} is taken or too long"
                     ));
                 }
-                let spec = json!({"priority": priority, "selector": selector, "values": values});
+                let spec = encode(&HieraProfileSpec { priority, selector: &selector, values });
                 import.emit(Kind::Profile, &name, Map::new(), vec![("spec", spec)]);
             }
         }
@@ -265,7 +267,8 @@ impl<'l> HieraSiteEmitter<'l> {
             "imported: {}",
             join_truncated(files.chain(["what Hiera merges and interpolates for this node"]), 4)
         );
-        emit_override(import, &format!("{}.hiera", node.site), &json!({"reason": reason}), own);
+        let spec = HieraOverrideSpec { reason: &reason, ..HieraOverrideSpec::default() };
+        emit_override(import, &format!("{}.hiera", node.site), &spec, own);
     }
 
     /// Emits a site's claim-dependent Overrides, unless an earlier site has identical ones. Returns the first site with
@@ -278,19 +281,24 @@ impl<'l> HieraSiteEmitter<'l> {
     ) -> &'l str {
         let first = *self.alike.entry(digest(&json!(Vec::from_iter(&by_claims)))).or_insert(site);
         for (terms, values) in by_claims.into_iter().filter(|_| first == site) {
-            let term = |(key, values): &ClaimCondition<'_>| match values {
-                Ok(value) => json!({"key": key, "operator": "In", "values": [value]}),
-                Err(others) => json!({"key": key, "operator": "NotIn", "values": others}),
+            let claims = terms.into_iter().map(|(key, values)| match values {
+                Ok(value) => HieraSelectorTerm::In { key, values: [value] },
+                Err(values) => HieraSelectorTerm::NotIn { key, values },
+            });
+            let selector = HieraSelector {
+                match_labels: [(LIKE_LABEL.to_owned(), site.to_owned())].into(),
+                claims: Some(claims.collect()),
+                ..HieraSelector::default()
             };
-            let selector = json!({"matchLabels": {LIKE_LABEL: site}, "claims": terms.iter().map(term).collect::<Vec<_>>()});
             let reason = format!("imported: what Hiera gives nodes like {site} with these facts");
-            let name = format!("hiera-{}", &digest(&selector)[..12]);
-            emit_override(
-                import,
-                &name,
-                &json!({"priority": 1, "selector": selector, "reason": reason}),
-                values,
-            );
+            let name = format!("hiera-{}", &digest(&encode(&selector))[..12]);
+            let spec = HieraOverrideSpec {
+                priority: Some(1),
+                selector: Some(&selector),
+                reason: &reason,
+                ..HieraOverrideSpec::default()
+            };
+            emit_override(import, &name, &spec, values);
         }
         first
     }
@@ -378,36 +386,38 @@ impl<'l> OverrideSearch<'l, '_> {
     }
 }
 
-fn emit_override(import: &mut ImportContext<'_>, name: &str, spec: &Value, values: Map<String, Value>) {
+fn emit_override(
+    import: &mut ImportContext<'_>,
+    name: &str,
+    spec: &HieraOverrideSpec<'_>,
+    values: Map<String, Value>,
+) {
     for (at, values) in parts(values).into_iter().enumerate().filter(|(_, values)| !values.is_empty()) {
-        let mut spec = spec.clone();
-        (spec["values"], spec["permanent"]) = (Value::Object(values), Value::Bool(true));
+        let spec = encode(&HieraOverrideSpec { values, permanent: true, ..spec.clone() });
         import.emit(Kind::Override, &numbered(name, at), Map::new(), vec![("spec", spec)]);
     }
 }
 
-fn selector(nodes: &PuppetNodeTable, layer: &HieraLayer) -> Value {
-    let mut selector = json!({});
-    let mut absent = vec![];
+fn selector<'a>(nodes: &PuppetNodeTable, layer: &'a HieraLayer) -> HieraSelector<'a> {
+    let mut selector = HieraSelector::default();
     for (variable, value) in &layer.table_bindings {
         match nodes.source(variable) {
             VariableSource::Label(key) if value.is_empty() => {
-                absent.push(json!({"key": key, "operator": "DoesNotExist"}))
+                selector.match_expressions.push(HieraSelectorTerm::DoesNotExist { key: key.to_owned() });
             }
-            VariableSource::Label(key) => selector["matchLabels"][key] = json!(label_value(value)),
+            VariableSource::Label(key) => {
+                _ = selector.match_labels.insert(key.to_owned(), label_value(value))
+            }
             VariableSource::Name | VariableSource::Claim => {
                 unreachable!("a shared layer is selected by labels only")
             }
         }
     }
     let claims =
-        layer.claims.iter().map(|(key, value)| json!({"key": key, "operator": "In", "values": [value]}));
-    for (field, terms) in [("matchExpressions", absent), ("claims", claims.collect())] {
-        if !terms.is_empty() {
-            selector[field] = Value::Array(terms);
-        }
-    }
-    if selector == json!({}) { json!({"matchAll": true}) } else { selector }
+        layer.claims.iter().map(|(key, value)| HieraSelectorTerm::In { key, values: [value.as_str()] });
+    selector.claims = (!layer.claims.is_empty()).then(|| claims.collect());
+    selector.match_all = layer.table_bindings.is_empty() && layer.claims.is_empty();
+    selector
 }
 
 fn numbered(name: &str, part: usize) -> String {
