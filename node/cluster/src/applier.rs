@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::apply_set::{ApplySet, PART_OF};
 use crate::kubernetes::discovery::KubeApiResource;
+use crate::kubernetes::views::KubeMetadata;
 use crate::kubernetes::{ClusterUnavailable, KubeResult, Kubernetes, Verb};
 use crate::lease::LeaderLease;
 use crate::live::{LiveCache, WatchTarget};
@@ -244,9 +245,10 @@ impl ClusterReconciler {
         key: &ObjectKey,
         live: &Value,
     ) -> Result<Option<ReconcileProblem>, ClusterUnavailable> {
+        let uid = KubeMetadata::of(live).uid;
         let options = json!({
             "apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background",
-            "preconditions": {"uid": live["metadata"]["uid"]},
+            "preconditions": {"uid": uid},
         });
         match self.write(Verb::Delete, &resource.path(key), &options).await? {
             Err(refusal) if !matches!(refusal.code, 404 | 409) => {
@@ -254,7 +256,7 @@ impl ClusterReconciler {
             }
             _ => {
                 tracing::info!(object = %key, "deleted");
-                self.live.note_deleted(key, &live["metadata"]["uid"]);
+                self.live.note_deleted(key, uid);
                 self.objects.get_mut(key).into_iter().for_each(object::ObjectState::mark_deleted);
                 Ok(None)
             }

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::fields::{annotation, text};
+use crate::kubernetes::views::KubeMetadata;
 use crate::plan::AppPlan;
 
 /// Name of the ApplySet parent, the Lease and the field manager.
@@ -100,11 +101,12 @@ impl ApplySet {
             self.kinds.iter().map(|(group, kind)| format!("{kind}.{group}").trim_end_matches('.').to_owned());
         let others: Vec<&str> =
             self.namespaces.iter().map(String::as_str).filter(|found| *found != namespace).collect();
+        let KubeMetadata { uid, resource_version, .. } = KubeMetadata::of(live);
         json!({
             "apiVersion": "v1", "kind": "Secret",
             "metadata": {
                 "name": NAME, "namespace": namespace,
-                "uid": live["metadata"]["uid"], "resourceVersion": live["metadata"]["resourceVersion"],
+                "uid": uid, "resourceVersion": resource_version,
                 "labels": {"applyset.kubernetes.io/id": Self::id(namespace)},
                 "annotations": {
                     "applyset.kubernetes.io/tooling": format!("{NAME}/v{}", env!("CARGO_PKG_VERSION")),
@@ -130,7 +132,7 @@ impl ApplySet {
                 goal.known.lacks(&record.known).filter(|_| record.goal != goal.hash)?
             )
         };
-        let namespace = text(&parent["metadata"]["namespace"]);
+        let namespace = KubeMetadata::of(parent).namespace;
         Some(format!(
             "{why}; to overrule that: kubectl -n {namespace} annotate secret/{NAME} {OVERRULE}={}",
             goal.node

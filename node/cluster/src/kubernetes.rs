@@ -3,8 +3,11 @@
 mod client;
 mod connection;
 pub(crate) mod discovery;
+pub(crate) mod views;
 
+use driftless_model::decode;
 use futures_util::stream::BoxStream;
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::ClusterFuture;
@@ -75,9 +78,9 @@ pub struct ClusterUnavailable {
 impl KubeRejection {
     /// Builds a rejection from an HTTP status code and a Kubernetes `Status` object.
     pub fn of(code: u16, status: &Value) -> Self {
-        let text = |value: &Value| value["message"].as_str().unwrap_or_default().to_owned();
-        let causes = status["details"]["causes"].as_array().into_iter().flatten();
-        Self { code, message: text(status), causes: causes.map(text).collect() }
+        let status: KubeErrorStatus = decode(status);
+        let causes = status.details.causes.into_iter().map(|cause| cause.message).collect();
+        Self { code, message: status.message, causes }
     }
 
     /// Returns whether the request failed only because it changes immutable fields. This matches message text, because
@@ -106,4 +109,24 @@ impl ClusterUnavailable {
     pub(crate) fn of(what: &str, refusal: &KubeRejection) -> Self {
         Self { message: format!("{what}: {}", refusal.message), needs_person: refusal.code == 403 }
     }
+}
+
+/// The `Status` object in an error response.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct KubeErrorStatus {
+    message: String,
+    details: KubeErrorDetails,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct KubeErrorDetails {
+    causes: Vec<KubeErrorCause>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct KubeErrorCause {
+    message: String,
 }

@@ -8,11 +8,36 @@
 //!    objects.
 //! 4. `readiness` evaluates each app by the rules of kstatus.
 //!
-//! A pass never blocks waiting for pods, and all durable state is stored in the cluster, so the process can be killed
-//! at any point.
+//! # Guarantees
+//! - A pass never blocks waiting for pods, and all durable state is stored in the cluster, so the process can be killed
+//!   at any point.
+//! - Only the holder of the Lease applies and prunes, and a node whose desired state is older than the cluster's does
+//!   neither.
+//! - An object that already exists is taken over only on request, and is then never pruned. Nothing is pruned while an
+//!   app fails to render.
 //!
-//! The entry point is [`run`]. The crate does not read a replica: the caller obtains the desired state and release
-//! content from an edge node.
+//! # Example
+//! The crate does not read a replica: the caller obtains the desired state and release content from an edge node.
+//!
+//! ```no_run
+//! use std::sync::Arc;
+//!
+//! use driftless_cluster::kubernetes::KubeClient;
+//! use driftless_cluster::{BlobReader, ClusterOptions, ClusterReport, DesiredClusterState, EdgeChannels, run};
+//! use tokio::sync::watch;
+//!
+//! async fn reconcile(desired: DesiredClusterState, content: Arc<dyn BlobReader>) {
+//!     // Send each later desired state to `_goals`, and read status and drift from `_reports`.
+//!     let (_goals, goals) = watch::channel(Some(Arc::new(desired)));
+//!     let (reports, _reports) = watch::channel(ClusterReport::default());
+//!     let in_cluster = Arc::new(KubeClient::new(None));
+//!     let options = ClusterOptions::new("/etc/driftless/secrets".into());
+//!     run(options, in_cluster, EdgeChannels { goals, reports, content }, std::future::pending()).await;
+//! }
+//! ```
+//!
+//! The supported API is the crate root, starting at [`run`], and the module [`kubernetes`]. The module [`helm`] is
+//! public only for the command line, and may change in any release.
 
 mod applier;
 mod apply_set;

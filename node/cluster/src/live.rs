@@ -8,14 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_core::schema::objects::ObjectKey;
+use driftless_model::decode;
+use driftless_model::meta::ListMeta;
 use futures_util::StreamExt as _;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::fields::text;
 use crate::kubernetes::discovery::{KubeApiResource, escaped};
+use crate::kubernetes::views::KubeMetadata;
 use crate::kubernetes::{ClusterUnavailable, KubeRejection, KubeResult, Kubernetes, Verb};
 
 /// Capacity of the watch event queue. When it is full, watches are blocked by backpressure.
@@ -64,10 +67,32 @@ struct WatchCacheEntry {
 }
 
 enum WatchUpdate {
-    Event(Value),
+    /// An object was added, modified or deleted.
+    Event {
+        object: Value,
+        is_deleted: bool,
+    },
     /// The watch cannot go on, and the objects have to be listed again.
     Ended,
     Lost(ClusterUnavailable),
+}
+
+/// One line of a watch response.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct KubeWatchEvent<'a> {
+    /// `ADDED`, `MODIFIED`, `DELETED`, `BOOKMARK` or `ERROR`.
+    r#type: &'a str,
+    #[serde(borrow)]
+    object: KubeWatchedObject<'a>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct KubeWatchedObject<'a> {
+    /// `None` in a malformed event.
+    #[serde(borrow)]
+    metadata: Option<KubeMetadata<'a>>,
 }
 
 impl WatchTarget {
@@ -129,9 +154,9 @@ impl LiveCache {
     }
 
     /// Marks a cached object as terminating, until its watch reports the actual state.
-    pub(crate) fn note_deleted(&mut self, key: &ObjectKey, uid: &Value) {
+    pub(crate) fn note_deleted(&mut self, key: &ObjectKey, uid: Option<&str>) {
         for objects in self.caches.values_mut().filter_map(|cache| cache.objects.as_mut().ok()) {
-            if let Some(object) = objects.get_mut(key).filter(|object| object["metadata"]["uid"] == *uid) {
+            if let Some(object) = objects.get_mut(key).filter(|object| KubeMetadata::of(object).uid == uid) {
                 Arc::make_mut(object)["metadata"]["deletionTimestamp"] = json!("");
             }
         }
@@ -166,17 +191,17 @@ impl LiveCache {
         let Some((watched, cache)) = self.caches.iter_mut().find(|(_, cache)| cache.id == id) else {
             return Ok(false);
         };
-        let (mut event, objects) = match (update, &mut cache.objects) {
+        let (object, is_deleted, objects) = match (update, &mut cache.objects) {
             (WatchUpdate::Lost(lost), _) => return Err(lost),
-            (WatchUpdate::Event(event), Ok(objects)) => (event, objects),
+            (WatchUpdate::Event { object, is_deleted }, Ok(objects)) => (object, is_deleted, objects),
             _ => {
                 cache.objects = Err((KubeRejection::default(), Instant::now()));
                 return Ok(true);
             }
         };
-        let object = Arc::new(reduced(&watched.resource, event["object"].take()));
+        let object = Arc::new(reduced(&watched.resource, object));
         let key = watched.resource.key_of(&object);
-        if event["type"] != "DELETED" {
+        if !is_deleted {
             return Ok(put(objects, key, object));
         }
         if objects.get(&key).is_none_or(|known| version(known) > version(&object)) {
@@ -224,9 +249,10 @@ async fn list(kubernetes: &dyn Kubernetes, watched: &WatchTarget) -> KubeResult<
             let object = reduced(&watched.resource, object.take());
             objects.insert(watched.resource.key_of(&object), Arc::new(object));
         }
-        from = text(&page["metadata"]["continue"]).to_owned();
+        let metadata: ListMeta = decode(&page["metadata"]);
+        from = metadata.continue_token;
         if from.is_empty() {
-            return Ok(Ok((objects, text(&page["metadata"]["resourceVersion"]).to_owned())));
+            return Ok(Ok((objects, metadata.resource_version)));
         }
     }
     Err(ClusterUnavailable::new(format!(
@@ -252,15 +278,21 @@ async fn follow(
         let mut is_over = events.is_err();
         let mut events = events.unwrap_or_else(|_| futures_util::stream::empty().boxed());
         let silent = |_| ClusterUnavailable::new("a watch has been silent for too long");
-        while let Some(event) =
+        while let Some(mut line) =
             timeout(WATCH_FOR + WATCH_FOR / 10, events.next()).await.map_err(silent)?.transpose()?
         {
-            is_over = event["type"] == "ERROR" || !event["object"]["metadata"].is_object();
-            version = text(&event["object"]["metadata"]["resourceVersion"]).to_owned();
-            if is_over
-                || (event["type"] != "BOOKMARK"
-                    && sender.send((id, WatchUpdate::Event(event))).await.is_err())
-            {
+            let event: KubeWatchEvent<'_> = decode(&line);
+            let Some(metadata) = event.object.metadata.filter(|_| event.r#type != "ERROR") else {
+                is_over = true;
+                break;
+            };
+            version = metadata.resource_version.unwrap_or_default().to_owned();
+            if event.r#type == "BOOKMARK" {
+                continue;
+            }
+            let is_deleted = event.r#type == "DELETED";
+            let update = WatchUpdate::Event { object: line["object"].take(), is_deleted };
+            if sender.send((id, update)).await.is_err() {
                 break;
             }
         }
@@ -285,7 +317,7 @@ fn put(objects: &mut LiveObjects, key: ObjectKey, object: Arc<Value>) -> bool {
 /// Parses an object's `resourceVersion` as a number. Versions of one kind increase, except on some aggregated API
 /// servers.
 fn version(object: &Value) -> Option<u128> {
-    text(&object["metadata"]["resourceVersion"]).parse().ok()
+    KubeMetadata::of(object).resource_version?.parse().ok()
 }
 
 /// Removes fields that no pass reads, and sets `kind` and `apiVersion`, which list items lack.

@@ -11,8 +11,9 @@ use driftless_fleet::desired::goal::{App, DesiredClusterState};
 use driftless_fleet::site_reports::cluster::OBJECTS;
 use serde_json::{Value, json};
 
-use crate::fields::{self, ObjectFieldPath, annotation, text};
+use crate::fields::{self, ObjectFieldPath, annotation};
 use crate::kubernetes::discovery::Discovery;
+use crate::kubernetes::views::{CrdSpec, KubeObjectHeader};
 use crate::problem::ReconcileProblem;
 use crate::render::{self, Rendered, RenderedObject};
 
@@ -126,19 +127,14 @@ impl ApplyPlan {
 impl DesiredObject {
     /// Wraps an object whose namespace has already been set.
     pub(crate) fn new(app: &str, object: Arc<Value>) -> Self {
-        let group = text(&object["apiVersion"]).rsplit_once('/').unwrap_or_default().0;
-        let metadata = &object["metadata"];
-        let key = ObjectKey::new(
-            group,
-            text(&object["kind"]),
-            text(&metadata["namespace"]),
-            text(&metadata["name"]),
-        );
+        let header = KubeObjectHeader::of(&object);
+        let key =
+            ObjectKey::new(header.group(), header.kind, header.metadata.namespace, header.metadata.name);
         Self { key, app: app.to_owned(), object, random: vec![], is_optional: false }
     }
 
     pub(crate) fn version(&self) -> &str {
-        text(&self.object["apiVersion"]).rsplit('/').next().unwrap_or_default()
+        KubeObjectHeader::of(&self.object).version()
     }
 
     /// Returns whether the object is a Helm hook for `event`.
@@ -176,11 +172,9 @@ impl<'a> ApplyPlanBuilder<'a> {
     ) -> Self {
         let made = inputs.values().flat_map(|input| &input.rendered.objects).map(|made| &*made.object);
         let defined = made.chain(goal.objects.values()).filter_map(|object| {
-            let spec = &object["spec"];
-            Some((
-                (spec["group"].as_str()?, spec["names"]["kind"].as_str()?),
-                spec["scope"].as_str()? == "Namespaced",
-            ))
+            let CrdSpec { group, names, scope } = CrdSpec::of(object);
+            let is_definition = ![group, names.kind, scope].contains(&"");
+            is_definition.then_some(((group, names.kind), scope == "Namespaced"))
         });
         let served =
             discovery.resources.iter().map(|found| ((&*found.group, &*found.kind), found.is_namespaced));
@@ -335,7 +329,7 @@ fn in_order(mut rest: Vec<AppPlan>) -> Vec<AppPlan> {
 
 /// Sets an object's group, kind, name and namespace from `key`, overriding any patch.
 fn set_identity(object: &mut Value, key: &ObjectKey) {
-    let version = text(&object["apiVersion"]).rsplit('/').next().unwrap_or_default().to_owned();
+    let version = KubeObjectHeader::of(object).version().to_owned();
     object["apiVersion"] =
         json!(if key.group.is_empty() { version } else { format!("{}/{version}", key.group) });
     object["kind"] = json!(key.kind);

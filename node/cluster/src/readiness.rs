@@ -3,190 +3,174 @@
 //! The rules are at <https://github.com/fluxcd/cli-utils/tree/main/pkg/kstatus>. Messages contain no counts, because
 //! every change to a report becomes a replicated event.
 
-use driftless_core::schema::objects::ObjectKey;
-use serde_json::{Value, json};
+mod template;
+mod views;
 
-use crate::fields::{differences, items, text};
+use driftless_core::schema::objects::ObjectKey;
+use driftless_model::decode;
+use driftless_model::meta::ConditionStatus;
+use serde_json::Value;
+
+use crate::kubernetes::views::KubeMetadata;
 use crate::problem::ReconcileProblem;
+use views::{KubeCondition, ObservedObject};
+
+pub(crate) use template::PodPattern;
 
 /// Container waiting reasons that are part of a normal start.
 const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
 /// Returns why an object is not ready, or `None` if it is.
-pub(crate) fn evaluate(key: &ObjectKey, object: &Value) -> Option<ReconcileProblem> {
-    let status = &object["status"];
-    if is_terminating(object) {
+pub(crate) fn evaluate(key: &ObjectKey, live: &Value) -> Option<ReconcileProblem> {
+    let object: ObservedObject<'_> = decode(live);
+    let ObservedObject { metadata, spec, status } = &object;
+    if metadata.deletion_timestamp.is_some() {
         return Some(ReconcileProblem::progressing("Terminating", "it is being deleted"));
     }
-    let observed =
-        status["observedGeneration"].as_i64().or_else(|| text(&status["observedGeneration"]).parse().ok());
-    let is_seen =
-        object["metadata"]["generation"].as_i64().zip(observed).map(|(own, observed)| own == observed);
-    if is_seen == Some(false) || (is_seen.is_none() && key.is("apps", "DaemonSet")) {
+    if !object.is_generation_observed().unwrap_or(!key.is("apps", "DaemonSet")) {
         return Some(ReconcileProblem::progressing("NotReady", "its controller has not seen the change"));
     }
-    let standard = items(&status["conditions"]).filter(|found| found["status"] == "True");
-    if let Some(found) =
-        standard.into_iter().find(|found| found["type"] == "Reconciling" || found["type"] == "Stalled")
-    {
-        return Some(of_condition(found, found["type"] == "Stalled"));
+    let mut met = status.conditions.iter().filter(|condition| condition.is_true());
+    if let Some(standard) = met.find(|condition| matches!(condition.r#type, "Reconciling" | "Stalled")) {
+        return Some(of_condition(standard, standard.r#type == "Stalled"));
     }
     let is_ready = match (&*key.group, &*key.kind) {
-        ("apps", "Deployment") => return deployment(object),
-        ("apiextensions.k8s.io", "CustomResourceDefinition") => return definition(object),
+        ("apps", "Deployment") => return deployment(&object),
+        ("apiextensions.k8s.io", "CustomResourceDefinition") => return definition(&object),
         ("batch", "Job") => {
-            return completion(key, object)
+            return completion(key, live)
                 .err()
-                .filter(|why| why.reason != "Running" || status["startTime"].is_null());
+                .filter(|why| why.reason != "Running" || status.start_time.is_none());
         }
-        ("", "Pod") => return pod(object),
-        ("apps", "StatefulSet") => stateful_set(object),
+        ("", "Pod") => match status.phase {
+            "Succeeded" | "Failed" => true,
+            phase => phase == "Running" && object.true_condition("Ready").is_some(),
+        },
+        ("apps", "StatefulSet") => stateful_set(&object),
         ("apps", "DaemonSet") => {
-            let counts =
-                ["currentNumberScheduled", "updatedNumberScheduled", "numberAvailable", "numberReady"];
-            status["desiredNumberScheduled"].as_u64().is_some_and(|wanted| reach(status, &counts, wanted))
+            let counts = [
+                status.current_number_scheduled,
+                status.updated_number_scheduled,
+                status.number_available,
+                status.number_ready,
+            ];
+            status
+                .desired_number_scheduled
+                .is_some_and(|desired| counts.iter().all(|count| *count >= desired))
         }
         ("apps", "ReplicaSet") => {
-            let counts = ["fullyLabeledReplicas", "availableReplicas", "readyReplicas"];
-            condition(object, "ReplicaFailure")["status"] != "True" && has_replicas(object, &counts)
+            let counts = [status.fully_labeled_replicas, status.available_replicas, status.ready_replicas];
+            object.true_condition("ReplicaFailure").is_none() && has_replicas(&object, &counts)
         }
-        ("", "PersistentVolumeClaim") => status["phase"] == "Bound",
-        ("", "Service") => {
-            object["spec"]["type"] != "LoadBalancer" || !text(&object["spec"]["clusterIP"]).is_empty()
-        }
+        ("", "PersistentVolumeClaim") => status.phase == "Bound",
+        ("", "Service") => spec.r#type != "LoadBalancer" || !spec.cluster_ip.is_empty(),
         ("", "Secret" | "ConfigMap") | ("batch", "CronJob") | ("policy", "PodDisruptionBudget") => true,
         _ => {
-            let ready = condition(object, "Ready");
-            return (!ready.is_null() && ready["status"] != "True").then(|| of_condition(ready, false));
+            return object
+                .condition("Ready")
+                .filter(|ready| !ready.is_true())
+                .map(|ready| of_condition(ready, false));
         }
     };
     (!is_ready).then(not_ready)
 }
 
 /// Returns `Ok` if a hook object has succeeded, or else why not. As in Helm, only Jobs and Pods are waited for.
-pub(crate) fn completion(key: &ObjectKey, object: &Value) -> Result<(), ReconcileProblem> {
+pub(crate) fn completion(key: &ObjectKey, live: &Value) -> Result<(), ReconcileProblem> {
+    let object: ObservedObject<'_> = decode(live);
     let running = ReconcileProblem::progressing("Running", "it has not ended");
     match (&*key.group, &*key.kind) {
-        ("batch", "Job") if condition(object, "Complete")["status"] == "True" => Ok(()),
-        ("batch", "Job") if condition(object, "Failed")["status"] == "True" => {
-            Err(of_condition(condition(object, "Failed"), true))
+        ("batch", "Job") if object.true_condition("Complete").is_some() => Ok(()),
+        ("batch", "Job") => {
+            Err(object.true_condition("Failed").map_or(running, |failed| of_condition(failed, true)))
         }
-        ("", "Pod") if object["status"]["phase"] == "Succeeded" => Ok(()),
-        ("", "Pod") if object["status"]["phase"] == "Failed" => {
-            Err(ReconcileProblem::failed("PodFailed", "it has ended with an error"))
-        }
-        ("batch", "Job") | ("", "Pod") => Err(running),
+        ("", "Pod") => match object.status.phase {
+            "Succeeded" => Ok(()),
+            "Failed" => Err(ReconcileProblem::failed("PodFailed", "it has ended with an error")),
+            _ => Err(running),
+        },
         _ => Ok(()),
     }
 }
 
 /// Returns why a pod is failing or unschedulable, or `None` if it is healthy or starting normally.
 pub(crate) fn pod_failure(pod: &Value) -> Option<ReconcileProblem> {
-    let status = &pod["status"];
-    let containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
-    let of_container = containers.into_iter().find_map(|container| {
-        let (waiting, ended) = (&container["state"]["waiting"], &container["state"]["terminated"]);
-        let reason = match (waiting["reason"].as_str(), ended["exitCode"].as_i64()) {
+    let pod: ObservedObject<'_> = decode(pod);
+    let mut containers = pod.status.init_container_statuses.iter().chain(&pod.status.container_statuses);
+    let of_container = containers.find_map(|container| {
+        let (waiting, terminated) = (&container.state.waiting, &container.state.terminated);
+        let reason = match (waiting.reason, terminated.exit_code) {
             (Some(reason), _) if !STARTING.contains(&reason) => reason,
-            (None, Some(1..)) => ended["reason"].as_str().unwrap_or("Error"),
+            (None, 1..) => terminated.reason.unwrap_or("Error"),
             _ => return None,
         };
         let cause = match reason {
-            "CrashLoopBackOff" => container["lastState"]["terminated"]["reason"].as_str(),
-            "ErrImagePull" | "ImagePullBackOff" => container["image"].as_str(),
-            _ => waiting["message"].as_str(),
+            "CrashLoopBackOff" => container.last_state.terminated.reason,
+            "ErrImagePull" | "ImagePullBackOff" => container.image,
+            _ => waiting.message,
         };
         let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
-        Some(ReconcileProblem::failed(reason, format!("container {}{cause}", text(&container["name"]))))
+        Some(ReconcileProblem::failed(reason, format!("container {}{cause}", container.name)))
     });
-    let scheduled = condition(pod, "PodScheduled");
-    of_container.or_else(|| (scheduled["reason"] == "Unschedulable").then(|| of_condition(scheduled, true)))
-}
-
-/// Returns whether a pod matches a workload's current template, which excludes pods of the previous release.
-pub(crate) fn is_made_from(pod: &Value, workload: &Value) -> bool {
-    let template = &workload["spec"]["template"];
-    let containers = items(&template["spec"]["containers"]).map(|container| {
-        json!({"name": container["name"], "image": container["image"], "command": container["command"],
-            "args": container["args"], "env": container["env"]})
-    });
-    let essence = json!({
-        "metadata": {"labels": template["metadata"]["labels"], "annotations": template["metadata"]["annotations"]},
-        "spec": {"containers": containers.collect::<Vec<_>>()},
-    });
-    template.is_object() && !is_terminating(pod) && differences(&essence, pod).is_empty()
+    let unschedulable =
+        pod.condition("PodScheduled").filter(|scheduled| scheduled.reason == Some("Unschedulable"));
+    of_container.or_else(|| unschedulable.map(|condition| of_condition(condition, true)))
 }
 
 pub(crate) fn is_terminating(object: &Value) -> bool {
-    object["metadata"]["deletionTimestamp"].is_string()
+    KubeMetadata::of(object).deletion_timestamp.is_some()
 }
 
-fn deployment(object: &Value) -> Option<ReconcileProblem> {
-    let progress = condition(object, "Progressing");
-    if progress["reason"] == "ProgressDeadlineExceeded" {
-        return Some(of_condition(progress, true));
+fn deployment(object: &ObservedObject<'_>) -> Option<ReconcileProblem> {
+    let progress = object.condition("Progressing");
+    if let Some(exceeded) = progress.filter(|progress| progress.reason == Some("ProgressDeadlineExceeded")) {
+        return Some(of_condition(exceeded, true));
     }
     let has_deadline =
-        object["spec"]["progressDeadlineSeconds"].as_i64().is_some_and(|limit| limit != i64::from(i32::MAX));
-    let has_progressed =
-        !has_deadline || (progress["status"] == "True" && progress["reason"] == "NewReplicaSetAvailable");
-    let status = &object["status"];
-    let has_pods = has_replicas(object, &["replicas", "updatedReplicas", "readyReplicas"])
-        && reach(status, &["availableReplicas"], status["updatedReplicas"].as_u64().unwrap_or(0));
-    (!(has_pods && has_progressed && condition(object, "Available")["status"] == "True")).then(not_ready)
+        object.spec.progress_deadline_seconds.is_some_and(|limit| limit != i64::from(i32::MAX));
+    let has_progressed = !has_deadline
+        || progress
+            .is_some_and(|progress| progress.is_true() && progress.reason == Some("NewReplicaSetAvailable"));
+    let status = &object.status;
+    let has_pods = has_replicas(object, &[status.replicas, status.updated_replicas, status.ready_replicas])
+        && status.available_replicas >= status.updated_replicas;
+    (!(has_pods && has_progressed && object.true_condition("Available").is_some())).then(not_ready)
 }
 
-fn stateful_set(object: &Value) -> bool {
-    let (strategy, status) = (&object["spec"]["updateStrategy"], &object["status"]);
-    let is_updated = match strategy["rollingUpdate"]["partition"].as_u64() {
-        Some(partition) => reach(status, &["updatedReplicas"], replicas(object).saturating_sub(partition)),
-        None => {
-            reach(status, &["currentReplicas"], replicas(object))
-                && status["currentRevision"] == status["updateRevision"]
-        }
+fn stateful_set(object: &ObservedObject<'_>) -> bool {
+    let (strategy, status, desired) =
+        (&object.spec.update_strategy, &object.status, object.desired_replicas());
+    let is_updated = match strategy.rolling_update.partition {
+        Some(partition) => status.updated_replicas >= desired.saturating_sub(partition),
+        None => status.current_replicas >= desired && status.current_revision == status.update_revision,
     };
-    strategy["type"] == "OnDelete" || (has_replicas(object, &["replicas", "readyReplicas"]) && is_updated)
+    strategy.r#type == "OnDelete"
+        || (has_replicas(object, &[status.replicas, status.ready_replicas]) && is_updated)
 }
 
-fn pod(object: &Value) -> Option<ReconcileProblem> {
-    match text(&object["status"]["phase"]) {
-        "Succeeded" | "Failed" => None,
-        "Running" if condition(object, "Ready")["status"] == "True" => None,
+fn definition(object: &ObservedObject<'_>) -> Option<ReconcileProblem> {
+    let is_false = |condition: &&KubeCondition<'_>| condition.status == ConditionStatus::False;
+    if let Some(rejected) = object.condition("NamesAccepted").filter(is_false) {
+        return Some(of_condition(rejected, true));
+    }
+    match object.condition("Established") {
+        Some(established) if established.is_true() => None,
+        Some(established) if is_false(&established) && established.reason != Some("Installing") => {
+            Some(of_condition(established, true))
+        }
         _ => Some(not_ready()),
     }
 }
 
-fn definition(object: &Value) -> Option<ReconcileProblem> {
-    let (names, established) = (condition(object, "NamesAccepted"), condition(object, "Established"));
-    match text(&established["status"]) {
-        _ if names["status"] == "False" => Some(of_condition(names, true)),
-        "True" => None,
-        "False" if established["reason"] != "Installing" => Some(of_condition(established, true)),
-        _ => Some(not_ready()),
-    }
+/// Returns whether each of `counts` has reached the desired replicas, and no surplus pods remain.
+fn has_replicas(object: &ObservedObject<'_>, counts: &[u64]) -> bool {
+    let desired = object.desired_replicas();
+    counts.iter().all(|count| *count >= desired) && object.status.replicas <= desired
 }
 
-/// Returns whether each of the status `counts` has reached the desired replicas, and no surplus pods remain.
-fn has_replicas(object: &Value, counts: &[&str]) -> bool {
-    let status = &object["status"];
-    reach(status, counts, replicas(object)) && status["replicas"].as_u64().unwrap_or(0) <= replicas(object)
-}
-
-fn replicas(object: &Value) -> u64 {
-    object["spec"]["replicas"].as_u64().unwrap_or(1)
-}
-
-fn reach(status: &Value, counts: &[&str], wanted: u64) -> bool {
-    counts.iter().all(|count| status[count].as_u64().unwrap_or(0) >= wanted)
-}
-
-fn condition<'v>(object: &'v Value, kind: &str) -> &'v Value {
-    items(&object["status"]["conditions"]).find(|found| found["type"] == kind).unwrap_or(&Value::Null)
-}
-
-fn of_condition(condition: &Value, is_final: bool) -> ReconcileProblem {
+fn of_condition(condition: &KubeCondition<'_>, is_final: bool) -> ReconcileProblem {
     let make = if is_final { ReconcileProblem::failed } else { ReconcileProblem::progressing };
-    make(condition["reason"].as_str().unwrap_or("NotReady"), text(&condition["message"]))
+    make(condition.reason.unwrap_or("NotReady"), condition.message)
 }
 
 fn not_ready() -> ReconcileProblem {

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use crate::BlobReader;
 use crate::fields::{self, ObjectFieldPath, items, text};
 use crate::kubernetes::discovery::Discovery;
+use crate::kubernetes::views::KubeObjectHeader;
 use crate::problem::ReconcileProblem;
 
 /// Metadata fields that the API server sets. Exported manifests contain them, but an apply must not.
@@ -118,7 +119,8 @@ impl Renderer<'_> {
         let second = self.template(name, app, dir.path()).await?;
         let made = first.into_iter().enumerate().map(|(index, object)| {
             let is_same = |other: &&Value| {
-                other["kind"] == object["kind"] && other["metadata"]["name"] == object["metadata"]["name"]
+                let (one, other) = (KubeObjectHeader::of(&object), KubeObjectHeader::of(other));
+                one.kind == other.kind && one.metadata.name == other.metadata.name
             };
             let mut random = vec![];
             if let Some(other) = second.get(index).filter(is_same) {
@@ -167,8 +169,8 @@ pub(crate) fn normalize(object: &mut Value) {
             |field: &str, value: &Value| matches!(field, "labels" | "annotations") && !value.is_object();
         metadata.retain(|field, value| !SERVER_METADATA.contains(&field.as_str()) && !is_odd(field, value));
     }
-    if object["kind"] != "Secret"
-        || object["apiVersion"] != "v1"
+    let header = KubeObjectHeader::of(object);
+    if (header.api_version, header.kind) != ("v1", "Secret")
         || !(object["data"].is_object() || object["data"].is_null())
     {
         return;
@@ -195,17 +197,14 @@ fn objects(file: &str, bytes: &[u8]) -> Result<Vec<Value>, ReconcileProblem> {
     }
     let mut objects = vec![];
     for document in documents {
-        let is_list =
-            text(&document.value["kind"]).ends_with("List") && document.value.get("items").is_some();
+        let is_list = KubeObjectHeader::of(&document.value).kind.ends_with("List")
+            && document.value.get("items").is_some();
         let listed =
             if is_list { items(&document.value["items"]).cloned().collect() } else { vec![document.value] };
         for mut object in listed.into_iter().filter(|object| *object != json!({})) {
-            let needed = ["/apiVersion", "/kind", "/metadata/name"];
-            if let Some(field) = needed
-                .into_iter()
-                .find(|field| object.pointer(field).is_none_or(|found| text(found).is_empty()))
-            {
-                let field = field[1..].replace('/', ".");
+            let KubeObjectHeader { api_version, kind, metadata } = KubeObjectHeader::of(&object);
+            let needed = [("apiVersion", api_version), ("kind", kind), ("metadata.name", metadata.name)];
+            if let Some((field, _)) = needed.into_iter().find(|(_, value)| value.is_empty()) {
                 return Err(invalid(format!("{file}:{}: the object has no {field}", document.line)));
             }
             normalize(&mut object);

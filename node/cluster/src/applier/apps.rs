@@ -6,8 +6,8 @@ use driftless_fleet::site_reports::cluster::{AppStatus, Readiness};
 
 use super::ClusterReconciler;
 use super::object::{ApplyGate, ObjectOutcome};
-use crate::fields::text;
 use crate::kubernetes::ClusterUnavailable;
+use crate::kubernetes::views::CrdSpec;
 use crate::plan::{AppPlan, ApplyPlan, CRD, DesiredObject, is_container};
 use crate::problem::ReconcileProblem;
 
@@ -109,16 +109,11 @@ impl ClusterReconciler {
             match self.converge(wanted, gate).await? {
                 ObjectOutcome::Applied(live) => {
                     let unready = self.check_readiness(&wanted.key, &live).await?;
-                    let spec = &live["spec"];
-                    if wanted.key.is(CRD.0, CRD.1)
-                        && unready.is_none()
-                        && self
-                            .planning
-                            .discovery
-                            .find(text(&spec["group"]), text(&spec["names"]["kind"]), None)
-                            .is_none()
-                    {
-                        self.miss_kind();
+                    if wanted.key.is(CRD.0, CRD.1) && unready.is_none() {
+                        let defined = CrdSpec::of(&live);
+                        if self.planning.discovery.find(defined.group, defined.names.kind, None).is_none() {
+                            self.miss_kind();
+                        }
                     }
                     ReconcileProblem::keep_worst(&mut found.unready, unready);
                 }

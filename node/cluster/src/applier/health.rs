@@ -10,9 +10,10 @@ use tokio::time::Instant;
 use super::ClusterReconciler;
 use crate::kubernetes::ClusterUnavailable;
 use crate::kubernetes::discovery::KubeApiResource;
+use crate::kubernetes::views::KubeMetadata;
 use crate::live::WatchTarget;
 use crate::problem::ReconcileProblem;
-use crate::readiness::{self, is_made_from, pod_failure};
+use crate::readiness::{self, PodPattern, pod_failure};
 
 /// Time without a recurrence after which a pod problem counts as resolved. A crash-looping pod looks healthy between
 /// crashes.
@@ -21,7 +22,7 @@ const RESOLVED_AFTER: Duration = Duration::from_secs(60);
 /// A recurring problem with a workload's pods, and when it was first and last seen.
 pub(super) struct PodProblemHistory {
     /// The `uid` and the generation of the object.
-    state: [Value; 2],
+    state: (Option<String>, Option<i64>),
     problem: ReconcileProblem,
     first_seen: Instant,
     last_seen: Instant,
@@ -50,7 +51,8 @@ impl ClusterReconciler {
         problem: ReconcileProblem,
     ) -> Result<ReconcileProblem, ClusterUnavailable> {
         let found = if key.is("", "Pod") { pod_failure(live) } else { self.pod_problem(key, live).await? };
-        let state = ["uid", "generation"].map(|field| live["metadata"][field].clone());
+        let metadata = KubeMetadata::of(live);
+        let state = (metadata.uid.map(str::to_owned), metadata.generation);
         let now = Instant::now();
         let last = self
             .troubles
@@ -87,14 +89,12 @@ impl ClusterReconciler {
         key: &ObjectKey,
         workload: &Value,
     ) -> Result<Option<ReconcileProblem>, ClusterUnavailable> {
-        if !workload["spec"]["template"]["spec"]["containers"].is_array() {
-            return Ok(None);
-        }
+        let Some(pattern) = PodPattern::of(workload) else { return Ok(None) };
         let pods = self
             .live
             .all(&WatchTarget::all(KubeApiResource::built_in("", "Pod", true), &key.namespace))
             .await?;
-        let mut own = pods.into_iter().flatten().filter(|(_, pod)| is_made_from(pod, workload));
+        let mut own = pods.into_iter().flatten().filter(|(_, pod)| pattern.matches(pod));
         Ok(own.find_map(|(key, pod)| Some(pod_failure(pod)?.at(format!("pod {}", key.name)))))
     }
 }

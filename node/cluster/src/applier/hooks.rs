@@ -16,6 +16,7 @@ use super::object::{ApplyGate, ObjectOutcome};
 use crate::apply_set::{APP, is_ours};
 use crate::fields::annotation;
 use crate::kubernetes::ClusterUnavailable;
+use crate::kubernetes::views::KubeMetadata;
 use crate::plan::{DesiredObject, annotation_contains};
 use crate::problem::{BackoffRange, ReconcileProblem, Retry};
 use crate::readiness::{completion, is_terminating};
@@ -32,7 +33,7 @@ const DELETE_FAILURES_MAX: u32 = 5;
 pub(super) struct HookFailure {
     run: String,
     key: ObjectKey,
-    uid: Value,
+    uid: Option<String>,
     retry: Retry,
 }
 
@@ -126,7 +127,9 @@ impl ClusterReconciler {
                 ReconcileProblem::progressing("Hook", format!("{owner} runs a hook of this name")).at(key),
             ));
         }
-        let has_failed = |live: &Value| last.as_ref().is_some_and(|last| last.uid == live["metadata"]["uid"]);
+        let has_failed = |live: &Value| {
+            last.as_ref().is_some_and(|last| last.uid.as_deref() == KubeMetadata::of(live).uid)
+        };
         let is_earlier = |live: &Value| !annotation(live, RUN).is_empty() && annotation(live, RUN) != run;
         if let Some(live) =
             live.filter(|live| (has_failed(live) || is_earlier(live)) && self.may_replace(key, live))
@@ -157,7 +160,7 @@ impl ClusterReconciler {
         let problem =
             ReconcileProblem::failed("HookFailed", format!("{} ({})", problem.message, problem.reason));
         let retry = Retry::after(failed.as_ref(), problem.clone(), AFTER_FAILURE);
-        let uid = live["metadata"]["uid"].clone();
+        let uid = KubeMetadata::of(&live).uid.map(str::to_owned);
         self.failed_hooks
             .insert(hook.app.clone(), HookFailure { run: run.to_owned(), key: key.clone(), uid, retry });
         let is_deleted = annotation_contains(&hook.object, DELETE_POLICY, "hook-failed");

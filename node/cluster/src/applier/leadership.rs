@@ -10,9 +10,10 @@ use tokio::time::Instant;
 
 use super::{ClusterReconciler, object};
 use crate::apply_set::{ApplySet, NAME, is_overruled};
-use crate::fields::text;
 use crate::kubernetes::discovery::KubeApiResource;
+use crate::kubernetes::views::KubeMetadata;
 use crate::kubernetes::{ClusterUnavailable, Verb};
+use crate::lease::LeaseSpec;
 use crate::live::WatchTarget;
 use crate::plan::{ApplyPlan, DesiredObject};
 
@@ -30,7 +31,7 @@ impl ClusterReconciler {
         }
         let live = self.own(lease()).await?;
         if self.lease.is_held() {
-            if live.is_none_or(|live| live["spec"]["holderIdentity"] != *goal.node) {
+            if live.is_none_or(|live| LeaseSpec::of(&live).holder_identity != goal.node) {
                 return Err(ClusterUnavailable::new("the Lease was taken away"));
             }
             self.renew().await?;
@@ -72,7 +73,7 @@ impl ClusterReconciler {
         let mut set = self.set.clone();
         set.record_goal(&self.goal);
         plan.keys.keys().for_each(|key| set.include(key));
-        let run = text(&self.parent["metadata"]["resourceVersion"]);
+        let run = KubeMetadata::of(&self.parent).resource_version.unwrap_or_default();
         for part in plan.apps.iter().filter(|part| part.is_for_clusters && part.problem.is_none()) {
             set.install(part, run);
         }
@@ -106,7 +107,7 @@ impl ClusterReconciler {
         };
         self.set =
             if live.is_null() { ApplySet::default() } else { ApplySet::read(&live).map_err(not_ours)? };
-        if live["metadata"]["uid"] != self.parent["metadata"]["uid"] {
+        if KubeMetadata::of(&live).uid != KubeMetadata::of(&self.parent).uid {
             // A new parent UID means that the cluster has lost its data, so missing objects are not drift.
             self.objects.values_mut().for_each(object::ObjectState::start_over);
         }
@@ -131,9 +132,7 @@ impl ClusterReconciler {
 
     async fn claim(&mut self, live: Option<&Value>) -> Result<(), ClusterUnavailable> {
         let at = Instant::now();
-        let mut claim = self.lease.claim(live, &self.goal.node);
-        (claim["apiVersion"], claim["kind"]) = (json!("coordination.k8s.io/v1"), json!("Lease"));
-        claim["metadata"]["name"] = json!(NAME);
+        let claim = self.lease.claim(live, &self.goal.node);
         let taken = self.put_own(lease(), claim).await?;
         self.lease.record_acquired(Arc::unwrap_or_clone(taken), at);
         Ok(())
@@ -167,7 +166,7 @@ impl ClusterReconciler {
         object: Value,
     ) -> Result<Arc<Value>, ClusterUnavailable> {
         let key = self.own_key(&resource);
-        let (verb, path) = match object["metadata"]["resourceVersion"].is_null() {
+        let (verb, path) = match KubeMetadata::of(&object).resource_version.is_none() {
             true => (Verb::Post, resource.collection(&key.namespace)),
             false => (Verb::Put, resource.path(&key)),
         };

@@ -17,8 +17,9 @@ use serde_json::{Value, json};
 
 use super::ClusterReconciler;
 use crate::apply_set::{ADOPTED, APP, KEY, MARK, NAME, PART_OF, is_ours};
-use crate::fields::{self, AppliedHashes, ObjectFieldPath, annotation, items, text};
+use crate::fields::{self, AppliedHashes, ObjectFieldPath, annotation};
 use crate::kubernetes::discovery::KubeApiResource;
+use crate::kubernetes::views::{KubeMetadata, KubeObjectHeader, ManagedFieldsEntry};
 use crate::kubernetes::{ClusterUnavailable, KubeRejection, Verb};
 use crate::live::WatchTarget;
 use crate::plan::{DesiredObject, is_container};
@@ -152,7 +153,7 @@ impl ClusterReconciler {
             }
         };
         let salt = if key.is("", "Secret") {
-            text(&self.parent["metadata"]["uid"]).to_owned()
+            KubeMetadata::of(&self.parent).uid.unwrap_or_default().to_owned()
         } else {
             String::new()
         };
@@ -211,8 +212,9 @@ impl ClusterReconciler {
         if is_ours(key, &live) {
             return self.update(attempt, Arc::new(live), gate).await;
         }
-        let is_managed = items(&live["metadata"]["managedFields"])
-            .any(|entry| entry["manager"] == NAME && entry["operation"] == "Apply");
+        let is_managed = ManagedFieldsEntry::all_of(&live)
+            .iter()
+            .any(|entry| entry.manager == NAME && entry.operation == "Apply");
         let is_offered = annotation(&live, ADOPT) == "true" || self.goal.permits(ADOPT, app, key);
         if *is_optional {
             return Ok(ObjectOutcome::NotNeeded);
@@ -281,7 +283,7 @@ impl ClusterReconciler {
             return Ok(ObjectOutcome::Applied(verdict.live));
         }
         let mut body = self.body(attempt);
-        body["metadata"]["uid"] = verdict.live["metadata"]["uid"].clone();
+        body["metadata"]["uid"] = json!(KubeMetadata::of(&verdict.live).uid);
         verdict.preserve_tolerated(&mut body);
         match self.send(attempt, &body, &verdict.tolerated_fields()).await? {
             Ok(applied) => {
@@ -368,7 +370,10 @@ impl ClusterReconciler {
                 self.miss_kind();
                 ReconcileProblem::progressing(
                     "UnknownKind",
-                    format!("the cluster serves no such kind in {}", text(&wanted.object["apiVersion"])),
+                    format!(
+                        "the cluster serves no such kind in {}",
+                        KubeObjectHeader::of(&wanted.object).api_version
+                    ),
                 )
             }
         };

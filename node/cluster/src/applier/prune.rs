@@ -16,8 +16,9 @@ use super::ClusterReconciler;
 use super::apps::AppOutcome;
 use super::hooks::RUN;
 use crate::apply_set::{ADOPTED, APP, InstalledApp, PART_OF, is_ours};
-use crate::fields::{annotation, items, text};
+use crate::fields::{annotation, items};
 use crate::kubernetes::discovery::{Discovery, KubeApiResource};
+use crate::kubernetes::views::{CrdSpec, KubeMetadata};
 use crate::kubernetes::{ClusterUnavailable, Verb};
 use crate::plan::{ApplyPlan, DesiredObject, annotation_contains, is_container};
 use crate::problem::{BackoffRange, ReconcileProblem, Retry};
@@ -152,7 +153,7 @@ impl ClusterReconciler {
             let has_hooks = |event: &&str| !own.is_empty() && hooks.iter().any(|hook| hook.runs_at(event));
             let pending =
                 ["pre-delete", "post-delete"].into_iter().filter(has_hooks).map(str::to_owned).collect();
-            let run = text(&self.parent["metadata"]["resourceVersion"]).to_owned();
+            let run = KubeMetadata::of(&self.parent).resource_version.unwrap_or_default().to_owned();
             set.record
                 .apps
                 .insert(app.to_owned(), InstalledApp { pending, run, is_leaving: true, ..installed });
@@ -221,7 +222,8 @@ impl ClusterReconciler {
             _ if is_terminating(live) => return Ok(leaving),
             (_, Some(last)) if !last.is_due() => last.problem.clone(),
             _ if annotation(live, ADOPTED) == "true" => {
-                let patch = json!({"metadata": {"uid": live["metadata"]["uid"], "labels": {PART_OF: null}}});
+                let patch =
+                    json!({"metadata": {"uid": KubeMetadata::of(live).uid, "labels": {PART_OF: null}}});
                 let Err(refusal) = self.write(Verb::Merge, &resource.path(key), &patch).await? else {
                     return Ok(None);
                 };
@@ -255,12 +257,12 @@ impl ClusterReconciler {
         container: &ApplySetMember,
         members: &BTreeMap<ObjectKey, ApplySetMember>,
     ) -> Result<Option<String>, ClusterUnavailable> {
-        let (key, spec) = (&container.key, &container.live["spec"]);
+        let (key, spec) = (&container.key, CrdSpec::of(&container.live));
         if !is_container(key) {
             return Ok(None);
         }
         let is_namespace = key.is("", "Namespace");
-        let is_defined = |group: &str, kind: &str| spec["group"] == group && spec["names"]["kind"] == kind;
+        let is_defined = |group: &str, kind: &str| spec.group == group && spec.names.kind == kind;
         let is_within = |other: &&ObjectKey| {
             if is_namespace { other.namespace == key.name } else { is_defined(&other.group, &other.kind) }
         };

@@ -1,6 +1,8 @@
 //! Fills in Secret values from site-local files and Secrets, and detects missing Secrets that workloads need.
 
-use std::collections::BTreeSet;
+mod references;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
 use std::path::{Component, Path};
 use std::sync::Arc;
@@ -8,10 +10,12 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use driftless_core::schema::objects::{DATA_FROM, ObjectKey};
+use driftless_model::decode;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::ClusterReconciler;
-use crate::fields::{self, items};
+use crate::fields;
 use crate::kubernetes::discovery::KubeApiResource;
 use crate::kubernetes::{ClusterUnavailable, KubeResult};
 use crate::live::WatchTarget;
@@ -23,26 +27,38 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of externally managed Secrets checked per app, because each needs a watch.
 const NEEDED_MAX: usize = 32;
 
+/// One entry of a Secret's `dataFrom`, which names either a file or another Secret.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct SecretValueSource<'a> {
+    /// The path of a file below the secrets directory.
+    file: Option<&'a str>,
+    /// A Secret in the cluster, as `NAME` or `NAMESPACE/NAME`.
+    secret: Option<&'a str>,
+    /// The key in that Secret; the entry's own key by default.
+    key: Option<&'a str>,
+}
+
 impl ClusterReconciler {
     /// Returns the desired object, with a Secret's `dataFrom` references resolved to values.
     pub(super) async fn with_secrets(
         &mut self,
         wanted: &DesiredObject,
     ) -> Result<Result<Arc<Value>, ReconcileProblem>, ClusterUnavailable> {
-        let sources = wanted.object[DATA_FROM].as_object().filter(|_| wanted.key.is("", "Secret"));
-        let Some(sources) = sources else { return Ok(Ok(Arc::clone(&wanted.object))) };
+        if !wanted.key.is("", "Secret") || !wanted.object[DATA_FROM].is_object() {
+            return Ok(Ok(Arc::clone(&wanted.object)));
+        }
+        let sources: BTreeMap<String, SecretValueSource<'_>> = decode(&wanted.object[DATA_FROM]);
         let mut secret = Value::clone(&wanted.object);
         fields::remove(&mut secret, &[DATA_FROM.to_owned()]);
         let mut data = secret["data"].as_object().cloned().unwrap_or_default();
-        for (name, source) in sources {
+        for (name, source) in &sources {
             let value =
-                match (source["file"].as_str(), source["secret"].as_str()) {
+                match (source.file, source.secret) {
                     (Some(file), None) => {
                         read_file(&self.options.secrets_dir, file).map(|bytes| STANDARD.encode(bytes).into())
                     }
-                    (None, Some(from)) => {
-                        self.read_secret(wanted, from, source["key"].as_str().unwrap_or(name)).await?
-                    }
+                    (None, Some(from)) => self.read_secret(wanted, from, source.key.unwrap_or(name)).await?,
                     _ => Err("its source is not one file or one Secret; a layer changes that with $replace"
                         .to_owned()),
                 };
@@ -67,9 +83,7 @@ impl ClusterReconciler {
     ) -> Result<Option<String>, ClusterUnavailable> {
         let mut needed = BTreeSet::new();
         for wanted in &part.objects {
-            let spec = &wanted.object["spec"];
-            let pods = [spec, &spec["template"]["spec"], &spec["jobTemplate"]["spec"]["template"]["spec"]];
-            let names = pods.into_iter().filter(|pod| pod["containers"].is_array()).flat_map(secrets_of);
+            let names = references::required_secrets(&wanted.object).into_iter();
             needed.extend(names.map(|name| ObjectKey::new("", "Secret", &wanted.key.namespace, name)));
         }
         let mut first = None;
@@ -118,21 +132,6 @@ fn read_file(dir: &Path, name: &str) -> Result<Vec<u8>, String> {
         0..=FILE_BYTES_MAX => Ok(bytes),
         _ => Err(format!("{} is larger than a Secret may be", path.display())),
     }
-}
-
-/// Returns the names of the non-optional Secrets that a pod spec references.
-fn secrets_of(pod: &Value) -> impl Iterator<Item = &str> {
-    let containers = || items(&pod["initContainers"]).chain(items(&pod["containers"]));
-    let of_env = containers()
-        .flat_map(|container| items(&container["env"]))
-        .map(|env| &env["valueFrom"]["secretKeyRef"]);
-    let of_all =
-        containers().flat_map(|container| items(&container["envFrom"])).map(|from| &from["secretRef"]);
-    let projected = items(&pod["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
-    let of_volumes = items(&pod["volumes"]).chain(projected).map(|volume| &volume["secret"]);
-    let all = of_env.chain(of_all).chain(of_volumes).chain(items(&pod["imagePullSecrets"]));
-    all.filter(|found| found["optional"] != true)
-        .filter_map(|found| found["name"].as_str().or(found["secretName"].as_str()))
 }
 
 fn short(key: &ObjectKey) -> String {

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use driftless_core::schema::objects::ObjectKey;
+use driftless_model::decode;
+use serde::Deserialize;
 use serde_json::Value;
 
+use super::views::{KubeKindName, KubeMetadata};
 use super::{ClusterUnavailable, Kubernetes, Verb};
-use crate::fields::{items, text};
 
 /// One served version of a Kubernetes kind, as reported by API discovery.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,8 +56,8 @@ impl KubeApiResource {
     }
 
     pub(crate) fn key_of(&self, object: &Value) -> ObjectKey {
-        let metadata = &object["metadata"];
-        ObjectKey::new(&self.group, &self.kind, text(&metadata["namespace"]), text(&metadata["name"]))
+        let metadata = KubeMetadata::of(object);
+        ObjectKey::new(&self.group, &self.kind, metadata.namespace, metadata.name)
     }
 }
 
@@ -69,20 +71,18 @@ impl Discovery {
             })
         };
         read(Verb::Get, "/readyz").await?;
-        let mut found = Self {
-            version: text(&read(Verb::Get, "/version").await?["gitVersion"]).into(),
-            ..Self::default()
-        };
+        let server: KubeServerVersion = decode(&read(Verb::Get, "/version").await?);
+        let mut found = Self { version: server.git_version, ..Self::default() };
         for path in ["/api", "/apis"] {
-            let groups = read(Verb::Discover, path).await?;
-            if groups["kind"] != "APIGroupDiscoveryList" {
+            let response = read(Verb::Discover, path).await?;
+            let groups: GroupDiscoveryList<'_> = decode(&response);
+            if groups.kind != "APIGroupDiscoveryList" {
                 let message =
                     format!("the cluster runs Kubernetes {}; Driftless needs 1.27 or later", found.version);
                 return Err(ClusterUnavailable { message, needs_person: true });
             }
-            for group in items(&groups["items"]) {
-                items(&group["versions"])
-                    .for_each(|version| found.add(text(&group["metadata"]["name"]), version));
+            for group in &groups.items {
+                group.versions.iter().for_each(|version| found.add(group.metadata.name, version));
             }
         }
         Ok(found)
@@ -97,22 +97,22 @@ impl Discovery {
             .find(|found| version.is_none_or(|version| found.version == version))
     }
 
-    fn add(&mut self, group: &str, served: &Value) {
-        let version = text(&served["version"]);
+    fn add(&mut self, group: &str, served: &VersionDiscovery<'_>) {
+        let version = served.version;
         let api_version = if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
-        if served["freshness"] == "Stale" {
+        if served.freshness == "Stale" {
             self.stale.insert(group.to_owned());
         }
-        for resource in items(&served["resources"]) {
-            let kind = text(&resource["responseKind"]["kind"]);
+        for resource in &served.resources {
+            let kind = resource.response_kind.kind;
             self.api_versions.insert(format!("{api_version}/{kind}"));
-            if ["list", "delete"].iter().all(|verb| items(&resource["verbs"]).any(|found| found == verb)) {
+            if ["list", "delete"].iter().all(|verb| resource.verbs.contains(verb)) {
                 self.resources.push(KubeApiResource {
                     group: group.into(),
                     kind: kind.into(),
                     version: version.into(),
-                    plural: text(&resource["resource"]).into(),
-                    is_namespaced: resource["scope"] == "Namespaced",
+                    plural: resource.resource.into(),
+                    is_namespaced: resource.scope == "Namespaced",
                 });
             }
         }
@@ -129,4 +129,52 @@ pub(crate) fn escaped(text: &str) -> String {
         }
         out
     })
+}
+
+/// The response to `GET /version`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct KubeServerVersion {
+    git_version: String,
+}
+
+/// The response of aggregated discovery (`apidiscovery.k8s.io`).
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct GroupDiscoveryList<'a> {
+    kind: &'a str,
+    #[serde(borrow)]
+    items: Vec<GroupDiscovery<'a>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct GroupDiscovery<'a> {
+    #[serde(borrow)]
+    metadata: KubeMetadata<'a>,
+    /// The served versions, the preferred one first.
+    #[serde(borrow)]
+    versions: Vec<VersionDiscovery<'a>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct VersionDiscovery<'a> {
+    version: &'a str,
+    /// `Current`, or `Stale` if the group's aggregated API server is not responding.
+    freshness: &'a str,
+    #[serde(borrow)]
+    resources: Vec<ResourceDiscovery<'a>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ResourceDiscovery<'a> {
+    /// The plural name.
+    resource: &'a str,
+    #[serde(borrow)]
+    response_kind: KubeKindName<'a>,
+    scope: &'a str,
+    #[serde(borrow)]
+    verbs: Vec<&'a str>,
 }

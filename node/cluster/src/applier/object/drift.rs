@@ -16,7 +16,8 @@ use tokio::time::Instant;
 
 use super::{ApplyAttempt, ClusterReconciler};
 use crate::apply_set::{MARK, NAME};
-use crate::fields::{self, AppliedHashes, ObjectFieldPath, annotation, items, text};
+use crate::fields::{self, AppliedHashes, ObjectFieldPath, annotation};
+use crate::kubernetes::views::{KubeMetadata, ManagedFieldsEntry};
 use crate::kubernetes::{ClusterUnavailable, Verb};
 
 /// Maximum number of restorations of one object within [`RESTORATION_WINDOW`], after which the reconciler stops
@@ -90,7 +91,8 @@ impl DriftDecision {
                 // against overwriting a concurrent change.
                 Some(observed) => {
                     fields::set(body, field, observed.clone());
-                    body["metadata"]["resourceVersion"] = self.live["metadata"]["resourceVersion"].clone();
+                    body["metadata"]["resourceVersion"] =
+                        json!(KubeMetadata::of(&self.live).resource_version);
                 }
             }
         }
@@ -168,7 +170,8 @@ impl ClusterReconciler {
     ) -> Result<(Arc<Value>, Vec<ObjectFieldPath>), ClusterUnavailable> {
         // If the object has just been deleted, its watch triggers another pass.
         let fresh = self.read(&attempt.resource.path(&attempt.wanted.key)).await?.ok();
-        let Some(fresh) = fresh.filter(|fresh| fresh["metadata"]["uid"] == live["metadata"]["uid"]) else {
+        let Some(fresh) = fresh.filter(|fresh| KubeMetadata::of(fresh).uid == KubeMetadata::of(&live).uid)
+        else {
             return Ok((live, vec![]));
         };
         let dry_run = format!("{}&dryRun=All", attempt.path());
@@ -179,9 +182,10 @@ impl ClusterReconciler {
             .await?
             .unwrap_or_else(|_| whole.clone());
         let suspects = drift_candidates(attempt, whole, &fresh);
+        let managers = ManagedFieldsEntry::all_of(&fresh);
         let judged = suspects.iter().map(|field| {
             let is_real = field_at(&expected, field) != field_at(&fresh, field);
-            (field.clone(), (values_hash(whole, &fresh, field), is_real.then(|| writer(&fresh, field))))
+            (field.clone(), (values_hash(whole, &fresh, field), is_real.then(|| writer(&managers, field))))
         });
         attempt.memory.drift.known = judged.collect();
         Ok((Arc::new(fresh), suspects))
@@ -223,17 +227,12 @@ fn drifted(
 }
 
 /// Returns the most recent other field manager that owns the field, a part of it, or an enclosing value.
-fn writer(object: &Value, field: &[String]) -> DriftManager {
-    let others = items(&object["metadata"]["managedFields"]).filter(|entry| entry["manager"] != NAME);
-    let owners = others.filter_map(|entry| Some((entry, owns(&entry["fieldsV1"], field)?)));
-    owners.max_by_key(|(entry, _)| text(&entry["time"])).map_or_else(
-        DriftManager::default,
-        |(entry, owns_field)| DriftManager {
-            manager: text(&entry["manager"]).to_owned(),
-            is_scale: entry["subresource"] == "scale",
-            owns_field,
-        },
-    )
+fn writer(managers: &[ManagedFieldsEntry<'_>], field: &[String]) -> DriftManager {
+    let others = managers.iter().filter(|entry| entry.manager != NAME);
+    let owners = others.filter_map(|entry| Some((entry, owns(&entry.fields_v1, field)?)));
+    owners.max_by_key(|(entry, _)| entry.time).map_or_else(DriftManager::default, |(entry, owns_field)| {
+        DriftManager { manager: entry.manager.to_owned(), is_scale: entry.subresource == "scale", owns_field }
+    })
 }
 
 /// Returns `Some(true)` if a `fieldsV1` set contains the field, `Some(false)` if it contains only an enclosing value,
