@@ -6,6 +6,7 @@ pub mod authority;
 pub mod bundle;
 pub mod content;
 pub mod digest;
+pub mod discovery;
 pub mod impact;
 pub mod peers;
 pub mod progress;

@@ -60,7 +60,7 @@ struct NonResourceAttributes {
 pub(crate) async fn access_review(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-    Extension(vouched): Extension<PresentedCredential>,
+    Extension(credential): Extension<PresentedCredential>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, StatusError> {
@@ -68,16 +68,16 @@ pub(crate) async fn access_review(
     let spec: Option<AccessReviewSpec> = serde_json::from_value(review["spec"].clone())
         .map_err(|error| StatusError::bad_request(format!("spec: {error}")))?;
     let spec = spec.unwrap_or_default();
-    let answer = match (spec.resource_attributes, spec.non_resource_attributes) {
+    let decision = match (spec.resource_attributes, spec.non_resource_attributes) {
         (Some(attributes), None) => match may(&caller, api.local(), &attributes) {
             Ok(()) if !READS.contains(&attributes.verb.as_str()) => api
                 .read(own_revocation::hub_block_reason)
                 .await?
                 .map_err(StatusError::internal)?
                 .map_or(Ok(()), Err),
-            answer => answer,
+            decision => decision,
         },
-        (None, Some(attributes)) => may_use_path(&api, &vouched, &caller, &attributes),
+        (None, Some(attributes)) => may_use_path(&api, &credential, &caller, &attributes),
         _ => {
             let review = "SelfSubjectAccessReview";
             let named = ResourceName { plural: "selfsubjectaccessreviews", kind: review, name: "" };
@@ -85,7 +85,7 @@ pub(crate) async fn access_review(
             return Err(StatusError::invalid(named, vec![StatusCause { field: "spec".to_owned(), message }]));
         }
     };
-    review["status"] = match answer {
+    review["status"] = match decision {
         Ok(()) => json!({"allowed": true}),
         Err(why) => json!({"allowed": false, "reason": why}),
     };
@@ -133,7 +133,7 @@ pub(crate) async fn subject_review(Extension(caller): Extension<Caller>, uri: Ur
 /// Checks that a caller may use a non-resource URL for at least one of the objects that it can address.
 fn may_use_path(
     api: &Api,
-    vouched: &PresentedCredential,
+    credential: &PresentedCredential,
     caller: &Caller,
     attributes: &NonResourceAttributes,
 ) -> Result<(), String> {
@@ -143,12 +143,12 @@ fn may_use_path(
         return Err(format!("this node has no path {path:?} with the verb {:?}", attributes.verb));
     };
     rule.allows(caller, api.local())?;
-    let answer = match rule.path {
-        "/v1/revoke" | "/v1/decommission" => check_authority(api, vouched, caller),
-        "/v1/snapshot" if query.split('&').any(|part| part == "keys=true") => check_keys(api, vouched),
+    let decision = match rule.path {
+        "/v1/revoke" | "/v1/decommission" => check_authority(api, credential, caller),
+        "/v1/snapshot" if query.split('&').any(|part| part == "keys=true") => check_keys(api, credential),
         _ => Ok(()),
     };
-    answer.map_err(|refusal| refusal.message().to_owned())
+    decision.map_err(|refusal| refusal.message().to_owned())
 }
 
 fn may(caller: &Caller, local: &ServingNode, attributes: &ResourceAttributes) -> Result<(), String> {

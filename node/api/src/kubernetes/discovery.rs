@@ -9,6 +9,8 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use driftless_control::error::StatusError;
 use driftless_control::kinds::{SERVED, ServedKind};
+use driftless_model::encode;
+use driftless_model::v1::discovery::{ApiResourceEntry, ApiResourceList};
 use serde_json::{Value, json};
 
 use crate::{GROUP, GROUP_VERSION};
@@ -19,32 +21,14 @@ const AGGREGATED: &str = "apidiscovery.k8s.io";
 /// `GET /api`.
 pub(crate) async fn core_versions(headers: HeaderMap) -> Response {
     if let Some(version) = aggregated_version(&headers) {
-        return aggregated(version, "", &core_resources());
+        return aggregated(version, "", &core_entries());
     }
     Json(json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": []})).into_response()
 }
 
 /// `GET /api/v1`.
 pub(crate) fn core_resources() -> Value {
-    let resource = |plural: &str, singular: &str, kind: &str, namespaced: bool, short: &str| {
-        json!({
-            "name": plural,
-            "singularName": singular,
-            "namespaced": namespaced,
-            "kind": kind,
-            "verbs": ["get", "list", "watch"],
-            "shortNames": [short],
-        })
-    };
-    json!({
-        "kind": "APIResourceList",
-        "apiVersion": "v1",
-        "groupVersion": "v1",
-        "resources": [
-            resource("events", "event", "Event", true, "ev"),
-            resource("namespaces", "namespace", "Namespace", false, "ns"),
-        ],
-    })
+    resource_list("v1", core_entries())
 }
 
 /// Rejects requests for Secrets and ConfigMaps, in which Helm and other clients try to keep their state, with an
@@ -59,7 +43,7 @@ pub(crate) async fn no_store() -> StatusError {
 /// `GET /apis`.
 pub(crate) async fn groups(headers: HeaderMap) -> Response {
     if let Some(version) = aggregated_version(&headers) {
-        return aggregated(version, GROUP, &resources());
+        return aggregated(version, GROUP, &served_entries());
     }
     Json(json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": [group_fields()]})).into_response()
 }
@@ -84,19 +68,19 @@ fn aggregated_version(headers: &HeaderMap) -> Option<&'static str> {
 }
 
 /// Returns the resources of a group in the aggregated form.
-fn aggregated(version: &str, group: &str, list: &Value) -> Response {
-    let resource = |resource: &Value| {
+fn aggregated(version: &str, group: &str, entries: &[ApiResourceEntry]) -> Response {
+    let resource = |entry: &ApiResourceEntry| {
         json!({
-            "resource": resource["name"],
-            "responseKind": {"group": group, "version": "v1", "kind": resource["kind"]},
-            "scope": if resource["namespaced"] == true { "Namespaced" } else { "Cluster" },
-            "singularResource": resource["singularName"],
-            "verbs": resource["verbs"],
-            "shortNames": resource["shortNames"],
-            "categories": resource["categories"],
+            "resource": entry.name,
+            "responseKind": {"group": group, "version": "v1", "kind": entry.kind},
+            "scope": if entry.namespaced { "Namespaced" } else { "Cluster" },
+            "singularResource": entry.singular_name,
+            "verbs": entry.verbs,
+            "shortNames": entry.short_names,
+            "categories": entry.categories,
         })
     };
-    let resources: Vec<Value> = list["resources"].as_array().into_iter().flatten().map(resource).collect();
+    let resources: Vec<Value> = entries.iter().map(resource).collect();
     let versions = json!([{"version": "v1", "resources": resources, "freshness": "Current"}]);
     let body = json!({
         "kind": "APIGroupDiscoveryList",
@@ -118,13 +102,7 @@ pub(crate) fn group() -> Value {
 
 /// `GET /apis/driftless.dev/v1`.
 pub(crate) fn resources() -> Value {
-    let resources: Vec<Value> = SERVED.iter().map(resource).collect();
-    json!({
-        "kind": "APIResourceList",
-        "apiVersion": "v1",
-        "groupVersion": GROUP_VERSION,
-        "resources": resources,
-    })
+    resource_list(GROUP_VERSION, served_entries())
 }
 
 /// Git commit that `GET /version` reports. The binary sets it at startup, so that a new commit does not rebuild this
@@ -152,16 +130,45 @@ fn group_fields() -> Value {
     json!({"name": GROUP, "versions": [version], "preferredVersion": version})
 }
 
-fn resource(served: &ServedKind) -> Value {
-    json!({
-        "name": served.plural,
-        "singularName": served.singular,
-        "namespaced": served.namespaced(),
-        "kind": served.kind.name(),
-        "verbs": served.verbs(),
-        "shortNames": served.short,
-        "categories": if served.in_all { vec!["all", "driftless"] } else { vec!["driftless"] },
+fn resource_list(group_version: &str, resources: Vec<ApiResourceEntry>) -> Value {
+    encode(&ApiResourceList {
+        kind: "APIResourceList".to_owned(),
+        api_version: "v1".to_owned(),
+        group_version: group_version.to_owned(),
+        resources,
+        ..ApiResourceList::default()
     })
+}
+
+fn core_entries() -> Vec<ApiResourceEntry> {
+    let entry = |plural: &str, kind: &str, namespaced: bool, short: &str| ApiResourceEntry {
+        name: plural.to_owned(),
+        singular_name: kind.to_lowercase(),
+        namespaced,
+        kind: kind.to_owned(),
+        verbs: owned(&["get", "list", "watch"]),
+        short_names: owned(&[short]),
+        ..ApiResourceEntry::default()
+    };
+    vec![entry("events", "Event", true, "ev"), entry("namespaces", "Namespace", false, "ns")]
+}
+
+fn served_entries() -> Vec<ApiResourceEntry> {
+    let entry = |served: &ServedKind| ApiResourceEntry {
+        name: served.plural.to_owned(),
+        singular_name: served.singular.to_owned(),
+        namespaced: served.namespaced(),
+        kind: served.kind.name().to_owned(),
+        verbs: owned(served.verbs()),
+        short_names: owned(served.short),
+        categories: Some(owned(if served.in_all { &["all", "driftless"] } else { &["driftless"] })),
+        ..ApiResourceEntry::default()
+    };
+    SERVED.iter().map(entry).collect()
+}
+
+pub(super) fn owned(words: &[&str]) -> Vec<String> {
+    words.iter().map(|word| (*word).to_owned()).collect()
 }
 
 #[cfg(test)]

@@ -14,8 +14,11 @@ use axum::response::{IntoResponse, Response};
 use driftless_control::kinds::{SERVED, ServedKind};
 use driftless_core::schema::kinds;
 use driftless_core::schema::shape::{Field, FieldShape};
+use driftless_model::encode;
+use driftless_model::v1::discovery::{OpenApiKind, OpenApiSchema};
 use serde_json::{Map, Value, json};
 
+use super::discovery::owned;
 use crate::GROUP;
 
 /// Content type of the protobuf response, as Kubernetes returns it. Go cannot parse the type in the request, which
@@ -74,11 +77,15 @@ fn document() -> Value {
 
 /// Returns the schema of every kind, by name.
 pub fn schemas() -> Value {
-    SERVED.iter().map(|served| (schema_name(served), schema(served))).collect::<Map<String, Value>>().into()
+    SERVED
+        .iter()
+        .map(|served| (schema_name(served), encode(&schema(served))))
+        .collect::<Map<String, Value>>()
+        .into()
 }
 
-fn group_version_kind(served: &ServedKind) -> Value {
-    json!({"group": GROUP, "version": "v1", "kind": served.kind.name()})
+fn group_version_kind(served: &ServedKind) -> OpenApiKind {
+    OpenApiKind { group: GROUP.to_owned(), version: "v1".to_owned(), kind: served.kind.name().to_owned() }
 }
 
 fn schema_name(served: &ServedKind) -> String {
@@ -106,96 +113,93 @@ fn list_schema(served: &ServedKind) -> Value {
 }
 
 /// Returns the schema of a kind, with the fields that validation reads.
-fn schema(served: &ServedKind) -> Value {
+fn schema(served: &ServedKind) -> OpenApiSchema {
     let mut schema = match kinds::by_name(served.kind.name()) {
         Some(kind) => fields_schema(kind.fields),
         // Kinds that only daemons write are described, but not validated.
         None => {
-            json!({"type": "object", "properties": {"spec": open(described::spec(served.kind), "Facts that the node writes.")},
-            "x-kubernetes-preserve-unknown-fields": true})
+            let spec = open(fields_schema(described::spec(served.kind)));
+            open(object([("spec", spec, "Facts that the node writes.")]))
         }
     };
     let status = described::status(served.kind);
     if !status.is_empty() {
-        schema["properties"]["status"] =
-            open(status, "Reported and computed by nodes. The API ignores it in writes.");
+        let about = "Reported and computed by nodes. The API ignores it in writes.";
+        let status = with_description(open(fields_schema(status)), about);
+        schema.properties.get_or_insert_default().insert("status".to_owned(), status);
     }
-    schema["description"] = json!(served.about);
-    schema["x-kubernetes-group-version-kind"] = json!([group_version_kind(served)]);
-    schema
+    OpenApiSchema { kinds: vec![group_version_kind(served)], ..with_description(schema, served.about) }
 }
 
-/// Builds the schema of an object that has `fields` and also allows unknown ones.
-fn open(fields: &[Field], about: &str) -> Value {
-    let mut schema = fields_schema(fields);
-    schema["description"] = json!(about);
-    schema["x-kubernetes-preserve-unknown-fields"] = json!(true);
-    schema
-}
-
-fn fields_schema(fields: &[Field]) -> Value {
-    let described = fields.iter().map(|field| {
-        let mut schema = shape_schema(&field.shape);
-        schema["description"] = json!(field.doc);
-        (field.name.to_owned(), schema)
-    });
-    let properties: Map<String, Value> = described.collect();
-    let required: Vec<&str> = fields.iter().filter(|field| field.required).map(|field| field.name).collect();
-    let mut schema = json!({"type": "object", "properties": properties});
-    // OpenAPI forbids an empty list here.
-    if !required.is_empty() {
-        schema["required"] = json!(required);
+fn fields_schema(fields: &[Field]) -> OpenApiSchema {
+    OpenApiSchema {
+        required: fields.iter().filter(|field| field.required).map(|field| field.name.to_owned()).collect(),
+        ..object(fields.iter().map(|field| (field.name, shape_schema(&field.shape), field.doc)))
     }
-    schema
 }
 
-fn shape_schema(shape: &FieldShape) -> Value {
+fn shape_schema(shape: &FieldShape) -> OpenApiSchema {
     match shape {
-        FieldShape::Text | FieldShape::Checked(_) => json!({"type": "string"}),
-        FieldShape::Word(words) => json!({"type": "string", "enum": words}),
-        FieldShape::Boolean => json!({"type": "boolean"}),
-        FieldShape::Integer(min, max) => json!({"type": "integer", "minimum": min, "maximum": max}),
-        FieldShape::Number => json!({"type": "number"}),
-        FieldShape::List(item) => json!({"type": "array", "items": shape_schema(item)}),
-        FieldShape::Map(item) => json!({"type": "object", "additionalProperties": shape_schema(item)}),
-        FieldShape::Labels | FieldShape::PathMap => {
-            json!({"type": "object", "additionalProperties": {"type": "string"}})
+        FieldShape::Text | FieldShape::Checked(_) => of_type("string"),
+        FieldShape::Word(words) => one_of(words),
+        FieldShape::Boolean => of_type("boolean"),
+        FieldShape::Integer(min, max) => {
+            OpenApiSchema { minimum: Some(*min), maximum: Some(*max), ..of_type("integer") }
         }
+        FieldShape::Number => of_type("number"),
+        FieldShape::List(item) => array_of(shape_schema(item)),
+        FieldShape::Map(item) => map_of(shape_schema(item)),
+        FieldShape::Labels | FieldShape::PathMap => map_of(of_type("string")),
         FieldShape::Fields(fields) => fields_schema(fields),
-        FieldShape::Paths => json!({"type": "array", "items": {"type": "string"}}),
+        FieldShape::Paths => array_of(of_type("string")),
         FieldShape::Selector => selector_schema(),
-        FieldShape::Tree => json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
-        FieldShape::Scalar | FieldShape::Value(_) | FieldShape::Open => {
-            json!({"x-kubernetes-preserve-unknown-fields": true})
-        }
+        FieldShape::Tree => open(of_type("object")),
+        FieldShape::Scalar | FieldShape::Value(_) | FieldShape::Open => open(OpenApiSchema::default()),
     }
 }
 
-fn selector_schema() -> Value {
-    let terms = json!({"type": "array", "items": {"type": "object", "properties": {
-        "key": {"type": "string", "description": "The key of the label or fact."},
-        "operator": {
-            "type": "string",
-            "enum": ["In", "NotIn", "Exists", "DoesNotExist"],
-            "description": "The comparison, as in Kubernetes.",
-        },
-        "values": {
-            "type": "array",
-            "items": {"type": "string"},
-            "description": "At least one value for In and NotIn, none for the others.",
-        },
-    }}});
-    let described = |mut schema: Value, about: &str| {
-        schema["description"] = json!(about);
-        schema
-    };
-    json!({"type": "object", "properties": {
-        "matchAll": described(json!({"type": "boolean"}), "true: every site. No other term may stand beside it."),
-        "matchLabels": described(
-            json!({"type": "object", "additionalProperties": {"type": "string"}}),
-            "Labels that a site must have, all of them.",
-        ),
-        "matchExpressions": described(terms.clone(), "Requirements on labels, all of which hold."),
-        "claims": described(terms, "Requirements on facts that the site reports."),
-    }})
+fn selector_schema() -> OpenApiSchema {
+    let terms = array_of(object([
+        ("key", of_type("string"), "The key of the label or fact."),
+        ("operator", one_of(&["In", "NotIn", "Exists", "DoesNotExist"]), "The comparison, as in Kubernetes."),
+        ("values", array_of(of_type("string")), "At least one value for In and NotIn, none for the others."),
+    ]));
+    object([
+        ("matchAll", of_type("boolean"), "true: every site. No other term may stand beside it."),
+        ("matchLabels", map_of(of_type("string")), "Labels that a site must have, all of them."),
+        ("matchExpressions", terms.clone(), "Requirements on labels, all of which hold."),
+        ("claims", terms, "Requirements on facts that the site reports."),
+    ])
+}
+
+/// Builds the schema of an object from the name, schema and description of each field.
+fn object<'a>(fields: impl IntoIterator<Item = (&'a str, OpenApiSchema, &'a str)>) -> OpenApiSchema {
+    let fields =
+        fields.into_iter().map(|(name, schema, about)| (name.to_owned(), with_description(schema, about)));
+    OpenApiSchema { properties: Some(fields.collect()), ..of_type("object") }
+}
+
+fn array_of(items: OpenApiSchema) -> OpenApiSchema {
+    OpenApiSchema { items: Some(items.into()), ..of_type("array") }
+}
+
+fn map_of(values: OpenApiSchema) -> OpenApiSchema {
+    OpenApiSchema { additional_properties: Some(values.into()), ..of_type("object") }
+}
+
+fn one_of(words: &[&str]) -> OpenApiSchema {
+    OpenApiSchema { r#enum: Some(owned(words)), ..of_type("string") }
+}
+
+fn of_type(name: &str) -> OpenApiSchema {
+    OpenApiSchema { r#type: Some(name.to_owned()), ..OpenApiSchema::default() }
+}
+
+/// Makes a schema allow unknown fields.
+fn open(schema: OpenApiSchema) -> OpenApiSchema {
+    OpenApiSchema { preserves_unknown_fields: true, ..schema }
+}
+
+fn with_description(schema: OpenApiSchema, about: &str) -> OpenApiSchema {
+    OpenApiSchema { description: Some(about.to_owned()), ..schema }
 }

@@ -4,6 +4,9 @@
 //! `explain`.
 
 use driftless_control::kinds::{SERVED, ServedKind};
+use driftless_model::encode;
+use driftless_model::v1::discovery::OpenApiKind;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::{group_version_kind, list_name, schema_name};
@@ -34,10 +37,10 @@ const WRITES: &[(&str, &str)] = &[
 
 /// Returns every path with its operations.
 pub(super) fn paths() -> Map<String, Value> {
-    SERVED.iter().flat_map(of_kind).collect()
+    SERVED.iter().flat_map(of_kind).map(|(path, item)| (path, encode(&item))).collect()
 }
 
-fn of_kind(served: &'static ServedKind) -> Vec<(String, Value)> {
+fn of_kind(served: &'static ServedKind) -> Vec<(String, OpenApiPathItem)> {
     let root = format!("/apis/{GROUP_VERSION}");
     let plural = served.plural;
     if !served.namespaced() {
@@ -49,10 +52,53 @@ fn of_kind(served: &'static ServedKind) -> Vec<(String, Value)> {
     let scope = OperationBuilder { served, name: "Namespaced", parameters: vec![in_path("namespace")] };
     let collection = format!("{root}/namespaces/{{namespace}}/{plural}");
     vec![
-        (format!("{root}/{plural}"), json!({"parameters": [], "get": everywhere.list()})),
+        (
+            format!("{root}/{plural}"),
+            OpenApiPathItem { get: everywhere.list(), ..OpenApiPathItem::default() },
+        ),
         (collection.clone(), scope.collection()),
         (format!("{collection}/{{name}}"), scope.resource()),
     ]
+}
+
+/// The operations on one path. Only writable kinds have more than `get`.
+#[derive(Default, Serialize)]
+struct OpenApiPathItem {
+    parameters: Vec<Value>,
+    get: OpenApiOperation,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    post: Option<OpenApiOperation>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    put: Option<OpenApiOperation>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    patch: Option<OpenApiOperation>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delete: Option<OpenApiOperation>,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct OpenApiOperation {
+    operation_id: String,
+    parameters: Vec<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_body: Option<Value>,
+    /// The responses by status code.
+    responses: Value,
+    #[serde(rename = "x-kubernetes-action")]
+    action: String,
+    #[serde(rename = "x-kubernetes-group-version-kind")]
+    kind: OpenApiKind,
+}
+
+impl OpenApiOperation {
+    /// Adds a required request body, with a schema for each media type.
+    fn with_body(self, schemas: &[(&str, &Value)]) -> Self {
+        let content =
+            schemas.iter().map(|(media_type, schema)| ((*media_type).to_owned(), json!({"schema": schema})));
+        let body = json!({"required": true, "content": content.collect::<Map<String, Value>>()});
+        Self { request_body: Some(body), ..self }
+    }
 }
 
 /// Builder of the OpenAPI operations of a kind, within one namespace or across all.
@@ -65,35 +111,42 @@ struct OperationBuilder {
 }
 
 impl OperationBuilder {
-    fn collection(&self) -> Value {
-        let mut item = json!({"parameters": self.parameters, "get": self.list()});
-        if self.served.writable {
-            item["post"] = self.operation("create", "post", WRITES, 201, &self.reference());
-            item["post"]["requestBody"] = body(&["application/json"], &self.reference());
+    fn collection(&self) -> OpenApiPathItem {
+        let resource = self.reference();
+        let create = || {
+            self.operation("create", "post", WRITES, 201, &resource)
+                .with_body(&[("application/json", &resource)])
+        };
+        OpenApiPathItem {
+            parameters: self.parameters.clone(),
+            get: self.list(),
+            post: self.served.writable.then(create),
+            ..OpenApiPathItem::default()
         }
-        item
     }
 
-    fn resource(&self) -> Value {
+    fn resource(&self) -> OpenApiPathItem {
         let mut parameters = self.parameters.clone();
         parameters.push(in_path("name"));
         let resource = self.reference();
-        let mut item = json!({"parameters": parameters, "get": self.operation("read", "get", &[("at", "string")], 200, &resource)});
+        let get = self.operation("read", "get", &[("at", "string")], 200, &resource);
+        let mut item = OpenApiPathItem { parameters, get, ..OpenApiPathItem::default() };
         if self.served.writable {
-            item["put"] = self.operation("replace", "put", WRITES, 200, &resource);
-            item["put"]["requestBody"] = body(&["application/json"], &resource);
+            let replace = self.operation("replace", "put", WRITES, 200, &resource);
+            item.put = Some(replace.with_body(&[("application/json", &resource)]));
             let parameters = [WRITES, &[("force", "boolean")]].concat();
-            item["patch"] = self.operation("patch", "patch", &parameters, 200, &resource);
-            let objects = ["application/merge-patch+json", "application/apply-patch+yaml"];
-            let mut patches = body(&objects, &json!({"type": "object"}));
-            patches["content"]["application/json-patch+json"] = json!({"schema": json_patch()});
-            item["patch"]["requestBody"] = patches;
-            item["delete"] = self.operation("delete", "delete", WRITES, 200, &reference(super::STATUS));
+            let object = json!({"type": "object"});
+            item.patch = Some(self.operation("patch", "patch", &parameters, 200, &resource).with_body(&[
+                ("application/merge-patch+json", &object),
+                ("application/apply-patch+yaml", &object),
+                ("application/json-patch+json", &json_patch()),
+            ]));
+            item.delete = Some(self.operation("delete", "delete", WRITES, 200, &reference(super::STATUS)));
         }
         item
     }
 
-    fn list(&self) -> Value {
+    fn list(&self) -> OpenApiOperation {
         self.operation("list", "list", LISTS, 200, &reference(&list_name(self.served)))
     }
 
@@ -107,20 +160,21 @@ impl OperationBuilder {
         action: &str,
         parameters: &[(&str, &str)],
         code: u16,
-        answer: &Value,
-    ) -> Value {
+        response: &Value,
+    ) -> OpenApiOperation {
         let parameter = |(name, value_type): &(&str, &str)| json!({"name": name, "in": "query", "required": false, "schema": {"type": value_type}});
         let json_of = |schema: &Value| json!({"application/json": {"schema": schema}});
-        json!({
-            "operationId": format!("{verb}DriftlessV1{}{}", self.name, self.served.kind.name()),
-            "parameters": parameters.iter().map(parameter).collect::<Vec<Value>>(),
-            "responses": {
-                code.to_string(): {"description": "OK", "content": json_of(answer)},
+        OpenApiOperation {
+            operation_id: format!("{verb}DriftlessV1{}{}", self.name, self.served.kind.name()),
+            parameters: parameters.iter().map(parameter).collect(),
+            request_body: None,
+            responses: json!({
+                code.to_string(): {"description": "OK", "content": json_of(response)},
                 "default": {"description": "A refusal", "content": json_of(&reference(super::STATUS))},
-            },
-            "x-kubernetes-action": action,
-            "x-kubernetes-group-version-kind": group_version_kind(self.served),
-        })
+            }),
+            action: action.to_owned(),
+            kind: group_version_kind(self.served),
+        }
     }
 }
 
@@ -130,11 +184,6 @@ fn reference(schema: &str) -> Value {
 
 fn in_path(name: &str) -> Value {
     json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}})
-}
-
-fn body(media_types: &[&str], schema: &Value) -> Value {
-    let content = media_types.iter().map(|media_type| ((*media_type).to_owned(), json!({"schema": schema})));
-    json!({"required": true, "content": content.collect::<Map<String, Value>>()})
 }
 
 /// Returns the schema of a JSON Patch: RFC 6902.

@@ -2,10 +2,14 @@
 
 mod markdown;
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use driftless_api::schemas;
-use driftless_model::request::RequestPath;
-use serde_json::Value;
+use driftless_model::decode;
+use driftless_model::v1::discovery::{
+    ApiResourceEntry, ApiResourceListRequest, OpenApiRequest, OpenApiSchema,
+};
 
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::CliResourceType;
@@ -57,12 +61,10 @@ pub struct Explain {
 impl ApiResources {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let mut lines = Vec::new();
-        for path in ["/api/v1", "/apis/driftless.dev/v1"] {
-            let list = session.get(&RequestPath::new(path)).await?;
-            let version = list["groupVersion"].as_str().unwrap_or_default().to_owned();
-            let mut resources: Vec<Value> = list["resources"].as_array().cloned().unwrap_or_default();
-            resources.sort_by_key(|resource| resource["name"].as_str().map(str::to_owned));
-            lines.extend(resources.iter().map(|resource| self.line(resource, &version)));
+        for request in [ApiResourceListRequest::Core, ApiResourceListRequest::Driftless] {
+            let mut list = session.call(&request).await?.body;
+            list.resources.sort_by(|one, other| one.name.cmp(&other.name));
+            lines.extend(list.resources.iter().map(|resource| self.line(resource, &list.group_version)));
         }
         if self.output.as_deref() == Some("name") {
             return print::out(&lines.iter().map(|line| format!("{}\n", line[0])).collect::<String>());
@@ -77,20 +79,16 @@ impl ApiResources {
         print::out(&align(&lines))
     }
 
-    fn line(&self, resource: &Value, version: &str) -> Vec<String> {
-        let text = |key: &str| resource[key].as_str().unwrap_or_default().to_owned();
-        let joined = |key: &str| {
-            let items = resource[key].as_array().into_iter().flatten();
-            items.filter_map(Value::as_str).collect::<Vec<_>>().join(",")
-        };
+    fn line(&self, resource: &ApiResourceEntry, version: &str) -> Vec<String> {
         let name = match (self.output.as_deref(), version.split_once('/')) {
-            (Some("name"), Some((group, _))) => format!("{}.{group}", text("name")),
-            _ => text("name"),
+            (Some("name"), Some((group, _))) => format!("{}.{group}", resource.name),
+            _ => resource.name.clone(),
         };
-        let namespaced = resource["namespaced"].as_bool().unwrap_or_default().to_string();
-        let mut line = vec![name, joined("shortNames"), version.to_owned(), namespaced, text("kind")];
+        let namespaced = resource.namespaced.to_string();
+        let mut line =
+            vec![name, resource.short_names.join(","), version.to_owned(), namespaced, resource.kind.clone()];
         if self.output.is_some() {
-            line.push(joined("verbs"));
+            line.push(resource.verbs.join(","));
         }
         line
     }
@@ -99,15 +97,15 @@ impl ApiResources {
 impl Explain {
     /// Prints the Markdown field reference for all kinds (`explain --all`).
     pub(in crate::cli) fn reference(&self) -> Result<(), CliError> {
-        print::out(&markdown::reference(&schemas()))
+        print::out(&markdown::reference(&decode(&schemas())))
     }
 
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let path = self.path.as_deref().unwrap_or_default();
         let mut keys = path.split('.');
         let resource = CliResourceType::parse(keys.next().unwrap_or_default())?;
-        let document = session.get(&RequestPath::new("/openapi/v3/apis/driftless.dev/v1")).await?;
-        let schemas = Schemas(&document["components"]["schemas"]);
+        let document = session.call(&OpenApiRequest).await?;
+        let schemas = OpenApiSchemaIndex(&document.components.schemas);
         let mut schema = schemas
             .of_kind(resource.kind)
             .ok_or_else(|| CliError::Refused(format!("the node has no schema of {}", resource.kind)))?;
@@ -131,7 +129,7 @@ impl Explain {
         if let Some(field) = fields.last() {
             text.push_str(&format!("\nFIELD: {field} <{}>\n", schemas.type_of(schema)));
         }
-        let about = schema["description"].as_str().unwrap_or("<none>");
+        let about = schema.description.as_deref().unwrap_or("<none>");
         text.push_str(&format!("\nDESCRIPTION:\n    {about}\n"));
         let mut below = String::new();
         self.list(&mut below, &schemas, schema, 1);
@@ -141,12 +139,18 @@ impl Explain {
         print::out(&text)
     }
 
-    fn list(&self, text: &mut String, schemas: &Schemas<'_>, schema: &Value, depth: usize) {
-        let required = schemas.shape(schema)["required"].as_array().cloned().unwrap_or_default();
+    fn list(
+        &self,
+        text: &mut String,
+        schemas: &OpenApiSchemaIndex<'_>,
+        schema: &OpenApiSchema,
+        depth: usize,
+    ) {
+        let required = &schemas.shape(schema).required;
         let indent = "  ".repeat(depth);
         for (name, field) in schemas.fields(schema) {
             let field = schemas.resolved(field);
-            let must = if required.iter().any(|required| required == name) { " -required-" } else { "" };
+            let must = if required.contains(name) { " -required-" } else { "" };
             text.push_str(&format!("{indent}{name}\t<{}>{must}\n", schemas.type_of(field)));
             if self.recursive {
                 if depth < DEPTH_MAX {
@@ -154,7 +158,7 @@ impl Explain {
                 }
                 continue;
             }
-            if let Some(about) = field["description"].as_str() {
+            if let Some(about) = &field.description {
                 text.push_str(&format!("{indent}  {about}\n\n"));
             }
         }
@@ -162,47 +166,43 @@ impl Explain {
 }
 
 /// The `components.schemas` map of an OpenAPI v3 document.
-struct Schemas<'a>(&'a Value);
+struct OpenApiSchemaIndex<'a>(&'a BTreeMap<String, OpenApiSchema>);
 
-impl<'a> Schemas<'a> {
-    fn of_kind(&self, kind: &str) -> Option<&'a Value> {
-        let mut schemas = self.0.as_object()?.values();
-        schemas.find(|schema| schema["x-kubernetes-group-version-kind"][0]["kind"] == kind)
+impl<'a> OpenApiSchemaIndex<'a> {
+    fn of_kind(&self, kind: &str) -> Option<&'a OpenApiSchema> {
+        self.0.values().find(|schema| schema.kinds.first().is_some_and(|first| first.kind == kind))
     }
 
     /// Resolves a `$ref`, including one that is wrapped in `allOf` as Kubernetes does.
-    fn resolved(&self, schema: &'a Value) -> &'a Value {
-        let reference = schema["$ref"].as_str().or_else(|| schema["allOf"][0]["$ref"].as_str());
+    fn resolved(&self, schema: &'a OpenApiSchema) -> &'a OpenApiSchema {
+        let reference = schema.reference.as_deref().or_else(|| schema.all_of.first()?.reference.as_deref());
         let named = reference.and_then(|reference| reference.strip_prefix("#/components/schemas/"));
         named.and_then(|name| self.0.get(name)).unwrap_or(schema)
     }
 
     /// Returns the schema that declares the properties: the item schema for an array, otherwise the schema itself.
-    fn shape(&self, schema: &'a Value) -> &'a Value {
+    fn shape(&self, schema: &'a OpenApiSchema) -> &'a OpenApiSchema {
         let schema = self.resolved(schema);
-        if schema["items"].is_object() { self.shape(&schema["items"]) } else { schema }
+        schema.items.as_deref().map_or(schema, |items| self.shape(items))
     }
 
-    fn fields(&self, schema: &'a Value) -> impl Iterator<Item = (&'a String, &'a Value)> {
-        self.shape(schema)["properties"].as_object().into_iter().flatten()
+    fn fields(&self, schema: &'a OpenApiSchema) -> impl Iterator<Item = (&'a String, &'a OpenApiSchema)> {
+        self.shape(schema).properties.iter().flatten()
     }
 
-    fn field(&self, schema: &'a Value, name: &str) -> Option<&'a Value> {
+    fn field(&self, schema: &'a OpenApiSchema, name: &str) -> Option<&'a OpenApiSchema> {
         self.fields(schema).find(|(found, _)| *found == name).map(|(_, field)| self.resolved(field))
     }
 
-    fn type_of(&self, schema: &'a Value) -> String {
+    fn type_of(&self, schema: &'a OpenApiSchema) -> String {
         let schema = self.resolved(schema);
-        if schema["items"].is_object() {
-            return format!("[]{}", self.type_of(&schema["items"]));
+        if let Some(items) = &schema.items {
+            return format!("[]{}", self.type_of(items));
         }
-        match schema["type"].as_str() {
-            Some("object") if schema["additionalProperties"].is_object() => {
-                format!("map[string]{}", self.type_of(&schema["additionalProperties"]))
-            }
-            Some("object") => "Object".to_owned(),
-            Some(name) => name.to_owned(),
-            None => "any".to_owned(),
+        match (schema.r#type.as_deref(), &schema.additional_properties) {
+            (Some("object"), Some(values)) => format!("map[string]{}", self.type_of(values)),
+            (Some("object"), None) => "Object".to_owned(),
+            (name, _) => name.unwrap_or("any").to_owned(),
         }
     }
 }
@@ -222,7 +222,8 @@ mod tests {
             "Spec": {"type": "object", "properties": {"ports": {"type": "array", "items": {
                 "type": "object", "properties": {"number": {"type": "integer"}}}}}},
         });
-        let schemas = Schemas(&document);
+        let document = decode(&document);
+        let schemas = OpenApiSchemaIndex(&document);
         let site = schemas.of_kind("Site").unwrap();
         let ports = schemas.field(schemas.field(site, "spec").unwrap(), "ports").unwrap();
         assert_eq!(schemas.type_of(ports), "[]Object");

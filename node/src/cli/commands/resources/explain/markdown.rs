@@ -1,9 +1,11 @@
 //! Formats the schemas of all kinds as one Markdown document, `docs/REFERENCE.md`.
 
-use driftless_api::{SERVED, ServedKind};
-use serde_json::Value;
+use std::collections::BTreeMap;
 
-use super::Schemas;
+use driftless_api::{SERVED, ServedKind};
+use driftless_model::v1::discovery::OpenApiSchema;
+
+use super::OpenApiSchemaIndex;
 
 /// Maximum nesting depth of the fields listed in the tables.
 const DEPTH_MAX: usize = 12;
@@ -21,8 +23,8 @@ of a list, `*` for any key.
 ";
 
 /// Renders the reference document from the OpenAPI schemas.
-pub(super) fn reference(schemas: &Value) -> String {
-    let schemas = Schemas(schemas);
+pub(super) fn reference(schemas: &BTreeMap<String, OpenApiSchema>) -> String {
+    let schemas = OpenApiSchemaIndex(schemas);
     let mut out = HEAD.to_owned();
     out.push_str("\n| kind | |\n| --- | --- |\n");
     for served in SERVED {
@@ -45,7 +47,7 @@ pub(super) fn reference(schemas: &Value) -> String {
     out
 }
 
-fn section(schemas: &Schemas<'_>, served: &ServedKind) -> String {
+fn section(schemas: &OpenApiSchemaIndex<'_>, served: &ServedKind) -> String {
     let kind = served.kind.name();
     let scope = if served.namespaced() { "in a namespace" } else { "of the whole fleet" };
     let written = if served.writable { "" } else { "; written by daemons and by enrolment, read only here" };
@@ -58,8 +60,7 @@ fn section(schemas: &Schemas<'_>, served: &ServedKind) -> String {
     if let Some(schema) = schemas.of_kind(kind) {
         for name in ["spec", "status"] {
             if let Some(field) = schemas.field(schema, name) {
-                let required = schema["required"].as_array();
-                let is_required = required.is_some_and(|names| names.iter().any(|found| found == name));
+                let is_required = schema.required.iter().any(|required| required == name);
                 row(&mut rows, schemas, name, field, is_required, 0);
             }
         }
@@ -76,9 +77,16 @@ fn table(rows: &str) -> String {
     format!("| field | type | | meaning |\n| --- | --- | --- | --- |\n{rows}")
 }
 
-fn row(out: &mut String, schemas: &Schemas<'_>, path: &str, field: &Value, required: bool, depth: usize) {
+fn row(
+    out: &mut String,
+    schemas: &OpenApiSchemaIndex<'_>,
+    path: &str,
+    field: &OpenApiSchema,
+    required: bool,
+    depth: usize,
+) {
     let field = schemas.resolved(field);
-    let about = field["description"].as_str().unwrap_or_default();
+    let about = field.description.as_deref().unwrap_or_default();
     let must = if required { "required" } else { "" };
     let kind = schemas.type_of(field);
     out.push_str(&format!(
@@ -91,34 +99,29 @@ fn row(out: &mut String, schemas: &Schemas<'_>, path: &str, field: &Value, requi
         return;
     }
     let (shape, path) = element_schema(schemas, field, path);
-    let required: Vec<&str> =
-        shape["required"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    for (name, field) in shape["properties"].as_object().into_iter().flatten() {
-        let must = required.contains(&name.as_str());
+    for (name, field) in shape.properties.iter().flatten() {
+        let must = shape.required.contains(name);
         row(out, schemas, &format!("{path}.{name}"), field, must, depth + 1);
     }
 }
 
 /// Descends through arrays and maps to the schema that declares properties, and returns it with its path.
-fn element_schema<'a>(schemas: &Schemas<'a>, schema: &'a Value, path: &str) -> (&'a Value, String) {
+fn element_schema<'a>(
+    schemas: &OpenApiSchemaIndex<'a>,
+    schema: &'a OpenApiSchema,
+    path: &str,
+) -> (&'a OpenApiSchema, String) {
     let schema = schemas.resolved(schema);
-    if schema["items"].is_object() {
-        return element_schema(schemas, &schema["items"], &format!("{path}[]"));
-    }
-    if schema["additionalProperties"].is_object() {
-        element_schema(schemas, &schema["additionalProperties"], &format!("{path}.*"))
-    } else {
-        (schema, path.to_owned())
+    match (&schema.items, &schema.additional_properties) {
+        (Some(items), _) => element_schema(schemas, items, &format!("{path}[]")),
+        (None, Some(values)) => element_schema(schemas, values, &format!("{path}.*")),
+        (None, None) => (schema, path.to_owned()),
     }
 }
 
 /// Returns a sentence listing a field's `enum` values, or an empty string if it has none.
-fn bounds(field: &Value) -> String {
-    if let Some(words) = field["enum"].as_array() {
-        let words: Vec<&str> = words.iter().filter_map(Value::as_str).collect();
-        return format!(" One of {}.", words.join(", "));
-    }
-    String::new()
+fn bounds(field: &OpenApiSchema) -> String {
+    field.r#enum.as_ref().map(|words| format!(" One of {}.", words.join(", "))).unwrap_or_default()
 }
 
 /// Escapes text for a Markdown table cell.
@@ -130,20 +133,21 @@ fn cell(text: &str) -> String {
 mod tests {
     use super::*;
     use driftless_api::schemas;
+    use driftless_model::decode;
 
     #[test]
     fn committed_reference_matches_schemas() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/REFERENCE.md");
         let committed = std::fs::read_to_string(path).unwrap_or_default();
         assert!(
-            committed == reference(&schemas()),
+            committed == reference(&decode(&schemas())),
             "docs/REFERENCE.md is not current: driftless explain --all -o markdown > docs/REFERENCE.md"
         );
     }
 
     #[test]
     fn every_field_of_every_kind_is_described() {
-        let reference = reference(&schemas());
+        let reference = reference(&decode(&schemas()));
         let empty: Vec<&str> =
             reference.lines().filter(|line| line.starts_with("| `") && line.ends_with("|  |")).collect();
         assert!(empty.is_empty(), "{empty:#?}");
