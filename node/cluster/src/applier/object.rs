@@ -19,7 +19,7 @@ use super::ClusterReconciler;
 use crate::apply_set::{ADOPTED, APP, KEY, MARK, NAME, PART_OF, is_ours};
 use crate::fields::{self, AppliedHashes, ObjectFieldPath, annotation};
 use crate::kubernetes::discovery::KubeApiResource;
-use crate::kubernetes::views::{KubeMetadata, KubeObjectHeader, ManagedFieldsEntry};
+use crate::kubernetes::views::{KubeManagedFields, KubeMetadata, KubeObjectHeader};
 use crate::kubernetes::{ClusterUnavailable, KubeRejection, Verb};
 use crate::live::WatchTarget;
 use crate::plan::{DesiredObject, is_container};
@@ -212,7 +212,7 @@ impl ClusterReconciler {
         if is_ours(key, &live) {
             return self.update(attempt, Arc::new(live), gate).await;
         }
-        let is_managed = ManagedFieldsEntry::all_of(&live)
+        let is_managed = KubeManagedFields::all_of(&live)
             .iter()
             .any(|entry| entry.manager == NAME && entry.operation == "Apply");
         let is_offered = annotation(&live, ADOPT) == "true" || self.goal.permits(ADOPT, app, key);

@@ -32,7 +32,7 @@ pub(crate) struct KubeMetadata<'a> {
 /// One entry of `metadata.managedFields`: the fields that one manager owns.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct ManagedFieldsEntry<'a> {
+pub(crate) struct KubeManagedFields<'a> {
     pub(crate) manager: &'a str,
     /// `Apply` or `Update`.
     pub(crate) operation: &'a str,
@@ -91,7 +91,7 @@ impl<'a> KubeMetadata<'a> {
     }
 }
 
-impl<'a> ManagedFieldsEntry<'a> {
+impl<'a> KubeManagedFields<'a> {
     /// Reads the entries of an object. Objects from the watch cache have none.
     pub(crate) fn all_of(object: &'a Value) -> Vec<Self> {
         decode(&object["metadata"]["managedFields"])

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::{ApplyAttempt, ClusterReconciler};
 use crate::apply_set::{MARK, NAME};
 use crate::fields::{self, AppliedHashes, ObjectFieldPath, annotation};
-use crate::kubernetes::views::{KubeMetadata, ManagedFieldsEntry};
+use crate::kubernetes::views::{KubeManagedFields, KubeMetadata};
 use crate::kubernetes::{ClusterUnavailable, Verb};
 
 /// Maximum number of restorations of one object within [`RESTORATION_WINDOW`], after which the reconciler stops
@@ -182,7 +182,7 @@ impl ClusterReconciler {
             .await?
             .unwrap_or_else(|_| whole.clone());
         let suspects = drift_candidates(attempt, whole, &fresh);
-        let managers = ManagedFieldsEntry::all_of(&fresh);
+        let managers = KubeManagedFields::all_of(&fresh);
         let judged = suspects.iter().map(|field| {
             let is_real = field_at(&expected, field) != field_at(&fresh, field);
             (field.clone(), (values_hash(whole, &fresh, field), is_real.then(|| writer(&managers, field))))
@@ -227,7 +227,7 @@ fn drifted(
 }
 
 /// Returns the most recent other field manager that owns the field, a part of it, or an enclosing value.
-fn writer(managers: &[ManagedFieldsEntry<'_>], field: &[String]) -> DriftManager {
+fn writer(managers: &[KubeManagedFields<'_>], field: &[String]) -> DriftManager {
     let others = managers.iter().filter(|entry| entry.manager != NAME);
     let owners = others.filter_map(|entry| Some((entry, owns(&entry.fields_v1, field)?)));
     owners.max_by_key(|(entry, _)| entry.time).map_or_else(DriftManager::default, |(entry, owns_field)| {
