@@ -14,6 +14,7 @@ pub mod can_i;
 pub mod content;
 pub mod digest;
 pub mod history;
+pub mod discovery;
 pub mod impact;
 pub mod peers;
 pub mod progress;
