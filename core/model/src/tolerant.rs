@@ -15,6 +15,13 @@ pub fn decode<'de, T: Deserialize<'de> + Default>(value: &'de Value) -> T {
     T::deserialize(Tolerant(value)).unwrap_or_default()
 }
 
+/// Reads an optional field for which null is a value, so that only a missing field is `None`.
+pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    field: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(field).map(Some)
+}
+
 #[derive(Clone, Copy)]
 struct Tolerant<'de>(&'de Value);
 
@@ -92,8 +99,13 @@ impl<'de> Deserializer<'de> for Tolerant<'de> {
         visitor.visit_newtype_struct(self)
     }
 
+    // A view skips most of a resource, so skipping must not walk the value.
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_unit()
+    }
+
     serde::forward_to_deserialize_any! {
-        f32 char bytes byte_buf unit unit_struct tuple tuple_struct enum identifier ignored_any
+        f32 char bytes byte_buf unit unit_struct tuple tuple_struct enum identifier
     }
 }
 

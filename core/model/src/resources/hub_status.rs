@@ -58,4 +58,16 @@ impl RevokedCredentialLists {
     pub fn of(resource: &Value) -> Self {
         crate::decode(&resource["spec"])
     }
+
+    /// Replaces both lists in a `HubStatus`, and leaves its other fields as they are.
+    ///
+    /// # Panics
+    /// If the resource or its spec is neither an object nor null.
+    pub fn write_to(&self, resource: &mut Value) {
+        if let Value::Object(lists) = crate::encode(self) {
+            for (field, list) in lists {
+                resource["spec"][field] = list;
+            }
+        }
+    }
 }
