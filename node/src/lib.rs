@@ -11,6 +11,7 @@
 //! The supported API:
 //!
 //! - [`edge::Edge`] runs a site's node inside another program, and [`store`] keeps that program's own data.
+//! - [`model`] has the types of the resources, and of the requests and responses of the HTTP API.
 //! - [`daemon`] runs hubs and edges, and [`cluster`] reconciles a site's Kubernetes cluster.
 //! - [`content`] stores the blobs of releases, [`api`] is the HTTP API, and [`cli`] is the command line.
 //! - [`identity`] manages keys, certificates and tokens for all of them.
@@ -21,7 +22,7 @@
 //! # async fn example() -> Result<(), driftless::edge::EdgeError> {
 //! let builder = driftless::edge::Edge::builder().data_dir("/var/lib/till");
 //! let edge = builder.token_file("/etc/till/join.token").start().await?;
-//! println!("{:?}", *edge.config().borrow());
+//! println!("{:?}", edge.active_config());
 //! edge.stop().await
 //! # }
 //! ```
@@ -36,6 +37,7 @@ pub use driftless_content as content;
 pub use driftless_daemon as daemon;
 pub use driftless_daemon::edge;
 pub use driftless_identity as identity;
+pub use driftless_model as model;
 pub use driftless_store as store;
 
 #[doc(hidden)]

@@ -1,8 +1,6 @@
 //! The node's report in its site's `SiteStatus`, written whenever it changes.
 //!
-//! The report has the fields `active`, `desired`, `hook`, `conditions`, `content` and `cluster`. `active` is
-//! `{configHash, appliedAt, profiles}`, and `desired` is `{configHash, resolver}`. `hook` is `{configHash, exitCode}`,
-//! or has `outcome` if there is no exit code.
+//! [`driftless_model::resources::node_report`] defines the fields of the report.
 //!
 //! A site can have several nodes, and [`driftless_fleet::site_reports`] defines where each writes. A node writes only
 //! if its own report is missing or has changed, never because another node's differs, so two nodes cannot trigger each
@@ -21,8 +19,11 @@ use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError, merge_pa
 use driftless_core::store::StoreError;
 use driftless_fleet::hubs::capabilities::Announcement;
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_fleet::site_reports::{FIELDS, RESOLVER, TAKEN_UP, reports};
+use driftless_fleet::site_reports::{FIELDS, TAKEN_UP, reports};
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::encode;
+use driftless_model::meta::Condition;
+use driftless_model::resources::node_report::ReportedDesiredConfig;
 use serde_json::{Map, Value, json};
 
 /// Maximum length of a condition's message, in characters.
@@ -53,8 +54,14 @@ impl EdgeCondition {
         Self { kind, status, reason: reason.into(), message }
     }
 
-    fn to_json(&self) -> Value {
-        json!({"type": self.kind, "status": self.status, "reason": self.reason, "message": self.message})
+    fn to_model(&self) -> Condition {
+        Condition {
+            r#type: self.kind.to_owned(),
+            status: self.status.into(),
+            reason: self.reason.clone(),
+            message: self.message.clone(),
+            ..Default::default()
+        }
     }
 }
 
@@ -77,18 +84,19 @@ pub(super) struct EdgeStatusReport {
 impl EdgeStatusReport {
     /// Returns the report as JSON fields, omitting those without a value.
     fn fields(&self) -> Map<String, Value> {
-        let mut desired = json!({RESOLVER: Announcement::current()});
-        if let Some(hash) = &self.desired {
-            desired["configHash"] = json!(hash);
-        }
+        let desired = ReportedDesiredConfig {
+            config_hash: self.desired.clone(),
+            resolver: encode(&Announcement::current()),
+            ..Default::default()
+        };
         let mut conditions = self.conditions.clone();
         conditions.sort_by_key(|condition| condition.kind);
-        let conditions: Vec<Value> = conditions.iter().map(EdgeCondition::to_json).collect();
+        let conditions: Vec<Condition> = conditions.iter().map(EdgeCondition::to_model).collect();
         let values = [
             self.active.clone(),
-            Some(desired),
+            Some(encode(&desired)),
             self.hook.clone(),
-            Some(json!(conditions)),
+            Some(encode(&conditions)),
             self.content.clone(),
             self.cluster.clone(),
         ];

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use driftless_core::ids::Author;
 use driftless_core::name::Kind;
 use driftless_core::store::StoreError;
+use driftless_model::resources::hub::HubSpec;
 use driftless_sync::proto::{PeerKind, PeerState, SyncEngine};
 
 use crate::node_replica::NodeReplica;
@@ -82,6 +83,6 @@ pub fn try_finish(replica: &mut NodeReplica, engine: &SyncEngine) -> Result<bool
 /// Returns whether the fleet has another hub whose key was not revoked.
 fn has_other_hubs(replica: &NodeReplica) -> Result<bool, StoreError> {
     let hubs = replica.list(Kind::Hub, None, &BTreeMap::new())?;
-    let mut keys = hubs.iter().filter_map(|hub| hub.resource["spec"]["key"].as_str()?.parse::<Author>().ok());
+    let mut keys = hubs.iter().filter_map(|hub| HubSpec::of(&hub.resource).key.parse::<Author>().ok());
     Ok(keys.any(|key| key != replica.author() && !replica.authority().is_revoked(&key)))
 }

@@ -11,6 +11,7 @@ use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::replica::{Replica, ReplicaView};
 use driftless_core::resolve::{Inputs, Resolution, ResolvedCluster, resolve, resolve_with_cluster, short};
 use driftless_core::store::StoreError;
+use driftless_model::resources::app::LayerAppsView;
 use driftless_model::v1::active::ActiveProfile;
 use driftless_sync::proto::RequiredScopes;
 use serde_json::Value;
@@ -143,8 +144,7 @@ fn wanted_apps<'i>(inputs: &Inputs<'i>, resolution: &Resolution) -> BTreeSet<&'i
 
 /// Returns the apps that a spec references, except those that it removes with `$delete`.
 fn apps_of(spec: &Value) -> impl Iterator<Item = &str> {
-    let entries = spec.get("apps").and_then(Value::as_array).into_iter().flatten();
-    entries.filter(|entry| entry["$delete"] != true).filter_map(|entry| entry["app"].as_str())
+    LayerAppsView::entries(spec).filter(|entry| !entry.delete).map(|entry| entry.app)
 }
 
 #[cfg(test)]

@@ -28,6 +28,9 @@ use serde_json::Value;
 
 use crate::override_expiry::lifetime_end;
 use crate::site_reports::TAKEN_UP;
+use driftless_model::decode;
+use driftless_model::resources::overrides::OverrideExpiryView;
+use driftless_model::resources::profile::ProfileSpecView;
 use object::InputObject;
 use one_site::OtherSitesFilter;
 
@@ -315,16 +318,18 @@ impl NamespaceInputs {
 
     /// Returns whether any profile declares a variable.
     pub fn declares(&self, variable: &str) -> bool {
-        let declared =
-            self.profiles.iter().flat_map(InputObject::specs).filter_map(|spec| spec["variables"].as_array());
-        declared.flatten().any(|declared| declared["name"] == variable)
+        let mut declared = self.profile_views().flat_map(|profile| profile.variables);
+        declared.any(|declared| declared.name == variable)
     }
 
     /// Returns whether any profile enforces a path or closes a kind.
     pub fn enforces(&self) -> bool {
-        let mut specs = self.profiles.iter().flat_map(InputObject::specs);
-        let has_any = |list: &Value| list.as_array().is_some_and(|list| !list.is_empty());
-        specs.any(|spec| has_any(&spec["enforced"]) || has_any(&spec["closed"]))
+        self.profile_views().any(|profile| profile.restricts_overrides())
+    }
+
+    /// Returns every profile spec that some site may run, without its values.
+    fn profile_views(&self) -> impl Iterator<Item = ProfileSpecView<'_>> {
+        self.profiles.iter().flat_map(InputObject::specs).map(decode)
     }
 
     /// Returns a hash of the versions of everything that a site's resolution depends on. Within one replica, equal
@@ -482,7 +487,7 @@ impl SiteFacts {
     /// extension wins.
     fn reports_expired(&self, object: &ObjectInput<'_>, local_written_ms: &BTreeMap<String, u64>) -> bool {
         let Some(end) = self.passed(object.name) else { return false };
-        if object.spec["expiresAt"].as_str() == Some(end) {
+        if decode::<OverrideExpiryView<'_>>(object.spec).expires_at == Some(end) {
             return true;
         }
         let written_ms = local_written_ms.get(self.document.name());

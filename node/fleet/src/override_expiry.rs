@@ -18,6 +18,8 @@ use driftless_core::replica::{LabelSelector, Replica, ReplicaView};
 use driftless_core::store::StoreError;
 use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::resources::overrides::OverrideExpiryView;
+use driftless_model::resources::site_policy::SitePolicyView;
 use serde_json::Value;
 
 /// Time that a site waits for a hub to record the expiry of an override with a selector, in milliseconds. Hubs do so
@@ -91,13 +93,13 @@ impl Expiries {
         later_ms: u64,
     ) -> Result<(), StoreError> {
         let Some(view) = replica.get(&document)? else { return Ok(()) };
-        let spec = &view.resource["spec"];
+        let spec = &OverrideExpiryView::of(&view.resource);
         let end = if document.is_local_override() {
             local_end(replica, &document, spec)?
         } else {
             expiry_of(spec, None, &Value::Null)
         };
-        if let Some((at_ms, text)) = end.filter(|(_, text)| spec["expired"] != **text) {
+        if let Some((at_ms, text)) = end.filter(|(_, text)| spec.expired != Some(text.as_str())) {
             self.pending.insert(document, (at_ms.saturating_add(later_ms), text));
         }
         Ok(())
@@ -127,9 +129,12 @@ impl Expiries {
 /// This is its `expiresAt` or, for a local override written at `written_ms`, the end of its site's maximum age if that
 /// is earlier. An invalid `expiresAt` never expires; the API rejects such values, but other writers may have stored
 /// one.
-pub(crate) fn expiry_of(spec: &Value, written_ms: Option<u64>, site: &Value) -> Option<(u64, String)> {
-    let expires_at =
-        spec["expiresAt"].as_str().and_then(|text| Some((parse_rfc3339(text)?, text.to_owned())));
+pub(crate) fn expiry_of(
+    spec: &OverrideExpiryView<'_>,
+    written_ms: Option<u64>,
+    site: &Value,
+) -> Option<(u64, String)> {
+    let expires_at = spec.expires_at.and_then(|text| Some((parse_rfc3339(text)?, text.to_owned())));
     let lifetime = written_ms.and_then(|written_ms| lifetime_end(site, written_ms));
     expires_at.into_iter().chain(lifetime).min()
 }
@@ -139,7 +144,7 @@ pub(crate) fn expiry_of(spec: &Value, written_ms: Option<u64>, site: &Value) -> 
 /// The result is in milliseconds since 1970, rounded up to a whole second, with its text. `site` is the
 /// `Site` resource.
 pub(crate) fn lifetime_end(site: &Value, written_ms: u64) -> Option<(u64, String)> {
-    let lifetime_ms = site.pointer("/spec/localOverride/maxTTL")?.as_str().and_then(parse_duration)?;
+    let lifetime_ms = SitePolicyView::of(site).local_override.max_ttl.and_then(parse_duration)?;
     let at_ms = written_ms.saturating_add(lifetime_ms).div_ceil(1_000).saturating_mul(1_000);
     Some((at_ms, rfc3339(at_ms)))
 }
@@ -147,7 +152,7 @@ pub(crate) fn lifetime_end(site: &Value, written_ms: u64) -> Option<(u64, String
 fn local_end(
     replica: &ReplicaView<'_>,
     document: &Document,
-    spec: &Value,
+    spec: &OverrideExpiryView<'_>,
 ) -> Result<Option<(u64, String)>, StoreError> {
     let site = document.owner().and_then(|site| Document::new(Kind::Site, document.namespace(), site).ok());
     let site = match site {

@@ -9,6 +9,8 @@
 
 pub mod cluster;
 
+use driftless_model::decode;
+use driftless_model::resources::site_status::{ClusterProcessState, ClusterReportView, NodeReportView};
 use serde_json::Value;
 
 #[doc(hidden)]
@@ -64,10 +66,18 @@ pub fn reports(status: &Value) -> impl Iterator<Item = SiteNodeReport<'_>> + Clo
 /// Returns the field [`CLUSTER`] of the node that last held the cluster's Lease, or else of any node that has it.
 pub fn cluster_of(status: &Value) -> Option<&Value> {
     let clusters = reports(status).map(|report| report.field(CLUSTER)).filter(|cluster| cluster.is_object());
-    clusters.max_by_key(|cluster| (cluster["term"].as_u64(), cluster["state"] != "Standby"))
+    clusters.max_by_key(|cluster| {
+        let cluster: ClusterReportView<'_> = decode(cluster);
+        (cluster.term, cluster.state != ClusterProcessState::Standby.as_str())
+    })
 }
 
 impl<'a> SiteNodeReport<'a> {
+    /// Decodes the fields that say which configuration the node runs.
+    pub fn view(&self) -> NodeReportView<'a> {
+        decode(self.fields)
+    }
+
     /// Returns a field of the report, or null if it is missing.
     pub fn field(&self, name: &str) -> &'a Value {
         &self.fields[name]
@@ -75,20 +85,19 @@ impl<'a> SiteNodeReport<'a> {
 
     /// Returns the hash of the last active configuration.
     pub fn active_hash(&self) -> Option<&'a str> {
-        self.fields.pointer("/active/configHash")?.as_str().filter(|hash| !hash.is_empty())
+        self.view().active_hash()
     }
 
     /// Returns whether the last `--on-change` command delivered the active configuration to the application.
     ///
     /// After a failed command, the application may have a different or partial configuration.
     pub fn is_taken_up(&self) -> bool {
-        let hook = &self.fields["hook"];
-        hook.is_null() || (hook["exitCode"] == 0 && hook["configHash"].as_str() == self.active_hash())
+        self.view().is_delivered()
     }
 
     /// Returns whether the node's cluster has not fully applied its desired state.
     pub fn waits_for_cluster(&self) -> bool {
-        self.fields[CLUSTER]["isApplied"] == false
+        self.view().waits_for_cluster()
     }
 
     /// Returns whether the node runs release 0.1.0, which reports no health.

@@ -13,10 +13,11 @@ use driftless_fleet::desired::profile_revisions;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::resources::node_report::ReportedActiveConfig;
 use driftless_model::v1::active::{ActiveConfig, ActiveProfile};
 use driftless_model::{decode, encode};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 /// Name of the node-local record with the active configuration.
 const KEY: &str = "active";
@@ -102,10 +103,11 @@ impl SiteConfig {
     /// Returns the fields that the site's status reports.
     pub(crate) fn summary(&self) -> Value {
         let ConfigOutline { config_hash, applied_at, profiles, .. } = &*self.outline;
-        json!({
-            "configHash": config_hash,
-            "appliedAt": applied_at,
-            "profiles": profiles[profiles.len().saturating_sub(PROFILES_REPORTED_MAX)..],
+        encode(&ReportedActiveConfig {
+            config_hash: config_hash.clone(),
+            applied_at: applied_at.clone(),
+            profiles: profiles[profiles.len().saturating_sub(PROFILES_REPORTED_MAX)..].to_vec(),
+            ..Default::default()
         })
     }
 

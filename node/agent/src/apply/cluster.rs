@@ -14,8 +14,10 @@ use driftless_fleet::site_reports::PREFETCHING;
 use driftless_fleet::site_reports::cluster::{
     AppStatus, ClusterAgentState, ClusterReport, ClusterStatus, Readiness,
 };
-use serde::Deserialize as _;
-use serde_json::{Value, json};
+use driftless_model::resources::site_status::ClusterReportView;
+use driftless_model::{decode, encode};
+use serde::{Deserialize as _, Serialize};
+use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -117,6 +119,16 @@ impl ApplyTarget for ClusterTarget {
     }
 }
 
+/// The field `cluster` of a node's report: the process's status, and what only the edge knows.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ClusterStatusField {
+    #[serde(flatten)]
+    status: ClusterStatus,
+    is_applied: bool,
+    term: u64,
+}
+
 impl ClusterTarget {
     /// Resumes from the node's last report in the site's status.
     pub(super) fn new(line: Arc<ClusterChannel>, last_report: &Value) -> Self {
@@ -131,7 +143,7 @@ impl ClusterTarget {
             is_new_holder: false,
             spent_until: Instant::now(),
             due: None,
-            term: last_report["term"].as_u64().unwrap_or_default(),
+            term: decode::<ClusterReportView<'_>>(last_report).term.unwrap_or_default(),
         }
     }
 
@@ -214,10 +226,7 @@ impl ClusterTarget {
             *list = list.iter().take(LISTED_MAX).map(|text| clip(text)).collect();
         }
         [&mut status.goal, &mut status.message].into_iter().for_each(|text| *text = clip(text));
-        let mut report = json!(status);
-        report["isApplied"] = json!(is_applied);
-        report["term"] = json!(self.term);
-        report
+        encode(&ClusterStatusField { status, is_applied, term: self.term })
     }
 
     /// Publishes the process's newest report if the rate limit allows it, or marks the process as not running.

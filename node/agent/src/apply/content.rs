@@ -24,8 +24,13 @@ use driftless_fleet::site_reports::PREFETCHING;
 use driftless_fleet::window::{FETCH_WINDOW, WINDOW, Windows};
 use driftless_format::time::parse_rfc3339;
 use driftless_identity::principal::SiteIdentity;
-use driftless_model::decode;
-use serde_json::{Value, json};
+use driftless_model::resources::machine::MachineSpec;
+use driftless_model::resources::node_report::ReportedContent;
+use driftless_model::resources::release::ReleaseIdentityView;
+use driftless_model::resources::site_policy::SitePolicyView;
+use driftless_model::resources::view::ResourceView;
+use driftless_model::{decode, encode};
+use serde_json::Value;
 use tokio::sync::watch;
 
 use super::active::{SelectedRelease, SiteConfig};
@@ -76,8 +81,9 @@ impl ContentNeeds {
         for resource in background.inputs.releases().filter(|resource| ReleaseContent::has_content(resource))
         {
             let Some(release) = ReleaseContent::read(resource) else { continue };
-            digests
-                .extend(digest_of(&decode(&resource["spec"])).map(|digest| (release.name.clone(), digest)));
+            let digest =
+                ReleaseIdentityView::of(resource).digest.and_then(|digest| digest.parse::<Digest>().ok());
+            digests.extend(digest.map(|digest| (release.name.clone(), digest)));
             releases.push(Arc::new(release));
         }
         let keys: BTreeMap<_, _> =
@@ -91,16 +97,15 @@ impl ContentNeeds {
         let mut platforms: Platforms = own;
         // An edge stores only the machines of its own site.
         for machine in held.list(Kind::Machine, Some(&place.namespace), &LabelSelector::new())? {
-            let spec = &machine.resource["spec"];
-            let os = spec["os"].as_str().unwrap_or("linux");
-            platforms.extend(spec["arch"].as_str().map(|architecture| format!("{os}/{architecture}")));
+            let spec = decode::<ResourceView<MachineSpec>>(&machine.resource).spec;
+            let os = spec.os.as_str().unwrap_or("linux");
+            platforms.extend(spec.arch.as_str().map(|architecture| format!("{os}/{architecture}")));
         }
-        let hold = deciding.first().map(|site| &site["spec"]["hold"]).filter(|hold| hold.is_object());
+        let hold = deciding.first().and_then(|site| SitePolicyView::of(site).hold);
         Ok(Self {
             releases,
             digests,
-            held_until_ms: hold
-                .map(|hold| hold["until"].as_str().and_then(parse_rfc3339).unwrap_or(u64::MAX)),
+            held_until_ms: hold.map(|hold| hold.until.as_deref().and_then(parse_rfc3339).unwrap_or(u64::MAX)),
             next: background.next.as_ref().map(|next| decode(&next.apps)).unwrap_or_default(),
             platforms,
             waiting_apps,
@@ -307,16 +312,16 @@ impl ContentChannel {
         let bytes =
             sizes.collect::<BTreeSet<_>>().into_iter().fold(0, |sum, (_, size)| size.saturating_add(sum));
         let (state, why) = worst.state();
-        let mut report =
-            json!({"state": state, "bytes": bytes.min(1 << 53), "complete": names.collect::<BTreeSet<_>>()});
-        if !worst.is_complete() {
-            report["release"] = json!(worst.release.name);
-            report["percent"] = json!(stepped(worst.percent()));
-        }
-        if !why.is_empty() {
-            report["message"] = json!(why.chars().take(crate::status::MESSAGE_CHARS_MAX).collect::<String>());
-        }
-        Some(report)
+        let downloading = Some(worst).filter(|worst| !worst.is_complete());
+        Some(encode(&ReportedContent {
+            state: state.to_owned(),
+            bytes: bytes.min(1 << 53),
+            complete: names.cloned().collect(),
+            release: downloading.map(|holding| holding.release.name.clone()),
+            percent: downloading.map(|holding| stepped(holding.percent())),
+            message: why.chars().take(crate::status::MESSAGE_CHARS_MAX).collect(),
+            ..Default::default()
+        }))
     }
 }
 

@@ -20,6 +20,7 @@ use driftless_fleet::site_reports::OUTSIDE_WINDOW;
 use driftless_fleet::window::{WINDOW, Windows};
 use driftless_format::time::parse_rfc3339;
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::resources::site_policy::SitePolicyView;
 use serde_json::{Map, Value, json};
 
 use super::active::SiteConfig;
@@ -97,7 +98,7 @@ fn read(
         return Ok((DesiredState::default(), interest));
     };
     let inputs = &background.inputs;
-    let spec = &facts.resource["spec"];
+    let policy = SitePolicyView::of(&facts.resource);
     let profiles = inputs.profiles(resolution.profiles.iter().rev().map(|profile| &*profile.name));
     let deciding: Vec<&Value> =
         [&facts.resource].into_iter().chain(&profiles).map(|resource| &**resource).collect();
@@ -105,8 +106,12 @@ fn read(
         .then(|| DesiredClusterState::of_view(complete, place, &resolution, &background))
         .flatten();
     // Honour a provisional hold too: it only keeps the site on a complete state, and operators can already see it.
-    let latest = held.get(&facts.document)?.and_then(|site| read_hold(&site.resource["spec"]["hold"]));
-    let holds = read_hold(&spec["hold"]).into_iter().chain(latest);
+    let latest = held.get(&facts.document)?.and_then(|site| SitePolicyView::of(&site.resource).hold);
+    let holds = policy
+        .hold
+        .into_iter()
+        .chain(latest)
+        .map(|hold| Hold { until_ms: hold.until.as_deref().and_then(parse_rfc3339), reason: hold.reason });
     let hold = holds.max_by_key(|hold| hold.until_ms.unwrap_or(u64::MAX));
     let wanted = DesiredState {
         goal: goal.map(|goal| Arc::new(json!(goal)).into()),
@@ -114,7 +119,7 @@ fn read(
         content: ContentNeeds::of(held, place, &background, &deciding)?,
         admission: RolloutAdmission::of(inputs, &facts, &resolution),
         modes: Modes::of(&profiles),
-        outcome: classify(place, &resolution, background.cluster.objects, spec["allowEmpty"] == true),
+        outcome: classify(place, &resolution, background.cluster.objects, policy.allow_empty),
         hold,
         expiries,
     };
@@ -134,15 +139,6 @@ fn classify(
         Some(condition) if !allow_empty => ResolveOutcome::NoProfile(condition.message.clone()),
         _ => ResolveOutcome::Desired(SiteConfig::new(place, resolution, objects)),
     }
-}
-
-fn read_hold(hold: &Value) -> Option<Hold> {
-    let hold = hold.as_object()?;
-    let text = |key: &str| hold.get(key).and_then(Value::as_str);
-    Some(Hold {
-        until_ms: text("until").and_then(parse_rfc3339),
-        reason: text("reason").unwrap_or_default().to_owned(),
-    })
 }
 
 impl DesiredState {

@@ -16,6 +16,7 @@ use driftless_fleet::site_reports::cluster::Drifted;
 use driftless_fleet::site_reports::{CLUSTER, COMPLIANT};
 use driftless_format::time::rfc3339;
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::encode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -42,9 +43,9 @@ const RENEW_MS: u64 = 10 * 60_000;
 /// A node's drift state: the report under construction and the rate limit on restorations.
 #[derive(Debug, Default)]
 pub(super) struct DriftTracker {
-    report: DriftReportSpec,
+    report: NodeDriftRecord,
     /// The report as last written to the replica.
-    written: DriftReportSpec,
+    written: NodeDriftRecord,
     renewed_ms: u64,
     unknown: Option<ApplyObstacle>,
     /// Differences at paths that are not in `Enforce` mode, which a restoration preserves.
@@ -59,15 +60,26 @@ pub(super) struct DriftTracker {
     hash: String,
 }
 
-/// The spec of a `DriftReport`.
+/// The fields of a `DriftReport`'s spec from which a node resumes after a restart.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct DriftReportSpec {
+struct NodeDriftRecord {
     state: String,
     items: Vec<DriftItem>,
     total: usize,
     restored: u64,
     past: Vec<DriftItem>,
+}
+
+/// The spec of a `DriftReport` as it is written: the record, and the summary fields that are derived from it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct WrittenDriftSpec<'a> {
+    #[serde(flatten)]
+    record: &'a NodeDriftRecord,
+    truncated: bool,
+    first_observed: Option<&'a str>,
+    last_observed: Option<&'a str>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -93,7 +105,7 @@ impl DriftTracker {
     pub(super) fn load(held: &NodeReplica, place: &SiteIdentity) -> Result<Self, StoreError> {
         let stored = held.get(&document(place))?;
         let report = stored
-            .and_then(|view| DriftReportSpec::deserialize(&view.resource["spec"]).ok())
+            .and_then(|view| NodeDriftRecord::deserialize(&view.resource["spec"]).ok())
             .unwrap_or_default();
         Ok(Self { written: report.clone(), report, ..Self::default() })
     }
@@ -205,12 +217,13 @@ impl DriftTracker {
         if *report == self.written || (report.items.is_empty() && report.past.is_empty()) {
             return None;
         }
-        let mut spec = json!(report);
         let shown = if report.items.is_empty() { &report.past } else { &report.items };
-        spec["truncated"] = json!(report.total > report.items.len());
-        spec["firstObserved"] = json!(shown.iter().map(|item| &item.first_seen).min());
-        spec["lastObserved"] = json!(shown.iter().map(|item| &item.last_seen).max());
-        Some(spec)
+        Some(encode(&WrittenDriftSpec {
+            record: report,
+            truncated: report.total > report.items.len(),
+            first_observed: shown.iter().map(|item| &*item.first_seen).min(),
+            last_observed: shown.iter().map(|item| &*item.last_seen).max(),
+        }))
     }
 
     /// Records that the current report has been written to the replica.

@@ -19,6 +19,8 @@ use driftless_format::config::{plain, read_back, read_env_back, to_env, to_json}
 use driftless_format::limit::{self, FILE_BYTES_MAX};
 use driftless_format::text;
 use driftless_format::yaml::to_yaml;
+use driftless_model::decode;
+use driftless_model::resources::site_status::ConfigHashView;
 use serde_json::Value;
 
 /// Name of the file that is written last.
@@ -46,7 +48,7 @@ pub fn render(dir: &Path, config: &Value) -> Result<(), RenderError> {
 
 /// Returns the contents of a configuration's files, in the order of [`FILES`].
 pub(crate) fn contents(config: &Value) -> [String; FILES.len()] {
-    let hash = config["configHash"].as_str().unwrap_or_default();
+    let hash = hash_in(config).unwrap_or_default();
     let shown = plain(config);
     [to_json(&shown), to_yaml(&shown), to_env(&shown), format!("{hash}\n")]
 }
@@ -97,7 +99,7 @@ pub(super) fn differences(
         "config.env" => str::from_utf8(&bytes).ok().and_then(|lines| read_env_back(&plain(config), lines)),
         _ => read_back(&bytes),
     };
-    if read.as_ref().is_some_and(|read| read["configHash"] != config["configHash"]) {
+    if read.as_ref().is_some_and(|read| hash_in(read) != hash_in(config)) {
         return None;
     }
     let found = read.map(|read| ConfigDrift::between(name, config, &read)).filter(|found| !found.is_empty());
@@ -141,6 +143,10 @@ pub(crate) fn sync_directory(dir: &Path) -> Result<(), RenderError> {
 
 pub(crate) fn failed(path: &Path, source: io::Error) -> RenderError {
     RenderError { path: path.to_owned(), source }
+}
+
+fn hash_in(config: &Value) -> Option<&str> {
+    decode::<ConfigHashView<'_>>(config).config_hash
 }
 
 #[cfg(test)]

@@ -13,7 +13,9 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use driftless_model::encode;
+use driftless_model::resources::node_report::ReportedHookResult;
+use serde_json::Value;
 
 use super::hook_lock::HookLock;
 use crate::command::{self, CommandError, CommandSpec, StdoutCapture};
@@ -126,21 +128,22 @@ pub(super) fn environment<'a>(dir: Option<&'a Path>, config_hash: &'a str) -> Ve
 
 /// Returns the outcome of one hook execution as JSON for the site's status.
 pub(crate) fn report(config_hash: &str, outcome: &Result<(), HookError>) -> Value {
-    let mut report = json!({"configHash": config_hash});
-    match outcome {
-        Ok(()) => report["exitCode"] = json!(0),
-        Err(error) => match error.exit_code() {
-            Some(code) => report["exitCode"] = json!(code),
-            None => report["outcome"] = json!(error.reason()),
-        },
-    }
-    report
+    let failure = outcome.as_ref().err();
+    let exit_code = failure.map_or(Some(0), HookError::exit_code);
+    encode(&ReportedHookResult {
+        config_hash: config_hash.to_owned(),
+        exit_code,
+        outcome: failure.filter(|_| exit_code.is_none()).map(|error| error.reason().to_owned()),
+        ..Default::default()
+    })
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use std::fs;
+
+    use serde_json::json;
 
     use super::*;
 

@@ -3,26 +3,25 @@
 use std::fs;
 use std::path::Path;
 
-use serde_json::{Map, Value, json};
+use driftless_model::encode;
+use driftless_model::resources::machine::{MachineCapacity, MachineSpec};
+use serde_json::{Value, json};
 
 /// Describes the host, from `/proc` (`proc` in tests) and the standard library. Unreadable facts are left
 /// out.
 pub(crate) fn spec(proc: &Path) -> Value {
-    let mut capacity = Map::new();
-    if let Ok(cores) = std::thread::available_parallelism() {
-        capacity.insert("cpu".to_owned(), cores.to_string().into());
-    }
-    if let Some(kibibytes) = memory_kib(proc) {
-        capacity.insert("memory".to_owned(), format!("{kibibytes}Ki").into());
-    }
-    let mut spec = json!({
-        "capacity": capacity,
-        "os": std::env::consts::OS,
-        "arch": architecture(),
+    let capacity = MachineCapacity {
+        cpu: std::thread::available_parallelism().ok().map(|cores| cores.to_string()).into(),
+        memory: memory_kib(proc).map(|kibibytes| format!("{kibibytes}Ki")).into(),
+        ..Default::default()
+    };
+    let mut spec = encode(&MachineSpec {
+        capacity,
+        os: std::env::consts::OS.into(),
+        arch: architecture().into(),
+        kernel_version: line(proc, "sys/kernel/osrelease").into(),
+        ..Default::default()
     });
-    if let Some(release) = line(proc, "sys/kernel/osrelease") {
-        spec["kernelVersion"] = release.into();
-    }
     if let Some(name) = line(proc, "sys/kernel/hostname") {
         spec["labels"] = json!({"kubernetes.io/hostname": name});
     }

@@ -10,6 +10,7 @@ use driftless_control::GROUP_VERSION;
 use driftless_core::name::{Document, Kind};
 use driftless_format::import::{self, ImportError, ImportFormat, ImportOptions};
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::meta::ObjectMeta;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -126,8 +127,7 @@ fn read_nodes(place: &SiteIdentity, bytes: &[u8]) -> Result<ParsedInventory, Mac
         ImportFormat::KubernetesNodes,
         &options,
         &mut |machine| {
-            let name = machine["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-            printed.machines.insert(name, machine);
+            printed.machines.insert(ObjectMeta::of(&machine).name, machine);
         },
     )?;
     printed.refused = report.refused;

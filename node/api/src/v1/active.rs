@@ -9,6 +9,8 @@ use axum::response::{IntoResponse, Response};
 use driftless_control::authorization::check_reading_site;
 use driftless_control::error::StatusError;
 use driftless_core::name::{Document, Kind};
+use driftless_model::decode;
+use driftless_model::resources::site_status::ConfigHashView;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -65,5 +67,5 @@ pub(crate) async fn config(
 }
 
 fn hash_of(active: &Value) -> &str {
-    active["configHash"].as_str().unwrap_or_default()
+    decode::<ConfigHashView<'_>>(active).config_hash.unwrap_or_default()
 }

@@ -10,8 +10,9 @@ use driftless_fleet::inputs::NamespaceInputs;
 use driftless_format::time::parse_rfc3339;
 use driftless_model::decode;
 use driftless_model::meta::Condition;
+use driftless_model::resources::overrides::OverrideExpiryView;
+use driftless_model::resources::site_policy::SitePolicyView;
 use driftless_model::v1::trace::PropagationState;
-use serde_json::Value;
 
 use super::subject::{OperationsEffect, TracedChange, is_configuration};
 use super::verdict::{TraceReason, TraceVerdict};
@@ -94,9 +95,9 @@ fn not_applying(subject: &TracedChange, site: &ResolvedSite, inputs: &Inputs<'_>
             {
                 return None;
             }
-            let spec = subject.resource.as_deref().map_or(&Value::Null, |resource| &resource["spec"]);
-            let ends = [spec["expired"].as_str(), site.facts.passed(document.name())];
-            let is_expired = ends.into_iter().flatten().any(|end| spec["expiresAt"] == *end);
+            let spec = subject.resource.as_deref().map(OverrideExpiryView::of).unwrap_or_default();
+            let ends = [spec.expired, site.facts.passed(document.name())];
+            let is_expired = ends.into_iter().flatten().any(|end| spec.expires_at == Some(end));
             Some(match (is_expired, document.is_local_override()) {
                 (true, _) => TraceReason::new("Expired", "the override has expired"),
                 (false, true) => TraceReason::new(
@@ -170,7 +171,7 @@ fn unresolved(site: &ResolvedSite) -> Option<TraceReason> {
     if let Some((reason, message)) = &site.outcome.failed {
         return Some(TraceReason::new("ResolutionFailed", format!("{reason}: {message}")));
     }
-    let empty_is_allowed = site.facts.resource["spec"]["allowEmpty"] == true;
+    let empty_is_allowed = SitePolicyView::of(&site.facts.resource).allow_empty;
     let mut conditions = site.outcome.conditions.iter().map(decode::<Condition>);
     let message = conditions.find(|condition| condition.r#type == "NoProfile")?.message;
     (!empty_is_allowed)
@@ -220,13 +221,13 @@ fn mask_of(kind: Kind, name: &str, pointer: &str, inputs: &Inputs<'_>) -> Option
 
 /// Returns the reason if a hold prevents the site from applying its desired configuration.
 fn on_hold(site: &ResolvedSite, now_ms: u64) -> Option<TraceReason> {
-    let hold = site.facts.resource["spec"].get("hold").filter(|hold| hold.is_object())?;
-    let until = hold["until"].as_str();
+    let hold = SitePolicyView::of(&site.facts.resource).hold?;
+    let until = hold.until.as_deref();
     let is_over = until.and_then(parse_rfc3339).is_some_and(|until_ms| until_ms <= now_ms);
     if is_over || site.is_applied() == Some(true) {
         return None;
     }
     let until = until.map_or_else(String::new, |until| format!(" until {until}"));
-    let because = hold["reason"].as_str().map_or_else(String::new, |reason| format!(": {reason}"));
+    let because = if hold.reason.is_empty() { String::new() } else { format!(": {}", hold.reason) };
     Some(TraceReason::new("Held", format!("the site is on hold{until} and keeps what it runs{because}")))
 }

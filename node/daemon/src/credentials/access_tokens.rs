@@ -10,10 +10,11 @@ use driftless_core::store::StoreError;
 use driftless_fleet::clock::{now_ms, now_seconds};
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::{ACCESS_PREFIX, AccessToken, IssuedCredential, TokenId};
+use driftless_model::resources::hub_status::RevokedCredentialLists;
 use driftless_model::v1::tokens::{AccessTokenRequest, CreatedToken, TokenState, TokenSummary};
 use driftless_model::{decode, encode};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::hub_status::{status, status_of};
 use super::withdrawn_in;
@@ -199,20 +200,16 @@ pub(super) fn withdraw_some(
 ) -> Result<usize, WithdrawError> {
     let document = status_of(hub);
     let mut status = status(replica, hub)?;
-    let mut count = withdrawn_in(&status).count();
+    let mut revoked = RevokedCredentialLists::of(&status);
     let mut left = 0;
     for (id, expires) in tokens {
-        let withdrawn = &mut status["spec"]["withdrawnTokens"];
-        if withdrawn.get(id.to_string()).is_some() {
-            continue;
-        }
-        if count < withdrawn_max {
-            withdrawn[id.to_string()] = json!(expires);
-            count += 1;
-        } else {
+        if revoked.by_id.len() < withdrawn_max {
+            revoked.by_id.entry(id.to_string()).or_insert(expires);
+        } else if !revoked.by_id.contains_key(&id.to_string()) {
             left += 1;
         }
     }
+    revoked.write_to(&mut status);
     replica.write(DocumentWrite::new(document, ChangeRequest::Put(status), by, now_ms()))?;
     Ok(left)
 }

@@ -1,7 +1,5 @@
 //! Reads and maintains the lists of revoked credentials in a `HubStatus`.
 
-use std::collections::BTreeMap;
-
 use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_seconds;
@@ -21,16 +19,6 @@ pub(crate) fn revoked_users_in(status: &Value) -> impl Iterator<Item = (String, 
     RevokedCredentialLists::of(status).by_user.into_iter()
 }
 
-/// Returns the revoked users of a status as JSON, omitting those whose affected credentials have all expired.
-pub(crate) fn unexpired_revoked_users(status: &Value) -> Value {
-    let now = now_seconds();
-    json!(
-        revoked_users_in(status)
-            .filter(|(_, until)| until.saturating_add(ACCESS_SECONDS_MAX) > now)
-            .collect::<BTreeMap<_, _>>()
-    )
-}
-
 /// Returns a hub's current status, without entries about expired credentials.
 pub(crate) fn status(replica: &NodeReplica, hub: &str) -> Result<Value, StoreError> {
     let status = replica.get(&status_of(hub))?.map(|view| (*view.resource).clone());
@@ -43,15 +31,16 @@ pub(crate) fn status(replica: &NodeReplica, hub: &str) -> Result<Value, StoreErr
 /// and revoked users.
 pub(crate) fn with_access(replica: &NodeReplica, hub: &str, mut status: Value) -> Result<Value, StoreError> {
     let known = replica.get(&status_of(hub))?;
-    let withdrawn = known.iter().flat_map(|view| withdrawn_in(&view.resource));
-    let valid = withdrawn.filter(|(_, expires)| *expires > now_seconds());
-    status["spec"]["withdrawnTokens"] =
-        valid.map(|(id, expires)| (id.to_string(), json!(expires))).collect::<serde_json::Map<_, _>>().into();
-    if let Some(nodes) = known.as_ref().and_then(|view| view.resource["spec"].get(REVOKED_NODES)) {
+    let stored = known.as_ref().map_or(&Value::Null, |view| &*view.resource);
+    let now = now_seconds();
+    let tokens = withdrawn_in(stored).filter(|(_, expires)| *expires > now);
+    // A user's entry is needed until every credential that it rejects has expired.
+    let users = revoked_users_in(stored).filter(|(_, until)| until.saturating_add(ACCESS_SECONDS_MAX) > now);
+    let by_id = tokens.map(|(id, expires)| (id.to_string(), expires)).collect();
+    RevokedCredentialLists { by_id, by_user: users.collect() }.write_to(&mut status);
+    if let Some(nodes) = stored["spec"].get(REVOKED_NODES) {
         status["spec"][REVOKED_NODES] = nodes.clone();
     }
-    status["spec"]["people"] =
-        known.map_or_else(|| json!({}), |view| unexpired_revoked_users(&view.resource));
     Ok(status)
 }
 

@@ -26,9 +26,10 @@ use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::caller::namespace_of_role;
 use driftless_identity::{ACCESS_SECONDS_MAX, ADMIN_NAME, IssuedCredential, TokenId, spooled_records};
 use driftless_model::encode;
+use driftless_model::resources::hub_status::RevokedCredentialLists;
 use driftless_model::v1::access::{CredentialList, CredentialState, CredentialSummary, RevokedAccess};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::sleep;
 
 use super::access_tokens::{self, WITHDRAWN_MAX, WithdrawError, withdraw_some};
@@ -141,7 +142,8 @@ fn revoke_names(
     ended: impl IntoIterator<Item = (String, u64)>,
 ) -> Result<(), WriteError> {
     let mut status = crate::credentials::hub_status::status(replica, hub)?;
-    let mut people: BTreeMap<String, u64> = revoked_users_in(&status).collect();
+    let mut revoked = RevokedCredentialLists::of(&status);
+    let people = &mut revoked.by_user;
     for (tag, until) in ended {
         let known = people.entry(tag).or_default();
         *known = until.max(*known);
@@ -155,7 +157,7 @@ fn revoke_names(
         let first = people.iter().min_by_key(|(_, until)| **until).map(|(tag, _)| tag.clone());
         first.map(|tag| people.remove(&tag));
     }
-    status["spec"]["people"] = json!(people);
+    revoked.write_to(&mut status);
     let document = Document::new(Kind::HubStatus, FLEET_NAMESPACE, hub).expect("a hub's name is a label");
     replica.write(DocumentWrite::new(document, ChangeRequest::Put(status), by, now_ms())).map(|_| ())
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use driftless_agent::{read, validate_machine, write};
 use driftless_api::{Backend, ChangeName, GROUP_VERSION, NodeOperation, StatusError, Stopping};
 use driftless_core::name::{Document, Kind, NameError};
-use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError, merge_patch};
 use driftless_core::resolve::{DeniedOverrideWrite, resolve};
 use driftless_core::store::StoreError;
 use driftless_fleet::catch_up;
@@ -17,7 +17,13 @@ use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::site_reports::{FIELDS, reports};
 use driftless_identity::NodeRole;
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::meta::ObjectMeta;
+use driftless_model::resources::node_report::EdgeNodeReport;
+use driftless_model::resources::overrides::{OverrideResource, OverrideResourceSpec};
 use driftless_model::v1::active::ActiveConfig;
+use driftless_model::v1::peers::PeerList;
+use driftless_model::v1::trace::ChangeTrace;
+use driftless_model::{decode, encode};
 use driftless_store::Store;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
@@ -32,6 +38,9 @@ use crate::{Daemon, DaemonError, EdgeOptions, ExtraOptions, start_edge_with};
 /// Writes through [`Edge::put_local_override`] and [`Edge::report`] are locally durable when they return, and replicate
 /// to the hubs asynchronously.
 ///
+/// Each method that returns JSON has a typed counterpart: [`Edge::active_config`], [`Edge::node_report`],
+/// [`Edge::peer_list`] and [`Edge::change_trace`]. Their types are in `driftless::model`.
+///
 /// [`Edge::stop`] shuts the edge down gracefully. Dropping it stops it without notifying its peers.
 ///
 /// ```no_run
@@ -44,7 +53,9 @@ use crate::{Daemon, DaemonError, EdgeOptions, ExtraOptions, start_edge_with};
 ///     .await?;
 /// let mut config = edge.config();
 /// while config.changed().await.is_ok() {
-///     println!("{:?}", config.borrow_and_update().as_ref().map(|config| config["values"].clone()));
+///     if let Some(active) = edge.active_config() {
+///         println!("{} {}", active.config_hash, active.values);
+///     }
 /// }
 /// # Ok(())
 /// # }
@@ -239,7 +250,7 @@ impl Edge {
     /// Returns a copy of the active configuration as its type, or `None` until one has been applied.
     pub fn active_config(&self) -> Option<ActiveConfig> {
         let active = self.active.borrow().clone()?;
-        Some(driftless_model::decode(&active))
+        Some(decode(&active))
     }
 
     /// Returns the embedded store in which applications at this site keep their own data.
@@ -266,10 +277,17 @@ impl Edge {
         let by = self.place.by();
         let now_ms = self.backend.now_ms();
         let is_removal = values.is_null() || values == json!({});
-        let resource = json!({
-            "apiVersion": GROUP_VERSION, "kind": "Override",
-            "metadata": {"name": document.name(), "namespace": namespace},
-            "spec": {"values": values, "reason": reason, "permanent": true},
+        let resource = encode(&OverrideResource {
+            api_version: GROUP_VERSION.to_owned(),
+            kind: Kind::Override.name().to_owned(),
+            metadata: ObjectMeta { name: document.name().to_owned(), namespace, ..Default::default() },
+            spec: OverrideResourceSpec {
+                values,
+                reason: Some(reason.to_owned()),
+                permanent: true,
+                ..Default::default()
+            },
+            ..Default::default()
         });
         let reason = reason.to_owned();
         let node = AgentBackend(&*self.backend);
@@ -326,11 +344,16 @@ impl Edge {
                 }
             }
         }
-        status["site"] = json!(self.place.site);
-        status["namespace"] = json!(self.place.namespace);
-        status["node"] = json!(self.place.node);
-        status["api"] = json!(self.daemon.api_url());
+        let SiteIdentity { namespace, site, node } = self.place.clone();
+        let identity =
+            EdgeNodeReport { site, namespace, node, api: self.daemon.api_url(), ..Default::default() };
+        merge_patch(&mut status, &encode(&identity));
         Ok(status)
+    }
+
+    /// Returns [`Self::status`] as its type.
+    pub async fn node_report(&self) -> Result<EdgeNodeReport, EdgeError> {
+        Ok(decode(&self.status().await?))
     }
 
     /// Traces the propagation of a change to the hubs and to this site, in the format of [`driftless_api::Api::trace`].
@@ -341,10 +364,20 @@ impl Edge {
         Ok(self.daemon.api().trace(change, None, None).await?)
     }
 
+    /// Returns [`Self::trace`] as its type.
+    pub async fn change_trace(&self, change: &ChangeName) -> Result<ChangeTrace, EdgeError> {
+        Ok(decode(&self.trace(change).await?))
+    }
+
     /// Returns the links of this node: `{peers: [{name, state, lagEvents, lagBytes, lagSeconds, reason, …}],
     /// cuts}`.
     pub async fn peers(&self) -> Result<Value, EdgeError> {
         Ok(self.backend.operate(NodeOperation::Peers).await?)
+    }
+
+    /// Returns [`Self::peers`] as its type.
+    pub async fn peer_list(&self) -> Result<PeerList, EdgeError> {
+        Ok(decode(&self.peers().await?))
     }
 
     /// Shuts down gracefully: closes the sessions with peers, then the store.

@@ -11,6 +11,7 @@ use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::follower::ChangeCursor;
 use driftless_fleet::override_expiry::Expiries;
+use driftless_model::resources::overrides::{OverrideExpiryView, OverrideResourceSpec};
 use serde_json::json;
 
 use crate::Runtime;
@@ -87,11 +88,12 @@ fn record_expiry(
     by: &str,
 ) -> Result<(), WriteError> {
     let Some(view) = replica.get(document)? else { return Ok(()) };
-    let spec = &view.resource["spec"];
-    if spec["expiresAt"] != expires_at || spec["expired"] == expires_at {
+    let spec = OverrideExpiryView::of(&view.resource);
+    if spec.expires_at != Some(expires_at) || spec.expired == Some(expires_at) {
         return Ok(());
     }
-    let change = ChangeRequest::MergePatch(json!({"spec": {"expired": expires_at}}));
+    let patch = OverrideResourceSpec { expired: Some(expires_at.to_owned()), ..Default::default() };
+    let change = ChangeRequest::MergePatch(json!({"spec": patch}));
     let write = DocumentWrite::new(document.clone(), change, by, now_ms()).because("expiresAt has passed");
     replica.write(write).map(drop)
 }

@@ -14,6 +14,8 @@ use driftless_core::resolve::path::ValuePath;
 use driftless_core::schema::names::check_dns_label;
 use driftless_core::schema::objects::ObjectKey;
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::resources::app::AppResourceSpec;
+use driftless_model::resources::release::ReleaseIdentityView;
 use driftless_model::v1::active::ActiveApp;
 use driftless_model::{decode, encode};
 use serde::{Deserialize, Serialize};
@@ -171,32 +173,16 @@ pub fn check_permit(text: &str) -> Result<(), String> {
     })
 }
 
-/// The fields of an App's spec that say how it is installed in a cluster.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct AppClusterSettings {
-    values_path: Option<String>,
-    namespace: Option<String>,
-    needs: BTreeSet<String>,
-}
-
-/// The fields of a Release's spec that identify it. They are borrowed, because every release is compared with every app.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ReleaseSpecIdentity<'a> {
-    app: &'a str,
-    version: &'a str,
-    digest: Option<&'a str>,
-}
-
 impl App {
     fn of(document: &Document, resolution: &Resolution, background: &SurveyDetails) -> Self {
         let name = document.name();
-        let spec: AppClusterSettings = background.inputs.spec(document).map(decode).unwrap_or_default();
+        let spec: AppResourceSpec = background.inputs.spec(document).map(decode).unwrap_or_default();
         let run: ActiveApp = decode(&resolution.apps[name]);
         let is_run = |release: &&Arc<Value>| {
-            let spec: ReleaseSpecIdentity<'_> = decode(&release["spec"]);
-            spec.app == name && spec.version == run.version && spec.digest == run.digest.as_deref()
+            let spec = ReleaseIdentityView::of(release);
+            spec.app == name
+                && spec.version.unwrap_or_default() == run.version
+                && spec.digest == run.digest.as_deref()
         };
         // Prefer a release with content: the edge verifies only those, so one without content must not be used in its
         // place.
@@ -225,7 +211,7 @@ impl App {
         Self {
             version: run.version.clone(),
             namespace: spec.namespace.unwrap_or_else(|| "default".to_owned()),
-            needs: spec.needs,
+            needs: spec.needs.into_iter().collect(),
             values: values.cloned().unwrap_or_else(|| json!({})),
             sources: sources.collect(),
             is_added: background.cluster.added_apps.contains(name),

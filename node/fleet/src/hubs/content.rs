@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use driftless_content::Digest;
-use driftless_content::release::{HELD_BY, ReleaseContent};
+use driftless_content::release::ReleaseContent;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{
     ChangeRequest, DocumentWrite, LabelSelector, Replica, WriteError, merge_patch,
 };
 use driftless_core::store::StoreError;
+use driftless_model::resources::release::ReleaseResourceStatus;
 use serde_json::{Value, json};
 
 #[doc(hidden)]
@@ -84,11 +85,13 @@ pub fn record_holder(
     let Some(view) = replica.get(&document)? else { return Ok(()) };
     // An operator may have deleted the release and created another with the same name.
     let is_same = ReleaseContent::read(&view.resource).is_some_and(|now| now.artifacts == release.artifacts);
-    if !is_same || (view.resource["status"][HELD_BY][hub] == true) == holds {
+    let was_holder = ReleaseResourceStatus::of(&view.resource).held_by.get(hub) == Some(&true);
+    if !is_same || was_holder == holds {
         return Ok(());
     }
     let mut resource = Value::clone(&view.resource);
-    merge_patch(&mut resource, &json!({"status": {HELD_BY: {hub: holds}}}));
+    let status = ReleaseResourceStatus { held_by: [(hub.to_owned(), holds)].into(), ..Default::default() };
+    merge_patch(&mut resource, &json!({"status": status}));
     let reason = format!("hub {hub} {} the content", if holds { "holds" } else { "lacks" });
     replica
         .write(DocumentWrite {

@@ -3,8 +3,12 @@
 //! Older nodes have no document kind for namespaces, so the limit is stored as an annotation on a draft profile, which
 //! applies to no site.
 
+use driftless_core::name::Kind;
+use driftless_model::encode;
 use driftless_model::meta::ObjectMeta;
-use serde_json::{Value, json};
+use driftless_model::resources::profile::{ProfileLifecycle, ProfileResource, ProfileResourceSpec};
+use driftless_model::resources::selector::SiteSelector;
+use serde_json::Value;
 
 /// Name of the draft profile that stores a namespace's site limit.
 pub const PROFILE: &str = "driftless-limits";
@@ -15,11 +19,21 @@ pub const PERMIT: &str = "driftless.dev/max-sites";
 
 /// Builds the draft profile that sets a namespace's site limit.
 pub fn profile(limit: &str) -> Value {
-    json!({
-        "apiVersion": "driftless.dev/v1",
-        "kind": "Profile",
-        "metadata": {"name": PROFILE, "annotations": {LIMIT: limit}},
-        "spec": {"lifecycle": "Draft", "priority": 0, "selector": {"matchAll": true}},
+    encode(&ProfileResource {
+        api_version: "driftless.dev/v1".to_owned(),
+        kind: Kind::Profile.name().to_owned(),
+        metadata: ObjectMeta {
+            name: PROFILE.to_owned(),
+            annotations: [(LIMIT.to_owned(), limit.to_owned())].into(),
+            ..Default::default()
+        },
+        spec: ProfileResourceSpec {
+            lifecycle: Some(ProfileLifecycle::Draft),
+            priority: Some(0),
+            selector: Some(SiteSelector::all_sites()),
+            ..Default::default()
+        },
+        ..Default::default()
     })
 }
 

@@ -5,6 +5,7 @@
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::{REVISION_SHORT_DIGITS, revision};
+use driftless_model::resources::profile::ProfileLifecycle;
 use serde_json::{Value, json};
 
 /// Returns the document name of a revision's archive, or `None` if the revision is too short or the name too long.
@@ -25,7 +26,7 @@ pub(crate) fn origin(archive: &Document) -> Option<(Document, &str)> {
 pub(crate) fn packed(spec: &Value) -> Value {
     let mut spec = spec.as_object().cloned().unwrap_or_default();
     spec.remove("revision");
-    spec.insert("lifecycle".to_owned(), json!("Archived"));
+    spec.insert("lifecycle".to_owned(), json!(ProfileLifecycle::Archived));
     json!({"spec": spec})
 }
 
@@ -33,10 +34,11 @@ pub(crate) fn packed(spec: &Value) -> Value {
 /// each value.
 pub(crate) fn unpacked(archive: &Value, wanted: &str) -> Option<Value> {
     let mut spec = archive["spec"].as_object()?.clone();
-    spec.remove("lifecycle").filter(|lifecycle| lifecycle == "Archived")?;
+    spec.remove("lifecycle").filter(|lifecycle| lifecycle == ProfileLifecycle::Archived.as_str())?;
     spec.insert("revision".to_owned(), json!(wanted));
     let mut spec = Value::Object(spec);
-    let mut lifecycles = ["Published", "Draft", "Archived"].into_iter();
+    let mut lifecycles =
+        [ProfileLifecycle::Published, ProfileLifecycle::Draft, ProfileLifecycle::Archived].into_iter();
     while !revision(&spec).starts_with(wanted) {
         spec["lifecycle"] = json!(lifecycles.next()?);
     }

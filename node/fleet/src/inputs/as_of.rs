@@ -11,6 +11,8 @@ use std::sync::Arc;
 use driftless_core::document::{DocumentState, RebuildError};
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{HistoryEntry, PastError, View, as_of};
+use driftless_model::resources::overrides::OverrideExpiryView;
+use driftless_model::resources::profile::ProfileSpecView;
 use serde_json::Value;
 
 use super::pinned_revisions::{Pinned, pin, pinned};
@@ -197,7 +199,8 @@ impl NamespaceInputs {
         own.retain(|object| {
             let is_local = object.name.strip_prefix(site.name()) == Some(".local");
             let written_ms = local_ms.filter(|_| is_local);
-            expiry_of(&object.root["spec"], written_ms, resource).is_none_or(|(at_ms, _)| at_ms > time_ms)
+            expiry_of(&OverrideExpiryView::of(&object.root), written_ms, resource)
+                .is_none_or(|(at_ms, _)| at_ms > time_ms)
         });
     }
 
@@ -208,14 +211,8 @@ impl NamespaceInputs {
 
     /// Returns whether any object depends on claims that sites report.
     fn uses_claims(&self) -> bool {
-        let asks = |object: &InputObject| {
-            let spec = &object.root["spec"];
-            let terms = spec.pointer("/selector/claims").and_then(Value::as_array);
-            let mut variables = spec["variables"].as_array().into_iter().flatten();
-            let from_claims = |from: &str| from.starts_with("claims.");
-            terms.is_some_and(|terms| !terms.is_empty())
-                || variables.any(|variable| variable["from"].as_str().is_some_and(from_claims))
-        };
-        self.profiles.iter().chain(&self.selector_overrides).any(asks)
+        // An override's selector has the same form as a profile's, and it declares no variables.
+        let mut objects = self.profiles.iter().chain(&self.selector_overrides);
+        objects.any(|object| ProfileSpecView::of(&object.root).uses_claims())
     }
 }

@@ -8,6 +8,7 @@ use driftless_core::name::Kind;
 use driftless_core::replica::View;
 use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMove, RolloutMoveState, RolloutMoves};
 use driftless_core::resolve::{ObjectInput, revision};
+use driftless_model::resources::profile::ProfileSpecView;
 use serde_json::{Value, json};
 
 use super::SiteFacts;
@@ -59,7 +60,7 @@ impl InputObject {
                 return find(wanted);
             }
             let mut own = Arc::clone(&view.resource);
-            if own["spec"][REVISION_SLOT].as_str().unwrap_or_default() != wanted {
+            if ProfileSpecView::of(&own).revision != wanted {
                 Arc::make_mut(&mut own)["spec"][REVISION_SLOT] = json!(wanted);
             }
             Ok(own)

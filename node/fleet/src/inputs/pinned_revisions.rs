@@ -11,6 +11,8 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{HistoryEntry, Replica, ReplicaView, View, attributed, each_state};
 use driftless_core::resolve::{UNKNOWN_REVISION, revision};
 use driftless_core::store::StoreError;
+use driftless_model::decode;
+use driftless_model::resources::profile::ProfileSpecView;
 use serde_json::{Value, json};
 
 use super::{InputObject, archive};
@@ -139,7 +141,7 @@ fn archived(
 /// Returns the revision that a profile pins, unless it is the profile's current revision.
 pub fn pin(profile: &Value) -> Option<String> {
     let spec = &profile["spec"];
-    let pin = spec["revision"].as_str().unwrap_or_default();
+    let pin = decode::<ProfileSpecView<'_>>(spec).revision;
     let is_own = pin.is_empty() || revision(spec).starts_with(pin);
     (!is_own).then(|| pin.to_owned())
 }

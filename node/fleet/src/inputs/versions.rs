@@ -7,6 +7,7 @@ use driftless_content::signatures::TrustedSigningKeys;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
+use driftless_model::resources::app::{AppResourceSpec, LayerAppsView};
 use serde_json::Value;
 
 use super::{InputObject, NamespaceInputs, SiteFacts};
@@ -22,7 +23,10 @@ impl NamespaceInputs {
 
     /// Returns the apps with `waitForContent`, whose sites activate a release only once its content is downloaded.
     pub fn waiting_apps(&self) -> impl Iterator<Item = &str> {
-        self.apps.iter().filter(|app| app.written["spec"]["waitForContent"] == true).map(|app| &*app.name)
+        self.apps
+            .iter()
+            .filter(|app| AppResourceSpec::of(&app.written).wait_for_content)
+            .map(|app| &*app.name)
     }
 
     /// Returns the trusted signing keys of each app that requires signatures.
@@ -34,20 +38,18 @@ impl NamespaceInputs {
     pub fn named_versions(&self) -> AppVersionSet {
         let mut named = AppVersionSet::new();
         for app in &self.apps {
-            let channels = app.root["spec"]["channels"].as_object().into_iter().flatten();
+            let channels = AppResourceSpec::of(&app.root).channels.into_values();
             // For an app, the `spec` of a rollout target is the version string.
-            let versions = channels.map(|(_, version)| version).chain(app.specs()).filter_map(Value::as_str);
-            named.extend(versions.map(|version| (app.name.to_string(), version.to_owned())));
+            let targets = app.specs().filter_map(Value::as_str).map(str::to_owned);
+            named.extend(channels.chain(targets).map(|version| (app.name.to_string(), version)));
         }
         let layers = self
             .profiles
             .iter()
             .chain(&self.selector_overrides)
             .chain(self.site_overrides.values().flatten());
-        let fixed = layers.flat_map(InputObject::specs).flat_map(entries);
-        named.extend(
-            fixed.filter_map(|(app, entry)| Some((app.to_owned(), entry["version"].as_str()?.to_owned()))),
-        );
+        let entries = layers.flat_map(InputObject::specs).flat_map(LayerAppsView::entries);
+        named.extend(entries.filter_map(|entry| Some((entry.app.to_owned(), entry.version?.to_owned()))));
         named
     }
 
@@ -73,20 +75,14 @@ pub(crate) fn versions_in(
     spec: &Value,
 ) -> Result<AppVersionSet, StoreError> {
     let mut versions = AppVersionSet::new();
-    for (app, entry) in entries(spec) {
-        let version = match (entry["channel"].as_str(), Document::new(Kind::App, namespace, app)) {
-            (Some(channel), Ok(app)) => replica
-                .get(&app)?
-                .map(|app| app.resource["spec"]["channels"][channel].clone())
-                .unwrap_or_default(),
-            _ => entry["version"].clone(),
+    for entry in LayerAppsView::entries(spec) {
+        let version = match (entry.channel, Document::new(Kind::App, namespace, entry.app)) {
+            (Some(channel), Ok(app)) => {
+                replica.get(&app)?.and_then(|app| AppResourceSpec::of(&app.resource).channels.remove(channel))
+            }
+            _ => entry.version.map(str::to_owned),
         };
-        versions.extend(version.as_str().map(|version| (app.to_owned(), version.to_owned())));
+        versions.extend(version.map(|version| (entry.app.to_owned(), version)));
     }
     Ok(versions)
-}
-
-/// Returns the entries of `spec.apps`, each with its app.
-fn entries(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    spec["apps"].as_array().into_iter().flatten().filter_map(|entry| Some((entry["app"].as_str()?, entry)))
 }

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use driftless_core::name::Kind;
 use driftless_core::resolve::Resolution;
 use driftless_core::resolve::moves::RolloutMoveState;
+use driftless_model::decode;
+use driftless_model::v1::active::{ActiveApp, ActiveProfile};
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::inputs::{NamespaceInputs, SiteFacts};
@@ -36,7 +39,7 @@ impl RolloutAdmission {
                 seen.insert(&found.id);
                 let is_used = kind == Kind::Profile
                     || resolution.failed.is_some()
-                    || resolution.apps[name]["channel"] == *found.slot;
+                    || decode::<ActiveApp>(&resolution.apps[name]).channel.as_ref() == Some(&found.slot);
                 if found.state == RolloutMoveState::Undo {
                     undone.push((kind, name.to_owned(), found.to.clone()));
                 } else if is_used && site.admitted(moves, &found.slot).is_some_and(|run| run.id == found.id) {
@@ -51,16 +54,30 @@ impl RolloutAdmission {
 
     /// Returns whether changing from `active` to `desired` rolls back the target of an undone rollout.
     pub fn undoes(&self, active: &Value, desired: &Value) -> bool {
+        if self.undone.is_empty() {
+            return false;
+        }
+        let [active, desired] = [active, desired].map(decode::<ConfigVersionsView>);
         self.undone.iter().any(|(kind, name, to)| {
-            let runs = |config: &Value| match kind {
-                Kind::App => config["apps"][name]["version"] == **to,
-                _ => config["profiles"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .any(|run| run["name"] == **name && run["revision"] == **to),
+            let runs = |config: &ConfigVersionsView| match kind {
+                Kind::App => config.apps.get(name).is_some_and(|run| run.version == *to),
+                _ => config.profiles.iter().any(|run| run.name == *name && run.revision == *to),
             };
-            runs(active) && !runs(desired)
+            runs(&active) && !runs(&desired)
         })
     }
+}
+
+/// The versions and revisions in a site configuration or a desired cluster state, without the values of either.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ConfigVersionsView {
+    apps: BTreeMap<String, AppVersionView>,
+    profiles: Vec<ActiveProfile>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct AppVersionView {
+    version: String,
 }

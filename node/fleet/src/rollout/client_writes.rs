@@ -6,9 +6,10 @@ use driftless_core::replica::{Replica, View};
 use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoveState, RolloutMoves};
 use driftless_core::schema::FieldError;
 use driftless_core::store::StoreError;
+use driftless_model::resources::rollout::{RolloutStatus, RolloutStatusPhase};
 use serde_json::{Value, json};
 
-use super::record::{Rollout, RolloutPhase, active_rollout};
+use super::record::{Rollout, active_rollout};
 use super::spec::{PROMOTED_ALL, RolloutSpec};
 use crate::hubs;
 
@@ -32,7 +33,8 @@ pub fn keep_status(
         if document.kind() == Kind::Rollout
             && before.is_none_or(|before| before.resource["spec"] != resource["spec"])
         {
-            resource["status"] = json!({"phase": RolloutPhase::Pending});
+            resource["status"] =
+                json!(RolloutStatus { phase: RolloutStatusPhase::Pending, ..Default::default() });
         }
         return Ok(None);
     };
@@ -82,6 +84,9 @@ fn check_subject_write(
     Ok(None)
 }
 
+/// Validates a write to a rollout, and carries over the fields that a manifest may omit.
+///
+/// The spec has not passed the schema yet, so it is compared as JSON: decoding would hide a field of the wrong type.
 fn check_rollout_write(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
     let before = &rollout.view.resource["spec"];
     if rollout.status().id.is_empty() {

@@ -11,6 +11,7 @@ use driftless_core::replica::{Replica, View};
 use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState, RolloutMoves};
 use driftless_core::store::StoreError;
 use driftless_model::decode;
+use driftless_model::meta::ObjectMeta;
 use driftless_model::resources::rollout::{RolloutResourceSpec, RolloutStatus, RolloutStatusPhase};
 use serde::Serialize;
 use serde_json::Value;
@@ -159,7 +160,7 @@ impl Rollout {
     }
 
     fn generation(&self) -> u64 {
-        self.view.resource["metadata"]["generation"].as_u64().unwrap_or_default()
+        ObjectMeta::of(&self.view.resource).generation.unwrap_or_default()
     }
 }
 

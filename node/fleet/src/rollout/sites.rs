@@ -2,6 +2,8 @@
 
 use driftless_core::resolve::SiteAttributes;
 use driftless_core::resolve::moves::{RolloutMove, SiteRank, selects};
+use driftless_model::decode;
+use driftless_model::resources::node_report::ConditionView;
 use serde_json::Value;
 
 use crate::site_reports::{HEALTHY, OUTSIDE_WINDOW, PREFETCHING, SiteNodeReport, reports};
@@ -80,27 +82,27 @@ impl SiteRolloutProgress {
     }
 
     fn of_node(report: &SiteNodeReport<'_>, desired: Result<&str, &str>) -> Self {
-        let Some(health) = report.condition(HEALTHY) else { return Self::Older };
-        let failed =
-            |condition: &Value| Self::Failed(condition["message"].as_str().unwrap_or_default().to_owned());
-        let applied = report.condition("Applied").unwrap_or(&Value::Null);
+        let condition = |kind: &str| report.condition(kind).map(decode::<ConditionView<'_>>);
+        let Some(health) = condition(HEALTHY) else { return Self::Older };
+        let failed = |condition: &ConditionView<'_>| Self::Failed(condition.message.to_owned());
+        let applied = condition("Applied").unwrap_or_default();
         let hash = match desired {
             _ if report.condition("Held").is_some() => return Self::Held,
             Err(why) => return Self::Failed(why.to_owned()),
             Ok(hash) => hash,
         };
         // A site without a profile has no desired configuration, and keeps what it runs.
-        if report.field("desired")["configHash"] != hash && applied["reason"] != "NoProfile" {
+        if report.view().desired.config_hash != Some(hash) && applied.reason != "NoProfile" {
             return Self::Updating;
         }
-        match applied["reason"].as_str().unwrap_or_default() {
-            "Applied" if health["status"] == "False" => failed(health),
-            "Applied" if health["reason"] == "Starting" => Self::Updating,
+        match applied.reason {
+            "Applied" if health.status == "False" => failed(&health),
+            "Applied" if health.reason == "Starting" => Self::Updating,
             "Applied" | "NoProfile" => Self::Healthy,
             "Pending" => Self::Updating,
             OUTSIDE_WINDOW => Self::OutsideWindow,
             PREFETCHING => Self::Prefetching,
-            _ => failed(applied),
+            _ => failed(&applied),
         }
     }
 }

@@ -134,7 +134,7 @@ pub(in crate::apply) fn last_reported(held: &NodeReplica, place: &SiteIdentity) 
 fn term_of_others(held: &NodeReplica, place: &SiteIdentity) -> Result<u64, StoreError> {
     let status = site_status(held, place)?;
     let others = reports(&status).filter(|report| report.node != place.node);
-    Ok(others.filter_map(|report| report.field(CLUSTER)["term"].as_u64()).max().unwrap_or_default())
+    Ok(others.filter_map(|report| report.view().cluster.term).max().unwrap_or_default())
 }
 
 fn site_status(held: &NodeReplica, place: &SiteIdentity) -> Result<Value, StoreError> {

@@ -75,6 +75,9 @@ async fn embedded_edge_joins_replicates_and_restarts_offline() {
     ));
     let status = edge.status().await.unwrap();
     assert_eq!(status["node"], "n1");
+    let report = edge.node_report().await.unwrap();
+    assert_eq!((&*report.site, &*report.node), ("store-17", "n1"));
+    assert!(report.api.starts_with("http") && report.active.is_some_and(|active| active.profiles.len() == 1));
     edge.stop().await.unwrap();
     std::fs::remove_file(token).unwrap();
     // The edge starts again, without hubs and without a token.
@@ -127,6 +130,8 @@ async fn assert_change_is_traced(hub: &Daemon, edge: &Edge) {
     let peers = edge.peers().await.unwrap();
     let lag = ["lagEvents", "lagBytes", "lagSeconds"].map(|key| peers["peers"][0][key].as_f64());
     assert_eq!(lag, [Some(0.0); 3], "{peers}");
+    assert_eq!(edge.peer_list().await.unwrap().peers.len(), 1);
+    assert_eq!(edge.change_trace(&change).await.unwrap().sites.len(), 1);
     let metrics = hub.runtime().metrics().await;
     let family = |name: &str| metrics.iter().find(|metric| metric.name == name).unwrap();
     assert_eq!(family("driftless_peers").samples.iter().map(|(_, count)| count).sum::<f64>(), 1.0);

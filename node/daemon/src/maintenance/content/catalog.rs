@@ -16,6 +16,7 @@ use driftless_core::store::StoreError;
 use driftless_fleet::follower::ChangeCursor;
 use driftless_fleet::hubs::content_quota;
 use driftless_fleet::node_replica::NodeReplica;
+use driftless_model::resources::release::ReleaseResourceSpec;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -116,9 +117,9 @@ impl CatalogScanner {
             self.unreadable.remove(namespace);
             // A push uploads the blobs before it writes the release, so the hub may already store them.
             let is_here = |resource: &Value| {
-                let first = resource["spec"]["artifacts"].get(0).unwrap_or(&resource["spec"]);
-                let first =
-                    first["digest"].as_str().and_then(|text| BlobId::new(namespace, text.parse().ok()?));
+                let spec = ReleaseResourceSpec::of(resource);
+                let first = spec.artifacts.first().map_or(&spec.digest, |artifact| &artifact.digest);
+                let first = first.parse().ok().and_then(|digest| BlobId::new(namespace, digest));
                 ReleaseContent::has_content(resource) || first.is_some_and(|id| blobs.size(&id).is_some())
             };
             let releases = inputs.releases().filter(|resource| is_here(resource));

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use driftless_content::oci::{Descriptor, Reference};
+use driftless_content::oci::Reference;
 use driftless_content::registry::{RepositoryKey, RepositoryLink, RepositoryName, names_of, tags};
-use driftless_content::release::{Artifact, ReleaseContent};
+use driftless_content::release::ReleaseContent;
 use driftless_content::signatures::{SignatureVerdict, TrustedSigningKeys};
 use driftless_content::{BlobId, ContentStore, on_disk};
 use driftless_core::name::{Document, Kind};
@@ -18,6 +18,9 @@ use driftless_fleet::clock::now_ms;
 use driftless_fleet::follower::ChangeCursor;
 use driftless_fleet::hubs::content::moved_tag;
 use driftless_format::import::name_suffix;
+use driftless_model::encode;
+use driftless_model::resources::app::AppResourceSpec;
+use driftless_model::resources::release::{ReleaseArtifact, ReleaseResourceSpec};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -152,15 +155,15 @@ fn write(replica: &mut Replica, wanted: PendingRelease, by: &str) -> Result<(), 
 
 impl ReleaseFromPolicy {
     fn of(replica: &Replica, app: &Document, resource: &Value) -> Option<Self> {
-        let from = &resource["spec"]["releaseFrom"];
-        let image = from["image"].as_str()?.parse();
+        let from = AppResourceSpec::of(resource).release_from?;
+        let image = from.image?.parse();
         let image =
             image.inspect_err(|error| tracing::warn!(%app, %error, "releaseFrom has no effect")).ok()?;
         let all = replica.names(Kind::Release, Some(app.namespace()), &LabelSelector::new());
         Some(Self {
             app: app.clone(),
             image,
-            patterns: from["tags"].as_str().unwrap_or("*").to_owned(),
+            patterns: from.tags.unwrap_or_else(|| "*".to_owned()),
             keys: TrustedSigningKeys::of(resource),
             released: all.into_iter().filter(|release| release.owner() == Some(app.name())).collect(),
         })
@@ -200,12 +203,13 @@ impl ReleaseFromPolicy {
         let image = link.digest.sha256().ok_or("a release needs a digest of SHA-256")?;
         let artifact = |url: String, link: RepositoryLink| {
             let size = BlobId::new(self.app.namespace(), link.stored).and_then(|id| content.blobs.size(&id));
-            let descriptor =
-                Descriptor { media_type: link.media_type.unwrap_or_default(), digest: link.stored, size };
-            Artifact {
+            ReleaseArtifact {
+                media_type: link.media_type.unwrap_or_default(),
+                digest: link.stored.to_string(),
+                size,
                 url: Some(url),
-                subject: Some(image).filter(|image| *image != link.stored),
-                ..descriptor.into()
+                subject: (image != link.stored).then(|| image.to_string()),
+                ..Default::default()
             }
         };
         let referrers = content.repositories.find(repository).map(|found| found.referrers(&link.digest));
@@ -217,7 +221,13 @@ impl ReleaseFromPolicy {
             let link = content.repositories.link(repository, &RepositoryKey::Tag(tag.clone()));
             artifacts.extend(link.map(|link| artifact(self.url(Some(&tag), None), link)));
         }
-        let spec = json!({"app": self.app.name(), "version": tag, "digest": image, "artifacts": artifacts});
+        let spec = encode(&ReleaseResourceSpec {
+            app: self.app.name().to_owned(),
+            version: tag.to_owned(),
+            digest: image.to_string(),
+            artifacts,
+            ..Default::default()
+        });
         let metadata = json!({"name": document.name(), "namespace": document.namespace()});
         let release = ReleaseContent::read(&json!({"metadata": metadata, "spec": spec}))
             .ok_or("it gives no valid release")?;

@@ -7,6 +7,9 @@ use driftless_core::replica::{LabelSelector, Replica, View, before};
 use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState};
 use driftless_core::resolve::{revision, short};
 use driftless_core::store::StoreError;
+use driftless_model::encode;
+use driftless_model::meta::ObjectMeta;
+use driftless_model::resources::release::ReleaseIdentityView;
 use serde_json::Value;
 
 use super::{Rollout, active_rollout};
@@ -69,7 +72,9 @@ impl Rollout {
         }
         // Derive the id deterministically, so that two hubs that start the same rollout with the same base and target
         // create the same step.
-        let id = blake3::hash(format!("{} {from} {to}", self.view.resource["metadata"]["uid"]).as_bytes());
+        // The uid is hashed as JSON, with its quotes, as in earlier releases.
+        let uid = encode(&ObjectMeta::of(&self.view.resource).uid);
+        let id = blake3::hash(format!("{uid} {from} {to}").as_bytes());
         let moved = RolloutMove { id: short(&id.to_hex()).to_owned(), from, to, ..self.new_move() };
         Ok(Ok(RolloutStartPlan { moved, specs }))
     }
@@ -186,8 +191,11 @@ impl Rollout {
         }
         let releases = replica.names(Kind::Release, Some(app.document.namespace()), &LabelSelector::new());
         for release in releases.iter().filter(|release| release.owner() == app.document.owner()) {
-            let is_target = |spec: &Value| spec["version"] == **to && spec["yanked"] != true;
-            if replica.get(release)?.is_some_and(|release| is_target(&release.resource["spec"])) {
+            let is_target = |spec: ReleaseIdentityView<'_>| spec.version == Some(to.as_str()) && !spec.yanked;
+            if replica
+                .get(release)?
+                .is_some_and(|release| is_target(ReleaseIdentityView::of(&release.resource)))
+            {
                 return Ok(Ok((from.to_owned(), to.clone(), vec![])));
             }
         }

@@ -8,6 +8,9 @@ use driftless_core::replica::{ChangeRequest, DocumentWrite, LabelSelector, Repli
 use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState};
 use driftless_core::resolve::revision;
 use driftless_format::time::rfc3339;
+use driftless_model::encode;
+use driftless_model::meta::{Condition, ConditionStatus};
+use driftless_model::resources::rollout::{RolloutResourceSpec, RolloutStatus};
 use serde_json::{Value, json};
 
 use super::begin::RolloutStartPlan;
@@ -31,6 +34,14 @@ pub struct RolloutWriter<'a> {
     pub now_ms: u64,
 }
 
+/// A change of a rollout's status.
+struct RolloutStatusPatch {
+    /// The fields to set. Those at their defaults stay as they are, except for the phase.
+    set: RolloutStatus,
+    /// Whether the reason of an earlier stop is removed.
+    clears_failure: bool,
+}
+
 impl RolloutWriter<'_> {
     /// Reconciles a rollout's step and status with its spec, independently of site reports. Writes nothing if they
     /// already agree.
@@ -42,11 +53,11 @@ impl RolloutWriter<'_> {
         let wanted = rollout.programme.state;
         let is_coordinator = rollout.programme.coordinator == self.hub;
         let slot = rollout.programme.slot();
-        let mut status = json!({});
+        let mut status = RolloutStatus::default();
         match rollout.moved() {
             moved if wanted == RolloutMoveState::Undo && rollout.can_be_undone() => {
                 if moved.is_none_or(|moved| moved.state != RolloutMoveState::Undo) {
-                    status["undoneAt"] = json!(rfc3339(self.now_ms));
+                    status.undone_at = rfc3339(self.now_ms);
                     self.stop(&rollout, moved.cloned().unwrap_or_else(|| rollout.new_move()))?;
                 } else if rollout.moves.base(slot) != rollout.moves.written(slot) {
                     let base = base_patch(&rollout, rollout.moves.base(slot));
@@ -65,16 +76,16 @@ impl RolloutWriter<'_> {
                 let (stale, kept): (Vec<RolloutMove>, _) =
                     rollout.moves.all().iter().cloned().partition(|found| found.id == rollout.status.id);
                 if !stale.is_empty() {
-                    status["coordinatedApart"] = json!(true);
+                    status.coordinated_apart = true;
                     self.write_moves(&rollout, &kept, json!({}), "it is over")?;
                 }
             }
             Some(moved) if moved.hubs.len() > 1 && rollout.programme.previous_coordinator.is_some() => {
-                status["coordinatedApart"] = json!(true);
+                status.coordinated_apart = true;
             }
             Some(_) => {}
         }
-        self.write_status(document, status)?;
+        self.write_status(document, RolloutStatusPatch { set: status, clears_failure: false })?;
         if is_coordinator { self.resolve_status_conflicts(document) } else { Ok(()) }
     }
 
@@ -87,7 +98,7 @@ impl RolloutWriter<'_> {
         let is_current =
             Rollout::read(self.replica, document)?.is_some_and(|now| versions(&now) == versions(rollout));
         let Some(moved) = rollout.running().filter(|_| is_current) else { return Ok(()) };
-        let mut status = json!({"failure": null});
+        let mut status = RolloutStatus::default();
         match decision {
             RolloutDecision::Wait(_) => return Ok(()),
             RolloutDecision::Move(next) => {
@@ -108,16 +119,21 @@ impl RolloutWriter<'_> {
                 let mut patch = base_patch(rollout, &moved.to);
                 patch["status"]["since"][&moved.slot] = json!(moved.number);
                 self.write_moves(rollout, &others, patch, "finished")?;
-                status["finishedAt"] = json!(rfc3339(self.now_ms));
+                status.finished_at = rfc3339(self.now_ms);
             }
         }
-        self.write_status(document, status)
+        self.write_status(document, RolloutStatusPatch { set: status, clears_failure: true })
     }
 
     /// Makes this hub the coordinator.
     pub fn take_over(&mut self, rollout: &Rollout) -> Result<(), WriteError> {
         let previous = &rollout.programme.coordinator;
-        let patch = json!({"spec": {"coordinator": self.hub, "previousCoordinator": previous}});
+        let spec = RolloutResourceSpec {
+            coordinator: Some(self.hub.to_owned()),
+            previous_coordinator: Some(previous.clone()),
+            ..Default::default()
+        };
+        let patch = json!({"spec": spec});
         self.patch(&rollout.view.document, patch, &format!("hub {previous} does not answer"))
     }
 
@@ -127,7 +143,7 @@ impl RolloutWriter<'_> {
         &mut self,
         rollout: &Rollout,
         RolloutStartPlan { moved, specs }: RolloutStartPlan,
-    ) -> Result<Value, WriteError> {
+    ) -> Result<RolloutStatus, WriteError> {
         let mut all = vec![moved.clone()];
         let (undone, others): (Vec<RolloutMove>, _) =
             rollout.moves.counting().cloned().partition(|found| found.state == RolloutMoveState::Undo);
@@ -145,9 +161,14 @@ impl RolloutWriter<'_> {
             base_patch(rollout, &moved.from),
             &format!("from {} to {}", moved.from, moved.to),
         )?;
-        Ok(
-            json!({"id": moved.id, "number": moved.number, "from": moved.from, "to": moved.to, "startedAt": rfc3339(self.now_ms)}),
-        )
+        Ok(RolloutStatus {
+            id: moved.id,
+            number: Some(moved.number.into()),
+            from: moved.from,
+            to: moved.to,
+            started_at: rfc3339(self.now_ms),
+            ..Default::default()
+        })
     }
 
     /// Archives these profile specs, and deletes the archives that no rollout step needs.
@@ -225,7 +246,7 @@ impl RolloutWriter<'_> {
     }
 
     /// Merges these fields into the rollout's status, along with the resulting phase and conditions.
-    fn write_status(&mut self, document: &Document, mut status: Value) -> Result<(), WriteError> {
+    fn write_status(&mut self, document: &Document, mut patch: RolloutStatusPatch) -> Result<(), WriteError> {
         let Some(mut rollout) = Rollout::read(self.replica, document)? else { return Ok(()) };
         if !rollout.status_json().is_object() {
             return Ok(());
@@ -233,19 +254,24 @@ impl RolloutWriter<'_> {
         let stored = rollout.status_json().clone();
         driftless_core::replica::merge_patch(
             &mut std::sync::Arc::make_mut(&mut rollout.view.resource)["status"],
-            &status,
+            &patch.to_json(),
         );
         rollout.status = status_of(&rollout.view.resource);
         let phase = rollout.phase();
-        let is_finished = if phase == RolloutPhase::Finished { "True" } else { "False" };
+        let is_finished =
+            if phase == RolloutPhase::Finished { ConditionStatus::True } else { ConditionStatus::False };
         let conflict = rollout.conflict().filter(|_| phase == RolloutPhase::Blocked);
         let message = conflict.map_or_else(|| rollout.status.failure.clone(), |conflict| conflict.message);
-        status["phase"] = json!(phase);
-        status["conditions"] =
-            json!([{"type": "Finished", "status": is_finished, "reason": phase, "message": message}]);
-        if let Some(wave) = rollout.wave() {
-            status["wave"] = json!(wave);
-        }
+        patch.set.phase = phase.into();
+        patch.set.conditions = vec![Condition {
+            r#type: "Finished".to_owned(),
+            status: is_finished,
+            reason: patch.set.phase.to_string(),
+            message,
+            ..Default::default()
+        }];
+        patch.set.wave = rollout.wave().map(str::to_owned);
+        let status = patch.to_json();
         if status.as_object().into_iter().flatten().all(|(key, value)| stored[key] == *value) {
             return Ok(());
         }
@@ -284,6 +310,17 @@ impl RolloutWriter<'_> {
         self.replica
             .write(DocumentWrite::new(document.clone(), change, self.by, self.now_ms).because(&reason))
             .map(drop)
+    }
+}
+
+impl RolloutStatusPatch {
+    /// Returns the change as a JSON merge patch of the status.
+    fn to_json(&self) -> Value {
+        let mut patch = encode(&self.set);
+        if self.clears_failure {
+            patch["failure"] = Value::Null;
+        }
+        patch
     }
 }
 

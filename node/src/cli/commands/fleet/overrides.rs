@@ -9,7 +9,11 @@ use driftless_core::resolve::path::ValuePath;
 use driftless_core::schema::objects::ObjectKey;
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
-use driftless_model::request::RequestPath;
+use driftless_model::encode;
+use driftless_model::meta::ObjectMeta;
+use driftless_model::resources::overrides::{OverrideResource, OverrideResourceSpec};
+use driftless_model::resources::selector::SiteSelector;
+use driftless_model::v1::resolve::SiteResolutionRequest;
 use serde_json::{Map, Value, json};
 
 use crate::cli::arguments::{Intent, Limit, Removal};
@@ -160,11 +164,15 @@ impl Set {
         now_ms: u64,
     ) -> Result<Value, CliError> {
         let mut wanted = before.cloned().unwrap_or_else(|| {
-            json!({
-                "apiVersion": GROUP_VERSION,
-                "kind": "Override",
-                "metadata": {"name": name, "namespace": namespace},
-                "spec": {},
+            encode(&OverrideResource {
+                api_version: GROUP_VERSION.to_owned(),
+                kind: Kind::Override.name().to_owned(),
+                metadata: ObjectMeta {
+                    name: name.to_owned(),
+                    namespace: namespace.to_owned(),
+                    ..Default::default()
+                },
+                ..Default::default()
             })
         });
         if self.changes.is_empty() && self.values.is_empty() && self.vars.is_empty() && before.is_none() {
@@ -173,20 +181,26 @@ impl Set {
         let Value::Object(spec) = &mut wanted["spec"] else {
             return Err(CliError::Refused(format!("override {name:?} has no spec. Nothing was changed.")));
         };
-        if let Some(reason) = &self.intent.reason {
-            spec.insert("reason".to_owned(), json!(reason));
-        }
-        if !spec.contains_key("reason") {
+        if self.intent.reason.is_none() && !spec.contains_key("reason") {
             return Err(CliError::Usage("an override needs a reason: --reason TEXT".to_owned()));
         }
-        self.write_expiry(spec, before.is_none(), now_ms)?;
-        self.write_sites(spec)?;
-        for (field, value) in
-            [("priority", self.priority.map(Value::from)), ("owner", self.owner.clone().map(Value::from))]
-        {
-            if let Some(value) = value {
-                spec.insert(field.to_owned(), value);
+        let expires_at = self.expires_at(before.is_none(), now_ms)?;
+        let settings = OverrideResourceSpec {
+            reason: self.intent.reason.clone(),
+            permanent: self.permanent && expires_at.is_none(),
+            expires_at,
+            selector: self.site_selector()?,
+            priority: self.priority,
+            owner: self.owner.clone(),
+            ..Default::default()
+        };
+        if settings.permanent || settings.expires_at.is_some() {
+            for end in ["expiresAt", "permanent", "expired"] {
+                spec.remove(end);
             }
+        }
+        if let Value::Object(settings) = encode(&settings) {
+            spec.extend(settings);
         }
         for change in &self.changes {
             write_value(spec, self.object.as_ref(), change)?;
@@ -201,54 +215,38 @@ impl Set {
         Ok(wanted)
     }
 
-    fn write_expiry(&self, spec: &mut Map<String, Value>, is_new: bool, now_ms: u64) -> Result<(), CliError> {
-        let (field, value) = match (&self.lasts, &self.until) {
+    /// Returns the expiry time that the arguments give, or `None` if the override is permanent or keeps its expiry.
+    fn expires_at(&self, is_new: bool, now_ms: u64) -> Result<Option<String>, CliError> {
+        match (&self.lasts, &self.until) {
             (Some(lasts), _) => {
                 let wrong = || CliError::Usage(format!("--for: {lasts:?} is no duration such as 72h"));
                 let lasts_ms = parse_duration(lasts).ok_or_else(wrong)?;
-                ("expiresAt", json!(rfc3339(now_ms.saturating_add(lasts_ms))))
+                Ok(Some(rfc3339(now_ms.saturating_add(lasts_ms))))
             }
-            (None, Some(until)) if parse_rfc3339(until).is_some() => ("expiresAt", json!(until)),
+            (None, Some(until)) if parse_rfc3339(until).is_some() => Ok(Some(until.clone())),
             (None, Some(until)) => {
-                return Err(CliError::Usage(format!(
-                    "--until: {until:?} is no time such as 2027-01-01T00:00:00Z"
-                )));
+                Err(CliError::Usage(format!("--until: {until:?} is no time such as 2027-01-01T00:00:00Z")))
             }
-            (None, None) if self.permanent => ("permanent", json!(true)),
-            (None, None) if is_new => {
-                return Err(CliError::Usage(
-                    "when does the override expire? --for 72h, --until TIME, or --permanent".to_owned(),
-                ));
-            }
-            (None, None) => return Ok(()),
-        };
-        for end in ["expiresAt", "permanent", "expired"] {
-            spec.remove(end);
+            (None, None) if is_new && !self.permanent => Err(CliError::Usage(
+                "when does the override expire? --for 72h, --until TIME, or --permanent".to_owned(),
+            )),
+            (None, None) => Ok(None),
         }
-        spec.insert(field.to_owned(), value);
-        Ok(())
     }
 
-    fn write_sites(&self, spec: &mut Map<String, Value>) -> Result<(), CliError> {
-        let selector = match &self.selector {
-            None if self.all_sites => json!({"matchAll": true}),
-            None => return Ok(()),
-            Some(labels) => {
-                let mut wanted = Map::new();
-                for term in labels.split(',') {
-                    let wrong =
-                        || CliError::Usage(format!("-l: {term:?} is not LABEL=VALUE, as in class=store"));
-                    let (key, value) = term.split_once('=').ok_or_else(wrong)?;
-                    if key.is_empty() || key.ends_with('!') || value.starts_with('=') {
-                        return Err(wrong());
-                    }
-                    wanted.insert(key.to_owned(), json!(value));
-                }
-                json!({"matchLabels": wanted})
+    /// Returns the selector that the arguments give, if any.
+    fn site_selector(&self) -> Result<Option<SiteSelector>, CliError> {
+        let Some(labels) = &self.selector else { return Ok(self.all_sites.then(SiteSelector::all_sites)) };
+        let mut selector = SiteSelector::default();
+        for term in labels.split(',') {
+            let wrong = || CliError::Usage(format!("-l: {term:?} is not LABEL=VALUE, as in class=store"));
+            let (key, value) = term.split_once('=').ok_or_else(wrong)?;
+            if key.is_empty() || key.ends_with('!') || value.starts_with('=') {
+                return Err(wrong());
             }
-        };
-        spec.insert("selector".to_owned(), selector);
-        Ok(())
+            selector.match_labels.insert(key.to_owned(), value.to_owned());
+        }
+        Ok(Some(selector))
     }
 }
 
@@ -257,10 +255,9 @@ impl OverrideListArgs {
         let mut names = vec!["overrides".to_owned()];
         if let Some(site) = &self.site {
             let site = parse_of_kind(site, Kind::Site)?;
-            let question = json!({"site": site, "namespace": session.namespace});
-            let answer = session.post(&RequestPath::new("/v1/resolve"), &question).await?;
-            let applying = answer["overrides"].as_array().into_iter().flatten().filter_map(Value::as_str);
-            names.extend(applying.map(str::to_owned));
+            let namespace = Some(session.namespace.clone());
+            let request = SiteResolutionRequest { site: site.clone(), namespace, ..Default::default() };
+            names.extend(session.call(&request).await?.body.overrides);
             if names.len() == 1 {
                 crate::cli::output::note::note(&format!("No override applies to site/{site}."));
                 return Ok(());

@@ -9,11 +9,12 @@ use driftless_core::name::Kind;
 use driftless_fleet::rollout::PROMOTED_ALL;
 use driftless_model::decode;
 use driftless_model::meta::ResourceList;
-use driftless_model::request::{Decoded, RequestPath};
+use driftless_model::request::Decoded;
 use driftless_model::resources::rollout::{
     CountOrPercent, RolloutDesiredState, RolloutFailureBudget, RolloutResource, RolloutResourceSpec,
     RolloutStatusPhase, RolloutSubject,
 };
+use driftless_model::v1::access::WhoamiRequest;
 use driftless_model::v1::rollouts::{RolloutProgress, RolloutProgressRequest};
 use serde_json::json;
 
@@ -220,7 +221,7 @@ async fn progress(session: &CliSession, name: &str) -> Result<Decoded<RolloutPro
 }
 
 async fn own_hub(session: &CliSession) -> Result<String, CliError> {
-    Ok(decode(&session.get(&RequestPath::new("/v1/whoami")).await?["node"]))
+    Ok(session.call(&WhoamiRequest).await?.body.node)
 }
 
 fn failure_budget(max_failed: CountOrPercent) -> RolloutFailureBudget {

@@ -6,6 +6,7 @@ use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoves};
 use driftless_core::resolve::{revision, short};
 use driftless_format::time::{exact_duration, parse_duration};
 use driftless_model::meta::Resource;
+use driftless_model::resources::profile::ProfileSpecView;
 use driftless_model::resources::rollout::{
     CountOrPercent, RolloutDisruptionBudget, RolloutFailurePolicy, RolloutOfflinePolicy, RolloutResource,
     RolloutResourceSpec, RolloutSubject, RolloutSubjectKind, RolloutWave, WaveApproval,
@@ -207,10 +208,12 @@ pub(in crate::cli) fn keep_base(live: &Value, patch: &mut Value) -> Vec<Value> {
         let [present, newest] = [live, &after].map(|profile| revision(&profile["spec"]));
         let base =
             Some(moves.written(REVISION_SLOT)).filter(|pin| !pin.is_empty()).unwrap_or(short(&present));
-        let to =
-            patch["spec"][REVISION_SLOT].as_str().filter(|pin| !pin.is_empty()).unwrap_or(&newest).to_owned();
+        let to = Some(ProfileSpecView::of(patch).revision)
+            .filter(|pin| !pin.is_empty())
+            .unwrap_or(&newest)
+            .to_owned();
         if !to.starts_with(base) {
-            if after["spec"][REVISION_SLOT] != base {
+            if ProfileSpecView::of(&after).revision != base {
                 patch["spec"][REVISION_SLOT] = json!(base);
             }
             let subject = RolloutSubject { to_revision: Some(short(&to).to_owned()), ..untargeted.clone() };
