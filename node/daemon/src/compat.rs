@@ -4,13 +4,17 @@
 //! workspace uses these names.
 
 pub(crate) mod edge {
+    pub use driftless_agent::files as render;
+
     pub use crate::edge::{
         ConfigApplier as Applier, EdgeCondition as Condition, HealthCheck as Check, SiteIdentity as Place,
     };
 }
 
 pub(crate) mod root {
-    pub use crate::ExtraOptions as Extras;
+    pub use driftless_fleet::clock;
+
+    pub use crate::{ExtraOptions as Extras, owner as node};
 }
 
 pub(crate) mod owner {

@@ -26,8 +26,6 @@ use crate::{EdgeOptions, Runtime};
 
 pub use crate::Active;
 pub(crate) use driftless_agent::adopt_from_older_release;
-#[doc(hidden)]
-pub use driftless_agent::files as render;
 pub use driftless_agent::heap;
 pub use driftless_agent::{
     CommandError, EdgeCondition, HOOK_TIMEOUT, HealthCheck, Hook, HookError, MachinesError,

@@ -42,12 +42,6 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-// Deprecated re-exports, kept for source compatibility.
-#[doc(hidden)]
-pub use driftless_fleet::clock;
-#[doc(hidden)]
-pub use owner as node;
-
 pub use enrolment::exchange::{JoinFailure, join, join_again};
 pub use links::deliveries::ConvergenceError;
 pub(crate) use links::hubs as known_hubs;

@@ -8,6 +8,7 @@ use driftless_core::replica::Replica;
 
 use crate::follower::{ChangeCursor, ReplicaDelta};
 use crate::rollout::{Coordinator, Rollout};
+use crate::site_reports::{HEALTHY, SiteNodeReport};
 
 pub(crate) mod catch_up {
     pub use crate::catch_up::{
@@ -37,6 +38,21 @@ pub(crate) mod hub_answers {
     pub use crate::hub_answers::{HubResponse as Told, HubUnavailable as Silence};
 }
 
+pub(crate) mod hubs {
+    use driftless_core::capability::Capability;
+    use driftless_core::replica::Replica;
+    use driftless_core::store::StoreError;
+
+    use crate::hubs::capabilities;
+
+    /// Returns the first other hub that lacks the capability of this name. [`capabilities::lacking`] returns all of them.
+    pub fn lacking(replica: &Replica, feature: &str) -> Result<Option<String>, StoreError> {
+        let capability = Capability::from_name(feature);
+        let mut hubs = capabilities::other_hubs(replica)?.into_iter();
+        Ok(hubs.find(|hub| !capability.is_some_and(|it| hub.capabilities.contains(it))).map(|hub| hub.name))
+    }
+}
+
 pub(crate) mod hubs_content {
     pub use crate::hubs::content::record_holder as note;
 }
@@ -44,7 +60,7 @@ pub(crate) mod hubs_content {
 pub(crate) mod inputs {
     pub use crate::inputs::{
         AffectedSites as Reaches, HistoryCompacted as Forgotten, PinnedRevisionCache as Pins,
-        RelevantObjects as Relevant,
+        ReadModel as KeptInputs, RelevantObjects as Relevant,
     };
 }
 
@@ -105,5 +121,12 @@ impl Coordinator {
 impl Rollout {
     pub fn said(&self, field: &str) -> &str {
         self.status_field(field)
+    }
+}
+
+#[doc(hidden)]
+impl SiteNodeReport<'_> {
+    pub fn is_of_first_release(&self) -> bool {
+        self.condition(HEALTHY).is_none()
     }
 }

@@ -6,12 +6,14 @@ pub mod content_quota;
 pub mod site_addresses;
 pub mod site_limit;
 
-use driftless_core::capability::Capability;
 use driftless_core::ids::Author;
 use driftless_core::name::Kind;
 use driftless_core::replica::{LabelSelector, Replica};
 use driftless_core::store::StoreError;
 use driftless_model::resources::hub::HubSpec;
+
+#[doc(hidden)]
+pub use crate::compat::hubs::*;
 
 /// Returns the name and key of each hub that has not been revoked, sorted by name.
 pub fn enrolled(replica: &Replica) -> Result<Vec<(String, Option<Author>)>, StoreError> {
@@ -30,12 +32,4 @@ pub fn enrolled(replica: &Replica) -> Result<Vec<(String, Option<Author>)>, Stor
         .into_iter()
         .filter(|(_, key)| key.is_none_or(|key| !replica.authority().is_revoked(&key)))
         .collect())
-}
-
-/// Returns the first other hub that lacks the capability of this name. [`capabilities::lacking`] returns all of them.
-#[doc(hidden)]
-pub fn lacking(replica: &Replica, feature: &str) -> Result<Option<String>, StoreError> {
-    let capability = Capability::from_name(feature);
-    let mut hubs = capabilities::other_hubs(replica)?.into_iter();
-    Ok(hubs.find(|hub| !capability.is_some_and(|it| hub.capabilities.contains(it))).map(|hub| hub.name))
 }

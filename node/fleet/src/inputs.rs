@@ -39,9 +39,6 @@ pub use one_site::RelevantObjects;
 pub use pinned_revisions::pin;
 pub(crate) use pinned_revisions::spec_at;
 pub use pinned_revisions::{PinnedRevisionCache, applying_state, state_at};
-// The type's name in the first release, kept for source compatibility.
-#[doc(hidden)]
-pub use read_model::ReadModel as KeptInputs;
 pub use read_model::{ReadModel, SitesFacts, site_of};
 pub use selectors::AffectedSites;
 pub(crate) use versions::versions_in;

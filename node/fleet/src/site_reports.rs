@@ -100,12 +100,6 @@ impl<'a> SiteNodeReport<'a> {
         self.view().waits_for_cluster()
     }
 
-    /// Returns whether the node runs release 0.1.0, which reports no health.
-    #[doc(hidden)]
-    pub fn is_of_first_release(&self) -> bool {
-        self.condition(HEALTHY).is_none()
-    }
-
     /// Returns the condition of this type.
     pub fn condition(&self, kind: &str) -> Option<&'a Value> {
         self.fields["conditions"].as_array()?.iter().find(|condition| condition["type"] == kind)
