@@ -27,7 +27,9 @@
 //! access the replica through closures on the node's writer thread, and run commands as child processes. A separate
 //! process, `driftless cluster`, reconciles the site's Kubernetes cluster with the desired state that the agent publishes.
 //!
-//! This crate is internal API and may change in any release. Programs use `driftless::edge`, which is supported.
+//! # Supported API
+//! This crate is internal API and may change in any release. Programs use `driftless::edge`, which is supported;
+//! `node/examples/edge.rs` is a complete one. [`driftless_model::resources::node_report`] has the types of the report.
 
 mod apply;
 mod checkpoints;

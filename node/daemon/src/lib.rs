@@ -1,12 +1,28 @@
 //! The hub and edge daemons, which combine a replica, the sync engine and the HTTP API into a running node.
 //!
 //! [`start_hub`] and [`start_edge`] start a node in an empty or existing data directory, and return a [`Daemon`] that
-//! runs until it is stopped. [`run_hub`] and [`run_edge`] do the same for a whole process, with signal handling. These
-//! functions, the [`options`] and [`edge`] are the entry points for embedding; the command line is in another crate.
+//! runs until it is stopped. [`run_hub`] and [`run_edge`] do the same for a whole process, with signal handling.
 //!
-//! One writer thread owns the replica and the sync engine (see [`owner`]), and commits writes with group commit. No
-//! client gets a response, and no peer an event, before it is durable. A node serves reads and its own writes without
-//! any peer.
+//! ```no_run
+//! # use driftless_daemon::{DaemonError, HubOptions, start_hub};
+//! # async fn example() -> Result<(), DaemonError> {
+//! let hub = start_hub(HubOptions::new("/var/lib/driftless")).await?;
+//! println!("the API is at {}", hub.api_url());
+//! hub.stop().await
+//! # }
+//! ```
+//!
+//! # Supported API
+//! These functions, the [`options`] and [`edge`] are the entry points for embedding, and [`edge::Edge`] has an example of
+//! an edge inside a program. The command line is in another crate.
+//!
+//! # Guarantees
+//! - No client gets the response to a write, and no peer an event, before it is durable.
+//! - A node serves reads and its own writes without any peer. Its writes replicate asynchronously.
+//!
+//! # Model
+//! One writer thread owns the replica and the sync engine (see [`owner`]), and commits writes with group commit. All
+//! other parts are tokio tasks that send their reads and writes to that thread.
 //!
 //! | module | purpose |
 //! | --- | --- |

@@ -15,6 +15,7 @@ use std::time::Duration;
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, DocumentWrite};
+use driftless_fleet::clock;
 use driftless_identity::{
     JoinToken, NodeIdentity, PeerIdentity, SigningRequest, encode_certificates, https_client_config,
 };
