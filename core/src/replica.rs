@@ -101,9 +101,7 @@ pub enum OpenError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The store holds the state of another fleet.
-    #[error(
-        "this store belongs to the fleet {found}, not to {expected}; use the data directory of this fleet"
-    )]
+    #[error("this store belongs to fleet {found}, not to {expected}; use the data directory of this fleet")]
     Fleet {
         /// The fleet that the store belongs to.
         found: FleetId,

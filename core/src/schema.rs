@@ -4,7 +4,7 @@
 //! replicated event is accepted. Invalid input of any size or depth gives a list of errors that each name a field.
 
 pub mod duration;
-mod errors;
+pub(crate) mod errors;
 pub mod kinds;
 pub mod names;
 pub mod objects;

@@ -136,7 +136,7 @@ where
         },
         () = pulse.wait_for_timeout(connection) => {
             is_silent = true;
-            format!("nothing was heard for {} s", pulse.silent().as_secs())
+            format!("nothing was received for {} s", pulse.silent().as_secs())
         }
     };
     // The peer's reason for closing says more than a lost stream. Closing the connection would hide it.
@@ -189,7 +189,7 @@ async fn write_frames(send: &mut SendStream, outgoing: &mut mpsc::Receiver<Outgo
             match tokio::time::timeout(WRITE_TIMEOUT, send.write(rest)).await {
                 Ok(Ok(written)) => rest = &rest[written..],
                 Ok(Err(error)) => return format!("sending failed: {error}"),
-                Err(_) => return format!("the peer has taken nothing for {} s", WRITE_TIMEOUT.as_secs()),
+                Err(_) => return format!("the peer has read nothing for {} s", WRITE_TIMEOUT.as_secs()),
             }
         }
         buffer = Vec::new();
@@ -227,7 +227,7 @@ where
                     start += length;
                 }
                 Ok(_) => break,
-                Err(error) => return format!("the peer sent no frame: {error}"),
+                Err(error) => return format!("the peer sent an invalid frame: {error}"),
             }
         }
         buffer.drain(..start);

@@ -25,7 +25,7 @@ use crate::ids::{Author, EventId, WriterEpoch};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointError {
     /// The document has no effective event yet.
-    #[error("the document has no event with effect")]
+    #[error("the document has no effective event")]
     Empty,
     /// The document has events that this release cannot apply. A checkpoint would lose them.
     #[error("the document needs version {0}")]

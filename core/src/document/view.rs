@@ -31,7 +31,7 @@ const IMPLIED_METADATA: [&str; 7] =
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FlattenError {
     /// A resource and its metadata must be maps.
-    #[error("{path:?} has to be a map", path = if .0.is_empty() { "/" } else { .0 })]
+    #[error("{path:?} must be a map", path = if .0.is_empty() { "/" } else { .0 })]
     NotAMap(String),
     /// The path of a value is too long.
     #[error("path {0:?}… is longer than {PATH_BYTES_MAX} bytes")]

@@ -123,7 +123,7 @@ pub enum RefusalReason {
     /// Another event has the same author, writer epoch and sequence number, but the events needed to prove the fork are
     /// gone.
     #[error(
-        "it conflicts with another event of its author, and the events that would prove the fork are gone"
+        "it conflicts with another event of its author, and the events that would prove the fork were compacted"
     )]
     Fork,
     /// The event does not link to the previous event of its chain.

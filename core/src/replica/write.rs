@@ -159,7 +159,7 @@ pub enum WriteError {
     #[error(transparent)]
     Flatten(#[from] FlattenError),
     /// The change is too large for one event, or for one group of them.
-    #[error("this change has {found} {what}; one change may have {limit}; make it in several steps")]
+    #[error("this change has {found} {what}, and the limit is {limit}; split it into several changes")]
     TooLarge {
         /// The quantity that is limited, such as "bytes of operations".
         what: &'static str,

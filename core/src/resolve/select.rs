@@ -233,7 +233,7 @@ fn select_profile<'a>(
     check_known(input.spec, &KNOWN).map_err(|error| unsupported(&error, title(layer, input.name)))?;
     let spec = ProfileSpec::read(input.spec).map_err(fault)?;
     if !spec.pinned.is_empty() && !super::revision(input.spec).starts_with(spec.pinned) {
-        let message = format!("pins revision {}, and this node has only another one", spec.pinned);
+        let message = format!("pins revision {}, but this node has only a different revision", spec.pinned);
         return Err(ResolutionFailure::new("PinnedRevisionMissing", message).of(title(layer, input.name)));
     }
     Ok(Some(SelectedLayer {

@@ -276,7 +276,7 @@ impl<'a> KeyedList<'a> {
                 .or_else(|| key_name(key))
                 .is_some_and(|name| seen.insert(name.into_owned()))
             {
-                let message = format!("{key} is no key {field:?}, or the key of another element");
+                let message = format!("{key} is not a valid key {field:?}, or is the key of another element");
                 return Err(ResolutionFailure::new("KeyedList", message).at(print_keys(path.iter().copied())));
             }
             out.push(item);

@@ -369,10 +369,10 @@ fn marker(map: &Map<String, Value>) -> Result<Option<&'static str>, String> {
         return Ok(None);
     };
     if map.len() > 1 {
-        return Err(format!("{marker} does not stand alone in its map"));
+        return Err(format!("{marker} must be the only key in its map"));
     }
     if marker != REPLACE && map[marker] != Value::Bool(true) {
-        return Err(format!("{marker} takes true and nothing else"));
+        return Err(format!("{marker} accepts only the value true"));
     }
     Ok(Some(marker))
 }

@@ -62,7 +62,7 @@ impl FromStr for ObjectKey {
             _ => return Err(wrong("a name or a namespace and a name follow the kind".into())),
         };
         if matches!(name, "" | "." | "..") || name.contains(['%', '$']) {
-            return Err(wrong(format!("{name:?} is no name, and keys take no variables")));
+            return Err(wrong(format!("{name:?} is not a valid name (keys cannot contain variables)")));
         }
         Ok(Self::new(group, kind, namespace, name))
     }
@@ -181,7 +181,7 @@ fn check_identity(key: &ObjectKey, object: &Value, at: &str, errors: &mut Errors
         ("metadata.name", metadata["name"].as_str(), &key.name),
     ] {
         if let Some(found) = found.filter(|found| found != wanted) {
-            errors.push(format!("{at}.{field}"), format!("says {found:?}, and the key says {wanted:?}"));
+            errors.push(format!("{at}.{field}"), format!("is {found:?}, but the key specifies {wanted:?}"));
         }
     }
 }
@@ -232,6 +232,6 @@ fn split_kind(text: &str) -> Result<(&str, &str, Vec<&str>), String> {
         [group, kind, rest @ ..] if is_kind(kind) => {
             check_name(group).map(|()| (*group, *kind, rest.to_vec()))
         }
-        _ => Err("the kind begins with a capital letter, and no version stands before it".into()),
+        _ => Err("the kind must begin with a capital letter, and must not be preceded by a version".into()),
     }
 }

@@ -75,11 +75,12 @@ impl<'a> Selector<'a> {
         match (selector.match_all, terms) {
             (false, 0) => Err(FieldError::new(
                 field,
-                "is empty; an empty selector is refused because it is usually a mistake: say matchAll: true",
+                "is empty; an empty selector is refused because it is usually a mistake: set matchAll: true",
             )),
-            (true, 1..) => {
-                Err(FieldError::new(field, "matchAll: true stands alone; remove it or the other terms"))
-            }
+            (true, 1..) => Err(FieldError::new(
+                field,
+                "matchAll: true cannot be combined with other terms; remove it or them",
+            )),
             _ => Ok(selector),
         }
     }
@@ -191,7 +192,7 @@ fn read_term<'a>(map: &'a Map<String, Value>, field: &str) -> Result<SelectorTer
     let operator = text("operator")?;
     let operator = Operator::read(operator).ok_or_else(|| {
         let names = Operator::NAMES.join(", ");
-        FieldError::new(format!("{field}.operator"), format!("{operator:?} is none of {names}"))
+        FieldError::new(format!("{field}.operator"), format!("{operator:?} is not one of {names}"))
     })?;
     let mut values = Vec::new();
     if let Some(value) = map.get("values") {

@@ -37,7 +37,7 @@ impl FromStr for VersionSeries {
             parts.iter().take_while(is_number).map_while(|part| part.parse().ok()).collect();
         let open = &parts[numbers.len()..];
         if parts.len() > 3 || open.is_empty() || !open.iter().all(|part| matches!(*part, "x" | "X" | "*")) {
-            return Err(format!("{text:?} is no series of versions such as 2.x, 2.4.x, x or 2.x-0"));
+            return Err(format!("{text:?} is not a version series such as 2.x, 2.4.x, x or 2.x-0"));
         }
         Ok(Self { numbers, has_prereleases: bare.len() < text.len() })
     }

@@ -220,7 +220,7 @@ fn check_word(text: &str, words: &[&str]) -> Result<(), String> {
         return Ok(());
     }
     let hint = did_you_mean(text, words.iter().copied());
-    Err(format!("{text:?} is none of {}{hint}", words.join(", ")))
+    Err(format!("{text:?} is not one of {}{hint}", words.join(", ")))
 }
 
 pub(super) fn check_path(text: &str) -> Result<(), String> {

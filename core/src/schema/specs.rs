@@ -252,7 +252,7 @@ pub(super) fn check_cross_field_rules(kind: &str, name: &str, resource: &Value, 
             if local.is_some_and(|l| l.get("allow") == Some(&Value::Bool(true)) && !l.contains_key("paths")) {
                 errors.push(
                     "spec.localOverride.paths",
-                    "is required where allow is true: name what may change",
+                    "is required if allow is true: list the paths that may change",
                 );
             }
         }
@@ -305,7 +305,7 @@ fn check_apps(spec: &Map<String, Value>, errors: &mut Errors) {
         if let Some(app) = entry.get("app").and_then(Value::as_str)
             && let Some(first) = seen.insert(app, index)
         {
-            errors.push(format!("{at}.app"), format!("{app:?} is there already, as spec.apps[{first}]"));
+            errors.push(format!("{at}.app"), format!("{app:?} is a duplicate of spec.apps[{first}]"));
         }
         let has = |name: &str| entry.get(name).is_some();
         match (has("channel"), has("version"), has("$delete")) {
@@ -314,7 +314,7 @@ fn check_apps(spec: &Map<String, Value>, errors: &mut Errors) {
             _ => errors.push(at.clone(), "takes one of channel, version and $delete: true"),
         }
         if entry.get("$delete") == Some(&Value::Bool(false)) {
-            errors.push(format!("{at}.$delete"), "$delete takes true and nothing else");
+            errors.push(format!("{at}.$delete"), "$delete accepts only the value true");
         }
     }
 }

@@ -171,10 +171,10 @@ fn empty_selector_is_rejected_with_a_hint() {
     for empty in
         [json!({}), json!({"matchLabels": {}}), json!({"matchAll": false}), json!({"matchExpressions": []})]
     {
-        assert_one(&profile(|s| s["selector"] = empty), "say matchAll: true");
+        assert_one(&profile(|s| s["selector"] = empty), "set matchAll: true");
     }
     let both = json!({"matchAll": true, "matchLabels": {"a": "b"}});
-    assert_one(&profile(|s| s["selector"] = both), "stands alone");
+    assert_one(&profile(|s| s["selector"] = both), "cannot be combined");
     let valueless = json!({"matchExpressions": [{"key": "a", "operator": "In"}]});
     assert_one(&profile(|s| s["selector"] = valueless), "need at least one value");
     let valued = json!({"claims": [{"key": "a", "operator": "Exists", "values": ["b"]}]});
@@ -410,15 +410,15 @@ fn declarations_lists_and_paths_are_checked() {
     );
     assert_one(
         &declare(json!({"name": "n", "type": "string", "from": "site.colour"})),
-        "is none of site.name",
+        "is not one of site.name",
     );
     assert_one(&declare(json!({"name": "n", "type": "string", "max": 3})), "min and max are for");
     assert_one(&profile(|s| s["enforced"] = json!(["a..b"])), "spec.enforced[0]: \"a..b\" is not a path");
     assert_one(&profile(|s| s["apps"] = json!([{"app": "pos"}])), "takes one of channel, version");
     let twice = json!([{"app": "pos", "channel": "a"}, {"app": "pos", "channel": "b"}]);
-    assert_one(&profile(|s| s["apps"] = twice), "is there already");
+    assert_one(&profile(|s| s["apps"] = twice), "is a duplicate");
     let site = |spec| errors_of("Site", "s", spec);
-    assert_one(&site(json!({"localOverride": {"allow": true}})), "name what may change");
+    assert_one(&site(json!({"localOverride": {"allow": true}})), "list the paths that may change");
     assert_one(&site(json!({"localOverride": {"allow": false, "maxTTL": "72"}})), "is not a duration");
     let release = json!({"app": "pos", "version": "1", "digest": "sha256:12"});
     assert_one(&errors_of("Release", "pos.1", release), "is not sha256: and 64");

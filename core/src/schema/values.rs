@@ -147,7 +147,7 @@ fn check_markers(value: &Value, context: ValueContext) -> Result<(), String> {
     for marker in markers {
         let is_element_delete = context == ValueContext::Element && marker == DELETE && map.len() > 1;
         if map.len() > 1 && !is_element_delete {
-            return Err(format!("{marker} stands alone in its map"));
+            return Err(format!("{marker} must be the only key in its map"));
         }
         if context == ValueContext::Element && marker == DELETE && map.len() == 1 {
             return Err("an element is deleted by its key: {<key>: …, $delete: true}".into());
@@ -156,7 +156,7 @@ fn check_markers(value: &Value, context: ValueContext) -> Result<(), String> {
             return Err("$replace must be nested under a key, not used as a list element".into());
         }
         if marker != REPLACE && map.get(marker) != Some(&Value::Bool(true)) {
-            return Err(format!("{marker} takes true and nothing else"));
+            return Err(format!("{marker} accepts only the value true"));
         }
     }
     Ok(())

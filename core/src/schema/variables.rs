@@ -145,8 +145,8 @@ impl Fact {
             ["site", "labels", key] => Ok(Self::Label((*key).to_owned())),
             ["claims", key] => Ok(Self::Claim((*key).to_owned())),
             _ => Err(format!(
-                "{text:?} is none of site.name, site.namespace, site.region, site.labels.<key>, claims.<key>; a key \
-                 with a dot is written as in site.labels[\"acme.com/size\"]"
+                "{text:?} is not one of site.name, site.namespace, site.region, site.labels.<key>, \
+                 claims.<key>; a key with a dot is written as in site.labels[\"acme.com/size\"]"
             )),
         }
     }

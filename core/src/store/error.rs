@@ -87,7 +87,7 @@ pub enum StoreError {
 
     /// Another process, or another store in this process, has the directory open. The call changed nothing.
     #[error(
-        "{} is in use{}; is a daemon running there? Ask that daemon, stop it, or choose another directory",
+        "{} is in use{}; is a daemon running there? Use that daemon's API, stop it, or choose another directory",
         dir.display(),
         HolderNote(*holder)
     )]
@@ -140,7 +140,7 @@ pub enum StoreError {
 
     /// The directory is not empty, and no store wrote it. The call changed nothing.
     #[error(
-        "{} is no store: it contains {entry:?} and no format record; choose an empty directory",
+        "{} is not a store: it contains {entry:?} and no format record; choose an empty directory",
         dir.display()
     )]
     ForeignDirectory {
@@ -161,8 +161,8 @@ impl StoreError {
 /// Error for a write while the free disk space is below the reserve.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the disk of {} has {free_bytes} bytes left, and {reserve_bytes} are kept in reserve: the node takes no \
-     writes until there is room; free some, or move the data directory to a larger disk",
+    "the disk of {} has {free_bytes} bytes left, and {reserve_bytes} are kept in reserve: the node refuses \
+     writes until space is freed; free some, or move the data directory to a larger disk",
     dir.display()
 )]
 pub struct LowDiskSpace {

@@ -158,7 +158,7 @@ impl ApplierTask {
                 self.line.heard.send_modify(|heard| heard.is_used = true);
             }
             Err(error) => {
-                tracing::error!(%error, "the cluster's goal cannot be read; the edge resolves it again")
+                tracing::error!(%error, "the desired cluster state cannot be read; the edge resolves it again")
             }
         }
         if self.published.borrow().is_some() {

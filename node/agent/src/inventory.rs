@@ -169,7 +169,7 @@ impl InventoryTask {
         machines.extend(printed.machines);
         let condition = match printed.problem {
             Some(problem) => {
-                failed("Incomplete", format!("{} entries are left out; {problem}", printed.refused))
+                failed("Incomplete", format!("{} entries were skipped; {problem}", printed.refused))
             }
             None => {
                 let source = if self.command.is_some() { "command" } else { "cluster" };

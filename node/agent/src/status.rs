@@ -23,6 +23,9 @@ use driftless_fleet::site_reports::{FIELDS, TAKEN_UP, reports};
 use driftless_identity::principal::SiteIdentity;
 use driftless_model::encode;
 use driftless_model::meta::Condition;
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceField;
+use driftless_model::meta::ResourceMut;
 use driftless_model::resources::node_report::ReportedDesiredConfig;
 use serde_json::{Map, Value, json};
 
@@ -157,7 +160,7 @@ pub(super) fn last_hook(
         return Ok((None, true));
     };
     let Some(view) = held.get(&document)? else { return Ok((None, true)) };
-    let own = reports(&view.resource["status"]).find(|report| report.node == place.node);
+    let own = reports(view.status()).find(|report| report.node == place.node);
     let hook = own.map(|own| own.field("hook").clone()).filter(|hook| !hook.is_null());
     Ok((hook, own.is_none_or(|own| own.is_taken_up())))
 }
@@ -175,7 +178,8 @@ pub(super) fn updated_resource(
     let current = held.get(&document)?;
     let current = current.as_ref().map(|view| &*view.resource);
     let nothing = Map::new();
-    let before = current.and_then(|resource| resource["status"].as_object()).unwrap_or(&nothing);
+    let before =
+        current.and_then(|resource| RawResource::new(resource).status().as_object()).unwrap_or(&nothing);
     let mut status = report.merged_into(before, &place.node, &other_nodes(held.authority(), place));
     if status == *before {
         return Ok(None);
@@ -187,7 +191,7 @@ pub(super) fn updated_resource(
             "metadata": {"name": place.site, "namespace": place.namespace},
         })
     });
-    resource["status"] = Value::Object(status);
+    ResourceMut::new(&mut resource).set(ResourceField::Status, status);
     Ok(Some(resource))
 }
 

@@ -86,7 +86,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Lists the credentials of users and service accounts, or revokes those of one holder. The default fails as
     /// unavailable.
     fn people(&self, _operation: CredentialOperation) -> BackendFuture<'_, Result<Value, StatusError>> {
-        let why = "this node keeps no list of users and service accounts";
+        let why = "this node has no list of users and service accounts";
         Box::pin(std::future::ready(Err(StatusError::unavailable(why))))
     }
 

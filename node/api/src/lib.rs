@@ -36,7 +36,6 @@ pub use backend::{Backend, NodeOperation};
 pub use driftless_control::cluster_channel::{ClusterChannel, ClusterReports};
 pub use driftless_control::error::{ResourceName, StatusCause, StatusError};
 pub use driftless_control::impact::concerns_many;
-pub use driftless_control::kinds::{SERVED, ServedKind};
 pub use driftless_control::read_model::presence::phase;
 pub use driftless_control::recent_changes::RECENT_MAX;
 pub use driftless_control::resource_version::is_same_log;
@@ -46,6 +45,7 @@ pub use driftless_control::{
 };
 pub use driftless_fleet::node_replica::NodeReplica;
 pub use driftless_identity::caller::{Caller, CallerCredential, CredentialOrigin, Right, ServingNode};
+pub use driftless_model::kinds::{SERVED, ServedKind};
 pub use http::metric::{Metric, MetricKind};
 pub use kubernetes::discovery::COMMIT;
 pub use kubernetes::openapi::schemas;

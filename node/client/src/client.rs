@@ -254,7 +254,7 @@ impl NodeClient {
     pub(crate) async fn collect(&self, body: Incoming, doubt: &'static str) -> Result<Bytes, ClientError> {
         let too_large = || {
             self.broken(
-                format!("the answer exceeds the limit of {}", limit::shown(RESPONSE_BYTES_MAX as u64)),
+                format!("the response exceeds the limit of {}", limit::shown(RESPONSE_BYTES_MAX as u64)),
                 doubt,
             )
         };
@@ -382,7 +382,7 @@ impl NodeClient {
         };
         let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         if self.is_for_hubs && shown.is_some_and(is_edge) {
-            let why = "it is an edge, and the access token counts at hubs only, so it was not sent";
+            let why = "it is an edge, and the access token is valid at hubs only, so it was not sent";
             return Err(unreachable(why.to_owned()));
         }
         Ok(stream)

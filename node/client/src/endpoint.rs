@@ -19,11 +19,11 @@ impl Endpoint {
         let wrong = |why| ClientError::Url { url: text.to_owned(), why };
         let (scheme, rest) = text.split_once("://").unwrap_or(("https", text));
         if !scheme.eq_ignore_ascii_case("https") {
-            return Err(wrong("a node's API speaks https alone; write https://"));
+            return Err(wrong("a node's API supports only https; write https://"));
         }
         let printable = |c: char| c.is_ascii_graphic() && !matches!(c, '?' | '#' | '@' | '\\');
         if !rest.chars().all(printable) {
-            return Err(wrong("it has characters that belong into no address"));
+            return Err(wrong("it has characters that are invalid in an address"));
         }
         let (authority, base) = rest.split_once('/').unwrap_or((rest, ""));
         let base = base.trim_end_matches('/');
@@ -35,7 +35,7 @@ impl Endpoint {
             _ => (authority, None),
         };
         let port = match port {
-            Some(port) => port.parse().map_err(|_| wrong("its port is no number up to 65535"))?,
+            Some(port) => port.parse().map_err(|_| wrong("its port is not a number up to 65535"))?,
             None => 443,
         };
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);

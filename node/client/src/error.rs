@@ -52,7 +52,7 @@ pub enum ClientError {
         doubt: &'static str,
     },
     /// The response is not JSON. The node may have executed the request.
-    #[error("the answer of {server} is not JSON: {why}; is it a node's API?")]
+    #[error("the response of {server} is not JSON: {why}; is it a node's API?")]
     NotJson {
         /// The URL of the API.
         server: String,

@@ -151,10 +151,10 @@ fn reject_unsupported(
     cluster: &KubeconfigEntry<KubeconfigCluster>,
     user: &KubeconfigEntry<KubeconfigUser>,
 ) -> Result<(), KubeconfigError> {
-    const NO_IMPERSONATION: &str = "callers act as themselves; use the credentials of that user";
-    const NO_PASSWORDS: &str = "nodes know certificates and tokens, and no passwords";
+    const NO_IMPERSONATION: &str = "impersonation is not supported; use the credentials of that user";
+    const NO_PASSWORDS: &str = "nodes accept certificates and tokens, not passwords";
     if is_set(&cluster.value.insecure_skip_tls_verify) {
-        let problem = "a node must prove who it is; name its root in certificate-authority";
+        let problem = "a node's certificate must be verified; set certificate-authority to its root";
         return Err(cluster.error("insecure-skip-tls-verify", problem));
     }
     let unsupported = [

@@ -31,7 +31,7 @@ pub enum Proxy {
 impl Proxy {
     /// Parses the `proxy-url` of a kubeconfig.
     pub fn parse(url: &str) -> Result<Self, &'static str> {
-        let uri: Uri = url.parse().map_err(|_| "is no URL such as http://proxy:3128")?;
+        let uri: Uri = url.parse().map_err(|_| "is not a URL such as http://proxy:3128")?;
         if uri.authority().is_some_and(|authority| authority.as_str().contains('@')) {
             return Err("has a user; the command line uses only proxies without a login");
         }
@@ -96,7 +96,7 @@ mod tests {
             ("proxy:3128", "neither"),
             ("socks5://proxy", "no port"),
             ("http://mia:secret@proxy", "has a user"),
-            ("http://a b", "no URL"),
+            ("http://a b", "not a URL"),
         ] {
             assert!(Proxy::parse(url).unwrap_err().contains(why), "{url}");
         }

@@ -182,7 +182,7 @@ impl ClusterReconciler {
 
     fn set_goal(&mut self, goal: Arc<DesiredClusterState>) {
         if goal.hash != self.goal.hash || goal.rules != self.goal.rules {
-            tracing::info!(goal = goal.hash, "the cluster has a new goal");
+            tracing::info!(goal = goal.hash, "the desired cluster state has changed");
             self.modes = Modes::of(&goal.rules);
             self.objects.values_mut().for_each(object::ObjectState::try_again);
             self.unpruned.clear();

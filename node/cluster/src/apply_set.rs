@@ -128,7 +128,7 @@ impl ApplySet {
             format!("the cluster belongs to site {}", record.site)
         } else {
             format!(
-                "the cluster knows newer events of {}",
+                "the cluster was last applied from newer events of {}",
                 goal.known.lacks(&record.known).filter(|_| record.goal != goal.hash)?
             )
         };

@@ -288,7 +288,7 @@ impl<'a> ApplyPlanBuilder<'a> {
                 part.objects.push(wanted);
             } else if is_complete && *patch != json!({DELETE: true}) {
                 self.warnings.insert(format!(
-                    "{key} patches nothing: no app has it, and a whole object needs an apiVersion"
+                    "{key} patches nothing: no app has that object, and a complete object needs an apiVersion"
                 ));
             }
         }

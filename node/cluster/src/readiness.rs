@@ -28,7 +28,10 @@ pub(crate) fn evaluate(key: &ObjectKey, live: &Value) -> Option<ReconcileProblem
         return Some(ReconcileProblem::progressing("Terminating", "it is being deleted"));
     }
     if !object.is_generation_observed().unwrap_or(!key.is("apps", "DaemonSet")) {
-        return Some(ReconcileProblem::progressing("NotReady", "its controller has not seen the change"));
+        return Some(ReconcileProblem::progressing(
+            "NotReady",
+            "its controller has not observed the latest generation",
+        ));
     }
     let mut met = status.conditions.iter().filter(|condition| condition.is_true());
     if let Some(standard) = met.find(|condition| matches!(condition.r#type, "Reconciling" | "Stalled")) {
@@ -78,7 +81,7 @@ pub(crate) fn evaluate(key: &ObjectKey, live: &Value) -> Option<ReconcileProblem
 /// Returns `Ok` if a hook object has succeeded, or else why not. As in Helm, only Jobs and Pods are waited for.
 pub(crate) fn completion(key: &ObjectKey, live: &Value) -> Result<(), ReconcileProblem> {
     let object: ObservedObject<'_> = decode(live);
-    let running = ReconcileProblem::progressing("Running", "it has not ended");
+    let running = ReconcileProblem::progressing("Running", "it has not completed");
     match (&*key.group, &*key.kind) {
         ("batch", "Job") if object.true_condition("Complete").is_some() => Ok(()),
         ("batch", "Job") => {
@@ -86,7 +89,7 @@ pub(crate) fn completion(key: &ObjectKey, live: &Value) -> Result<(), ReconcileP
         }
         ("", "Pod") => match object.status.phase {
             "Succeeded" => Ok(()),
-            "Failed" => Err(ReconcileProblem::failed("PodFailed", "it has ended with an error")),
+            "Failed" => Err(ReconcileProblem::failed("PodFailed", "it has failed")),
             _ => Err(running),
         },
         _ => Ok(()),

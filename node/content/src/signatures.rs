@@ -134,7 +134,7 @@ impl TrustedSigningKeys {
 
     fn names(&self) -> String {
         let name = |(name, key): (&String, &Option<_>)| {
-            format!("{name:?}{}", if key.is_some() { "" } else { " (which is no key of ECDSA or RSA)" })
+            format!("{name:?}{}", if key.is_some() { "" } else { " (which is not an ECDSA or RSA key)" })
         };
         format!("the key {}", self.0.iter().map(name).collect::<Vec<_>>().join(" or "))
     }

@@ -42,7 +42,7 @@ pub async fn moment(control: &Control, name: &str, text: &str) -> Result<u64, St
     match parse_duration(text) {
         Some(ago_ms) => Ok(control.now_ms().saturating_sub(ago_ms)),
         None => Err(StatusError::bad_request(format!(
-            "{name}: {text:?} is no time such as 2026-11-25T14:00:00Z, no duration before now such as 2h, and no event"
+            "{name}: {text:?} is not a time such as 2026-11-25T14:00:00Z, a duration before now such as 2h, or an event id"
         ))),
     }
 }

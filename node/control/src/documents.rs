@@ -7,7 +7,7 @@ use driftless_identity::caller::Caller;
 use crate::Control;
 use crate::authorization::check_reading;
 use crate::error::StatusError;
-use crate::kinds::ServedKind;
+use driftless_model::kinds::ServedKind;
 
 /// Maximum number of documents per read request to the writer thread.
 pub const DOCUMENTS_PER_READ: usize = 256;

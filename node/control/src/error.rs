@@ -11,8 +11,8 @@ use driftless_model::meta::{ApiStatus, ApiStatusCause, ApiStatusDetails, ApiStat
 use http::{HeaderValue, StatusCode, header};
 use serde_json::Value;
 
-use crate::kinds::ServedKind;
 use crate::ownership::FieldConflict;
+use driftless_model::kinds::ServedKind;
 
 /// Validation failure of one field of a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -38,7 +38,6 @@ pub mod documents;
 pub mod error;
 pub mod feed;
 pub mod impact;
-pub mod kinds;
 pub mod metadata;
 mod node;
 pub mod ownership;

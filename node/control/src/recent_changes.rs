@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::PoisonError;
 
+use driftless_core::name::Placement;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::HistoryEntry;
 use driftless_core::store::StoreError;
@@ -14,19 +15,6 @@ use crate::error::StatusError;
 
 /// Number of most recent changes that a node tracks for progress reports.
 pub const RECENT_MAX: usize = 256;
-
-/// Kinds that operators write, excluding enrolments of site nodes.
-const OPERATORS: [Kind; 9] = [
-    Kind::Hub,
-    Kind::Revocation,
-    Kind::Setting,
-    Kind::Profile,
-    Kind::Override,
-    Kind::Rollout,
-    Kind::Site,
-    Kind::App,
-    Kind::Release,
-];
 
 /// The newest changes, newest first.
 #[derive(Default)]
@@ -40,8 +28,7 @@ impl RecentChanges {
     /// is known.
     fn changes(&mut self, held: &NodeReplica) -> Result<Vec<HistoryEntry>, StoreError> {
         let mut cursor = self.cursor;
-        let of_operators =
-            |document: &Document| OPERATORS.contains(&document.kind()) && !document.is_local_override();
+        let of_operators = |document: &Document| is_tracked(document.kind()) && !document.is_local_override();
         let mut changed: Vec<(u64, Document)> = match cursor.changes(held, usize::MAX) {
             Ok(changes) => {
                 let changed = changes.into_iter().map(|change| (change.position, change.document));
@@ -49,7 +36,8 @@ impl RecentChanges {
             }
             Err(_) => {
                 self.changes.clear();
-                held.last_changed(&OPERATORS, RECENT_MAX).into_iter().rev().collect()
+                let kinds: Vec<Kind> = Kind::ALL.into_iter().filter(|kind| is_tracked(*kind)).collect();
+                held.last_changed(&kinds, RECENT_MAX).into_iter().rev().collect()
             }
         };
         let mut entries = Vec::new();
@@ -81,4 +69,12 @@ impl Control {
             .await?
             .map_err(StatusError::internal)
     }
+}
+
+/// Returns whether operators write a kind and sites replicate it. Enrolments of site nodes do not count.
+fn is_tracked(kind: Kind) -> bool {
+    let placement = kind.definition().placement;
+    !kind.is_status_report()
+        && kind != Kind::Member
+        && !matches!(placement, Placement::Collection | Placement::Quotas)
 }

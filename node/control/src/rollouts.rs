@@ -12,6 +12,7 @@ use driftless_core::resolve::SelectorReach;
 use driftless_core::resolve::moves::SiteRank;
 use driftless_fleet::hubs;
 use driftless_fleet::rollout::{Rollout, RolloutSite, RolloutWait, SiteRolloutProgress};
+use driftless_model::meta::RawResource;
 
 use crate::Control;
 use crate::error::StatusError;
@@ -93,7 +94,10 @@ pub async fn with_sites<T: Send + 'static>(
             }
             let desired = outcome.failed.as_ref().map_or(Ok(&*outcome.config_hash), |(_, why)| Err(&**why));
             Some(RolloutSite {
-                progress: SiteRolloutProgress::of(&site.facts.report.as_deref()?["status"], desired)?,
+                progress: SiteRolloutProgress::of(
+                    RawResource::new(site.facts.report.as_deref()?).status(),
+                    desired,
+                )?,
                 is_online: control.node().presence(name.namespace(), name.name()).is_connected,
                 rank: SiteRank::of(name.name()),
                 subject,

@@ -154,7 +154,7 @@ impl Control {
                 (TraceVerdict::new(state, "Held", "this node belongs to the site and holds it"), None)
             }
             Some(_) => {
-                let message = "an edge knows of its own site only; ask a hub";
+                let message = "an edge knows only its own site; query a hub";
                 (TraceVerdict::new(PropagationState::Unknown, "AskAHub", message), None)
             }
             None => verdict::of_site(site, scope),

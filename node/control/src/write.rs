@@ -197,7 +197,8 @@ async fn write_after_resolving(
         }
     }
     Err(StatusError::not_yet(
-        "the node could not count the sites that this would change, because others write at the same time; try again in a moment. Nothing was changed",
+        "the node could not count the affected sites because of concurrent writes; try again in a moment. \
+         Nothing was changed",
     ))
 }
 
@@ -267,8 +268,9 @@ pub(crate) fn check_may_write(held: &NodeReplica) -> Result<(), StatusError> {
         return Ok(());
     }
     Err(StatusError::not_yet(
-        "this node does not yet hold its enrolment, so its writes would have no effect. The first contact with a hub \
-         brings the enrolment: try again in a moment (`driftless peers` shows the link). Nothing was changed",
+        "this node has not yet received its enrolment, so its writes would have no effect. The first contact \
+         with a hub brings the enrolment: try again in a moment (`driftless peers` shows the link). Nothing \
+         was changed",
     ))
 }
 

@@ -134,7 +134,7 @@ impl EntryReplication {
             HubEntrySupport::Ready => Ok(()),
             HubEntrySupport::Old(name) => Err(Error::OldHub(name.clone())),
             HubEntrySupport::Unknown => {
-                Err(Error::NotYet("this node has not heard from a hub yet".to_owned()))
+                Err(Error::NotYet("this node has had no contact with a hub yet".to_owned()))
             }
         }
     }

@@ -161,8 +161,8 @@ fn outdated(node: &DaemonNode) -> Option<Value> {
         json!({
             "type": "ExecutingAnew",
             "message": format!(
-                "a revocation, an enrolment or a fork changed which events count: the node still has to \
-                 execute {documents} documents again, and lists show their old state until then"
+                "a revocation, an enrolment or a fork changed which events are valid: the node still has to \
+                 replay {documents} documents, and lists show their old state until then"
             ),
             "documents": documents,
         })
@@ -187,8 +187,8 @@ fn lost(node: &DaemonNode) -> Option<Value> {
     Some(json!({
         "type": "EventsLost",
         "message": format!(
-            "the store lost {events} events that it held ({}, {more} more places), and {waiting} wait for \
-             them; a peer that has them gives them back, else make the missing changes again",
+            "the store lost {events} events that it held ({}, {more} more ranges), and {waiting} depend on \
+             them; a peer that has them restores them, otherwise repeat the lost changes",
             named.join("; ")
         ),
         "events": events,
@@ -207,8 +207,8 @@ fn metrics(node: &DaemonNode) -> Vec<Metric> {
         .sum();
     let counter = |name, help, value: u64| Metric::one(name, help, MetricKind::Counter, value as f64);
     vec![
-        counter("driftless_scrubbed_scopes", "Scopes whose whole log was read back.", counts.scopes),
-        counter("driftless_scrubbed_events", "Events that were read back from the store.", counts.events),
+        counter("driftless_scrubbed_scopes", "Scopes whose whole log was scrubbed.", counts.scopes),
+        counter("driftless_scrubbed_events", "Events that the scrub read from the store.", counts.events),
         counter(
             "driftless_scrub_missing_events",
             "Events that were found missing from the store.",
@@ -216,12 +216,12 @@ fn metrics(node: &DaemonNode) -> Vec<Metric> {
         ),
         counter(
             "driftless_scrub_mended_events",
-            "Missing events that peers gave back.",
+            "Missing events that were restored from peers.",
             counts.places_mended,
         ),
         counter(
             "driftless_scrub_mended_documents",
-            "Documents that were executed again.",
+            "Documents that were rebuilt from their events.",
             counts.documents_mended,
         ),
         counter(
@@ -231,18 +231,18 @@ fn metrics(node: &DaemonNode) -> Vec<Metric> {
         ),
         counter(
             "driftless_repairs_asked",
-            "Times that a peer was asked for what is missing.",
+            "Requests to peers for missing events.",
             node.engine.counters().repairs,
         ),
         Metric::one(
             "driftless_outdated_documents",
-            "Documents that wait to be executed again, because other events count now.",
+            "Documents that wait to be replayed, because the set of valid events has changed.",
             MetricKind::Gauge,
             node.replica.outdated() as f64,
         ),
         Metric::one(
             "driftless_missing_events",
-            "Events that the store should hold and does not.",
+            "Events that are missing from the store.",
             MetricKind::Gauge,
             missing as f64,
         ),

@@ -248,7 +248,7 @@ impl DaemonNode {
                 tracing::error!(%no_room, "the node refuses writes until disk space is freed");
                 self.engine.end_without_room(&mut self.outputs);
             }
-            (None, true) => tracing::warn!("there is room on the disk again; the node accepts writes"),
+            (None, true) => tracing::warn!("disk space was freed; the node accepts writes again"),
             _ => {}
         }
         self.replica.set_no_room(no_room);
@@ -275,13 +275,13 @@ impl DaemonNode {
         self.evict_unwanted_provisional();
         match catch_up::try_finish(&mut self.replica, &self.engine) {
             Ok(true) => {
-                tracing::warn!("this restored node holds all events of its peers, and takes changes again")
+                tracing::warn!("this restored node has caught up with its peers, and accepts writes again")
             }
             Ok(false) => {}
             Err(error) => self.record_store_error(Err(error)),
         }
         if let Some(scope) = self.engine.unrecoverable_scope(&self.replica) {
-            tracing::error!(%scope, "no peer has the lost events; the node starts again without the events that build on them");
+            tracing::error!(%scope, "no peer has the lost events; the node restarts without the events that depend on them");
             let given_up = self.replica.give_up(&scope);
             self.record_store_error(given_up.and(Err(StoreError::Poisoned)));
         }

@@ -128,10 +128,10 @@ pub enum DaemonError {
         source: std::io::Error,
     },
     /// The node's own documents cannot be written.
-    #[error("the node cannot describe itself: {0}")]
+    #[error("the node cannot write its own status: {0}")]
     Write(#[from] WriteError),
     /// The system has no randomness.
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random bytes from the system: {0}")]
     Random(#[from] getrandom::Error),
     /// The node stopped because of an internal failure, or rejected one of its settings.
     #[error("the node stopped: {0}")]

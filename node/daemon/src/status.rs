@@ -213,9 +213,14 @@ fn conditions(node: &DaemonNode, is_hub: bool) -> Vec<NodeCondition> {
 fn forks(node: &DaemonNode) -> impl Iterator<Item = NodeCondition> {
     node.replica.authority().forks().take(FORKS_SHOWN_MAX).map(|(scope, chain, place)| {
         let who = node_of(&node.replica, &chain.author);
-        let own = if chain.author == node.replica.author() { "; a copy of this node is running: stop the copy and restart this node" } else { "; a copy of that node is running, or its key was stolen: stop the copy, or revoke the key" };
+        let own = if chain.author == node.replica.author() {
+            "; a copy of this node is running: stop the copy and restart this node"
+        } else {
+            "; a copy of that node is running, or its key was stolen: stop the copy, or revoke the key"
+        };
         let message = format!(
-            "{who} signed two different events as number {place} of one run (boot {}) in {scope}; its events from there on have no effect{own}",
+            "{who} signed two different events with sequence number {place} in one writer epoch ({}) in \
+             {scope}; its events from there on have no effect{own}",
             chain.boot
         );
         NodeCondition {
@@ -234,7 +239,8 @@ fn sync_condition(condition: &SyncCondition) -> NodeCondition {
             "OwnHistoryRecovered",
             author,
             format!(
-                "peers held {events} events of this node in {scope} (boot {boot}) that its own disk did not, because the disk was lost, restored or rolled back; the node fetched them"
+                "peers held {events} events of this node in {scope} (writer epoch {boot}) that its own disk \
+                 did not, because the disk was lost, restored or rolled back; the node fetched them"
             ),
         ),
         SyncCondition::SameKeyTwice { key } => (

@@ -7,6 +7,7 @@ use driftless_core::json::canonical::same_value;
 use driftless_core::resolve::path::ValuePath;
 use driftless_core::schema::objects::field_at;
 use driftless_model::decode;
+use driftless_model::meta::RawResource;
 use driftless_model::resources::view::{LayerAppsView, ResourceView};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -88,7 +89,7 @@ impl Modes {
         let path = keys.split_first().filter(|(part, _)| *part == "values").map(|(_, path)| path);
         let decided = self.0.iter().find_map(|(rules, profile)| {
             let named = rules.named(path?);
-            let set = keys.iter().try_fold(&profile["spec"], |map, key| map.get(key));
+            let set = keys.iter().try_fold(RawResource::new(profile).spec(), |map, key| map.get(key));
             named.or(set.map(|_| rules.own.unwrap_or_default()))
         });
         decided.or_else(|| self.0.iter().find_map(|(rules, _)| rules.own)).unwrap_or_default()
@@ -126,7 +127,7 @@ impl Rules {
             "inform" => Ok(DriftMode::Inform),
             "ignore" => Ok(DriftMode::Ignore),
             _ => Err(format!(
-                "{word:?} is none of Enforce, Inform and Ignore; write \"Inform, net.policy=Enforce\""
+                "{word:?} is not one of Enforce, Inform and Ignore; write \"Inform, net.policy=Enforce\""
             )),
         };
         let mut rules = Self::default();

@@ -29,6 +29,9 @@ use serde_json::Value;
 use crate::override_expiry::lifetime_end;
 use crate::site_reports::TAKEN_UP;
 use driftless_model::decode;
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceField;
+use driftless_model::meta::ResourceMut;
 use driftless_model::resources::overrides::OverrideExpiryView;
 use driftless_model::resources::profile::ProfileSpecView;
 use object::InputObject;
@@ -164,7 +167,7 @@ impl NamespaceInputs {
                 } else {
                     pins.forget(&document);
                 }
-            } else if matters(SelectorReach::of_override(document.name(), &view.resource["spec"])) {
+            } else if matters(SelectorReach::of_override(document.name(), view.spec())) {
                 if document.is_local_override() {
                     desired.note_local(&document, replica.state(&document)?.as_deref());
                 }
@@ -204,8 +207,8 @@ impl NamespaceInputs {
         {
             let changed = RolloutMoves::of(resource);
             if moves.all().iter().all(|found| moves.written(&found.slot) == changed.written(&found.slot)) {
-                resource["status"] =
-                    replica.get(document)?.map_or(Value::Null, |view| view.resource["status"].clone());
+                let status = replica.get(document)?.map_or(Value::Null, |view| view.status().clone());
+                ResourceMut::new(resource).set(ResourceField::Status, status);
             }
         }
         let view =
@@ -228,7 +231,7 @@ impl NamespaceInputs {
 
     /// Returns an object's spec at its base revision, which is the pinned one if there is a pin.
     pub fn spec(&self, document: &Document) -> Option<&Value> {
-        self.object(document).map(|object| &object.root["spec"])
+        self.object(document).map(InputObject::spec)
     }
 
     /// Returns every spec of an object that some site may run. There are several during a rollout.
@@ -430,8 +433,9 @@ impl SiteFacts {
         let reported = |field| text_map(report.as_deref().and_then(|report| report.pointer(field)));
         let claims = reported("/status/claims");
         let expired = reported("/status/expired");
-        let taken_up =
-            report.as_deref().and_then(|report| BTreeMap::deserialize(&report["status"][TAKEN_UP]).ok());
+        let taken_up = report
+            .as_deref()
+            .and_then(|report| BTreeMap::deserialize(&RawResource::new(report).status()[TAKEN_UP]).ok());
         Self {
             document,
             resource,
@@ -472,7 +476,12 @@ impl SiteFacts {
 
     fn input(&self) -> SiteInput<'_> {
         let Self { document, labels, resource, .. } = self;
-        SiteInput { namespace: document.namespace(), name: document.name(), labels, spec: &resource["spec"] }
+        SiteInput {
+            namespace: document.namespace(),
+            name: document.name(),
+            labels,
+            spec: RawResource::new(resource).spec(),
+        }
     }
 
     /// Returns the expiry time that the site reports as passed for the override `name`.

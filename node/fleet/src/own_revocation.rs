@@ -51,7 +51,7 @@ pub fn revocation_message(replica: &NodeReplica) -> Result<Option<String>, Store
         (None, true) => String::new(),
         (None, false) => return Ok(None),
     };
-    let at_hub = if is_hub(replica) { " A revoked hub takes no changes: use another hub." } else { "" };
+    let at_hub = if is_hub(replica) { " A revoked hub refuses writes: use another hub." } else { "" };
     Ok(Some(format!(
         "this node's key was revoked{details}: its writes have no effect elsewhere.{at_hub} To take part again, \
          start the node with a token and an empty data directory"

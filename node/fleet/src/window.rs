@@ -3,6 +3,7 @@
 //! Windows are evaluated against the site's local wall clock, so they do not shift when daylight saving time begins or
 //! ends. An hour that the clock skips does not occur, and a repeated hour counts twice.
 
+use driftless_model::meta::RawMetadata;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::Value;
@@ -41,12 +42,13 @@ impl Windows {
     ///
     /// A label allows fewer characters, so `mon-fri.0200-0400_sat.2200-0600` and `Europe.Berlin` work too.
     pub fn new(text: &str, zone: Option<&str>) -> Result<Self, String> {
-        let wrong =
-            || format!("{text:?} is no window such as \"Mon-Fri 02:00-04:00\", mon-fri.0200-0400 or always");
+        let wrong = || {
+            format!("{text:?} is not a window such as \"Mon-Fri 02:00-04:00\", mon-fri.0200-0400 or always")
+        };
         let spans = spans(text).ok_or_else(wrong)?;
         let zone = match zone {
             Some(name) => TimeZone::get(&name.trim().replace('.', "/"))
-                .map_err(|_| format!("{name:?} is no time zone such as Europe/Berlin or Europe.Berlin"))?,
+                .map_err(|_| format!("{name:?} is not a time zone such as Europe/Berlin or Europe.Berlin"))?,
             None => TimeZone::try_system().unwrap_or(TimeZone::UTC),
         };
         let text = format!("{text} in {}", zone.iana_name().unwrap_or("the machine's time zone"));
@@ -73,7 +75,8 @@ impl Windows {
 
 /// Returns a resource's annotation with this key, or else its label.
 pub fn setting<'a>(resource: &'a Value, key: &str) -> Option<&'a str> {
-    ["annotations", "labels"].into_iter().find_map(|place| resource["metadata"][place][key].as_str())
+    let metadata = RawMetadata::of(resource);
+    metadata.annotation(key).or_else(|| metadata.labels()?.get(key)?.as_str())
 }
 
 fn spans(text: &str) -> Option<Vec<(u32, u32)>> {
@@ -157,7 +160,7 @@ mod tests {
             Windows::of(&[&site, &profile], WINDOW).unwrap().unwrap().text(),
             "02:00-04:00 in America/New_York"
         );
-        assert!(Windows::new("always", Some("Mars/Olympus")).unwrap_err().contains("no time zone"));
+        assert!(Windows::new("always", Some("Mars/Olympus")).unwrap_err().contains("not a time zone"));
     }
 
     #[test]

@@ -96,7 +96,7 @@ pub enum YamlError {
         or_else: &'static str,
     },
     /// A mapping has a duplicate key.
-    #[error("{at}: the key {key:?} stands twice in one mapping; remove one of them")]
+    #[error("{at}: the key {key:?} appears twice in one mapping; remove one of them")]
     DuplicateKey {
         /// File, line and column.
         at: SourceLocation,

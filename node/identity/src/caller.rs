@@ -174,7 +174,11 @@ impl Caller {
         let away = self.site.as_ref().filter(|site| Some(*site) != local.site.as_ref());
         let Some((namespace, site)) = away.cloned() else { return Ok(()) };
         let node = PeerKind::Site { namespace, site, node: String::new() };
-        if node.may_hold(scope) { Ok(()) } else { Err(format!("{} reads nothing of other sites", self.name)) }
+        if node.may_hold(scope) {
+            Ok(())
+        } else {
+            Err(format!("{} may not read the resources of other sites", self.name))
+        }
     }
 
     /// Checks that a role gives the right, and that the caller belongs to no other site. The error gives the
@@ -225,7 +229,7 @@ impl Caller {
         if kind == Kind::ContentQuota {
             // Tenants must not raise their own quota.
             self.may(Right::Write, None)
-                .map_err(|why| format!("{why}: a quota takes a role for the whole fleet"))?;
+                .map_err(|why| format!("{why}: changing a quota requires a role for the whole fleet"))?;
         }
         self.may_at_home(local, Right::Write, Some(namespace).filter(|namespace| !namespace.is_empty()))
     }

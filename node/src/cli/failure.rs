@@ -37,7 +37,7 @@ pub(super) enum CliError {
     #[error(transparent)]
     Output(#[from] OutputError),
     /// The node's response has a shape that this version does not understand. The request may still have taken effect.
-    #[error("the node's answer to {what} is not understood: {why}; does it run another version?")]
+    #[error("cannot decode the node's response to {what}: {why}; does it run another version?")]
     UnexpectedResponse {
         /// Name of the request, for the message.
         what: &'static str,

@@ -113,7 +113,7 @@ pub(super) fn from_documents(
     for manifest in &manifests {
         if !seen.insert((manifest.resource.plural, &manifest.namespace, &manifest.name)) {
             problems.push(format!(
-                "{}: {} is there twice; keep one",
+                "{}: {} is defined twice; keep one",
                 manifest.location,
                 manifest.display_name()
             ));

@@ -65,7 +65,7 @@ pub enum OutputError {
         path: String,
     },
     /// A resource has no kind or no name. Nothing was printed.
-    #[error("an object of the answer has no {what}")]
+    #[error("an object of the response has no {what}")]
     Unnamed {
         /// The missing field.
         what: &'static str,

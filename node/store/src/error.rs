@@ -29,7 +29,7 @@ pub enum Error {
     #[error("{0}")]
     Aborted(String),
     /// Other writers changed what a transaction reads before each of its attempts could commit.
-    #[error("the transaction lost to other writes of the same entries too often")]
+    #[error("the transaction conflicted with concurrent writes of the same entries too often")]
     Contended,
     /// An attempt of an async transaction has to wait for an entry. Return it from the closure, which runs again.
     #[error("the transaction is waiting for an entry")]
@@ -58,7 +58,7 @@ pub enum Error {
     },
     /// Trimming has removed commits after the cursor.
     #[error(
-        "the history of {0} was trimmed beyond this cursor: read the present state, and go on from a later cursor"
+        "the history of {0} was trimmed beyond this cursor: read the current state, and continue from a later cursor"
     )]
     CursorExpired(String),
     /// The cursor is from another store or space, or this store was restored from an earlier backup.
@@ -91,7 +91,7 @@ pub enum Error {
         source: serde_json::Error,
     },
     /// The stored entry does not deserialize as the requested type.
-    #[error("{key} is no value of this type: {source}")]
+    #[error("{key} is not a valid value of this type: {source}")]
     Decode {
         /// The entry.
         key: String,
@@ -159,7 +159,7 @@ pub enum Error {
     #[error("this directory was copied or restored: sync it with a store that is up to date before you trim")]
     Restored,
     /// Only the first store of a fleet can invite or remove members, or trim.
-    #[error("only the first store of a fleet admits others and trims: call this there")]
+    #[error("only the first store of a fleet can admit others and trim: call this there")]
     NotTheFirst,
     /// The other side belongs to another fleet, or was removed from this one.
     #[error("{0}")]

@@ -34,7 +34,7 @@ impl Store {
         }
         if self.identity()?.fleet != other.identity()?.fleet {
             return Err(Error::Stranger(format!(
-                "{} and {} are not of one fleet",
+                "{} and {} belong to different fleets",
                 self.name(),
                 other.name()
             )));

@@ -34,7 +34,7 @@ pub enum BundlePart {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BundleError {
     /// The file is not a bundle.
-    #[error("this is no bundle: it does not start with the bundle magic bytes")]
+    #[error("this is not a bundle: it does not start with the bundle magic bytes")]
     NotABundle,
     /// The file has another version of the format.
     #[error("this is a bundle of version {found}; this software reads version {VERSION}: upgrade it")]

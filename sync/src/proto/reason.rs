@@ -14,7 +14,7 @@ pub enum Violation {
     #[error("malformed frame: {0}")]
     Malformed(#[from] DecodeError),
     /// A frame was lost, repeated or reordered.
-    #[error("frame {found} where {expected} was due")]
+    #[error("received frame {found}, expected {expected}")]
     Order { expected: u64, found: u64 },
     /// The peer sent a frame that is not allowed in the session's current state or for its role.
     #[error("{0} out of turn")]
@@ -26,7 +26,7 @@ pub enum Violation {
     #[error("acknowledged frame {0}, which was not sent")]
     Ack(u64),
     /// The peer sent events without their predecessors, and did not supply those on request.
-    #[error("the events of {0} lack what comes before them, and asking did not help")]
+    #[error("the events of {0} depend on earlier ones, which the peer did not send on request")]
     Unanswered(Scope),
     /// The number of digests in the handshake does not match the interest.
     #[error("{found} digests for {expected} scopes")]
@@ -88,10 +88,10 @@ pub enum Reason {
     #[error("the peer belongs to another fleet")]
     Fleet,
     /// The peer's interest includes a scope that its certificate does not allow.
-    #[error("{scope} is not for {peer}")]
+    #[error("{peer} may not replicate {scope}")]
     Interest { scope: String, peer: String },
     /// The peer's handshake timed out.
-    #[error("no greeting within {ms} ms")]
+    #[error("no handshake within {ms} ms")]
     Greeting { ms: u64 },
     /// An outstanding response from the peer timed out.
     #[error("no answer within {ms} ms")]
@@ -103,21 +103,21 @@ pub enum Reason {
     #[error("the uplink has moved")]
     Moved,
     /// The peer's key was revoked.
-    #[error("the node's key was revoked: a node joins anew with a token and an empty data directory")]
+    #[error("the node's key was revoked: enrol the node again with a token and an empty data directory")]
     Revoked,
     /// The hub that enrolled the peer or signed its certificate was revoked, and nothing else establishes the peer's
     /// identity.
     #[error(
-        "whoever enrolled the node was revoked, and that does not stand: it joins anew with a token and an empty data \
-         directory"
+        "the key that enrolled the node was revoked, and the enrolment is no longer valid: enrol the node \
+         again with a token and an empty data directory"
     )]
     Unvouched,
     /// A site's node exceeded its write quota.
-    #[error("more than {bytes_max} bytes of events at a time; the rest is taken little by little")]
+    #[error("more than {bytes_max} bytes of events at a time; the rest is throttled")]
     Allowance { bytes_max: u64 },
     /// The peer's site was decommissioned, which invalidated its key.
     #[error(
-        "the site was decommissioned: its nodes take no part any more, and join anew if it is opened again"
+        "the site was decommissioned: its nodes no longer replicate, and must enrol again if the site is recreated"
     )]
     Decommissioned,
     /// The peer needs events that its release does not support.
@@ -146,7 +146,7 @@ pub enum Reason {
 const LEGACY_CUT: &str = "cut by operator";
 /// The text by which releases before 0.3.0 recognise [`Reason::Revoked`]. It must never change.
 const LEGACY_REVOKED: &str =
-    "the node's key was revoked: a node joins anew with a token and an empty data directory";
+    "the node's key was revoked: enrol the node again with a token and an empty data directory";
 
 impl Reason {
     /// Returns the text that is sent with the [code](Self::code).

@@ -179,7 +179,7 @@ fn site_caller_cannot_read_another_site_at_a_hub() {
         &["why", "site/store-02", "a"],
         &["render", "site/store-02"],
     ] {
-        ask(of_the_other).refused(1, &["reads nothing of other sites"]);
+        ask(of_the_other).refused(1, &["may not read the resources of other sites"]);
     }
     let audit = ask(&["audit", "--all", "-o", "json"]).ok().stdout;
     assert!(audit.contains("store-01.till-1") && !audit.contains("store-02.till-1"), "{audit}");

@@ -82,7 +82,7 @@ fn one_node_applies_at_a_time_and_stale_standby_prunes_nothing() {
     let spare = ClusterApplierProcess::start(&fleet, SPARE, &cluster);
     let state_of_spare = |status: &Value| status["nodes"]["spare"]["cluster"]["state"].clone();
     until_status(&fleet, HUB, |status| state_of_spare(status) == "Standby");
-    fleet.cli(SPARE, &["cluster", "--leave"]).refused(1, &["runs already"]);
+    fleet.cli(SPARE, &["cluster", "--leave"]).refused(1, &["already running"]);
     spare.stop();
     fleet.cut(SPARE);
     profile(&fleet, "till=1 new=1", json!({}));

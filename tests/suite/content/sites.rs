@@ -183,7 +183,7 @@ fn content_is_fetched_before_the_maintenance_window_and_within_its_own_window() 
         listed(&fleet, SITE, "till.3", "message").to_string().contains(&closed)
     });
     assert!(version_at(&fleet, SITE) == Some(1) && !blob_file(&fleet, SITE, digests[2]).exists());
-    run(&fleet, HUB, "label site/store-01 driftless.dev/fetch-window=soon").refused(1, &["no window"]);
+    run(&fleet, HUB, "label site/store-01 driftless.dev/fetch-window=soon").refused(1, &["not a window"]);
     run(&fleet, HUB, "label site/store-01 driftless.dev/fetch-window=always").ok();
     wait_for_content(&fleet, SITE, "till.3");
     run(&fleet, HUB, "catalog unpin till.3").ok();

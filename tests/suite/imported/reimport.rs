@@ -83,7 +83,7 @@ fn chart_urls_resolve_as_in_helm_and_may_change() {
         fleet.cli(HUB, &[&["import", &file, "--repository", repository], more].concat())
     };
     import(&index, &repository, &[]).refused(1, &["till 1.0.0: it has no digest", "till 1.0.5", "--fetch"]);
-    import(&index, &format!("{repository}login"), &["--fetch"]).refused(1, &["is no packed chart"]);
+    import(&index, &format!("{repository}login"), &["--fetch"]).refused(1, &["is not a packaged chart"]);
     import(&index, &repository, &["--fetch"]).ok();
     let release = |at: usize| fleet.json(HUB, &["get", &format!("release/till.1.0.{at}")])["spec"].take();
     assert_eq!(release(1)["digest"], Digest::of(b"\x1f\x8b/charts/b.tgz?token=t").to_string());

@@ -18,7 +18,7 @@ fn decommissioned_site_is_removed_everywhere_and_its_name_is_reusable() {
     fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
     let close = ["site", "decommission", "store-01", "--reason", "lease ended"];
     until("a store that is there is not closed by mistake", || {
-        fleet.cli("hub-us", &close).refused(1, &[]).stderr.contains("heard a moment ago")
+        fleet.cli("hub-us", &close).refused(1, &[]).stderr.contains("seen a moment ago")
     });
     fleet.cut("hub-us");
     fleet.apply("hub-us", LATE).ok();

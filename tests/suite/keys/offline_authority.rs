@@ -40,11 +40,11 @@ fn keys_are_revoked_and_hubs_enrolled_while_the_authority_stays_offline() {
     }
     fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
     let other = TestFleet::new();
-    other.cli("hub-eu", &["authority", "accept", &answer]).refused(1, &["is of fleet"]);
+    other.cli("hub-eu", &["authority", "accept", &answer]).refused(1, &["belongs to fleet"]);
     let foreign = other.path("authority.key").display().to_string();
     other.cli("hub-eu", &["authority", "export", &foreign]).ok();
     offline(&["authority", "sign", &request, &answer, "--key", &foreign, "--yes"], "")
-        .refused(1, &["is of fleet"]);
+        .refused(1, &["belongs to fleet"]);
 
     // A third hub requests to join, waits for the signature, and retries.
     fleet.cli("hub-eu", &["authority", "request", &request]).refused(1, &["nothing waits"]);

@@ -61,13 +61,13 @@ fn node_enrolled_by_a_revoked_hub_loses_its_sessions_unless_its_enrolment_stays_
     until("it is refused when it comes back, and that is listed", || {
         witnesses.iter().all(|node| {
             let refused = fleet.cli(node, &["audit", "refused"]).ok().stdout;
-            refused
-                .lines()
-                .any(|line| line.contains(peer) && line.contains("whoever enrolled the node was revoked"))
+            refused.lines().any(|line| {
+                line.contains(peer) && line.contains("the key that enrolled the node was revoked")
+            })
         })
     });
     let told = row_of(&fleet, "store-01.n2", "default/store-01.n1");
-    assert!(told["reason"].to_string().contains("whoever enrolled the node was revoked"), "{told}");
+    assert!(told["reason"].to_string().contains("the key that enrolled the node was revoked"), "{told}");
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.wait_for_field("store-01", "profile/store-base", ".spec.priority", "100");
 }

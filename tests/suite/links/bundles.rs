@@ -134,11 +134,11 @@ fn invalid_or_misdirected_bundle_is_reported_and_harmless() {
         fleet.cli("store-01", &["bundle", "import", &bad]).refused(1, words);
         fleet.cli("store-01", &["bundle", "inspect", &bad]).refused(1, &words[..1]);
     };
-    import(&good[..good.len() - 20], &["cut off", "of its events before, and they stand"]);
+    import(&good[..good.len() - 20], &["cut off", "of its events, which stay valid"]);
     let mut flipped = good.clone();
     flipped[good.len() - 30] ^= 1;
     import(&flipped, &["damaged"]);
-    import(b"something else", &["this is no bundle"]);
+    import(b"something else", &["this is not a bundle"]);
     // Another site accepts the shared scopes but nothing of the first site's, and applies none of it.
     let other = fleet.cli("store-02", &["bundle", "import", &file]).refused(1, &["not applied"]);
     assert!(
@@ -150,7 +150,7 @@ fn invalid_or_misdirected_bundle_is_reported_and_harmless() {
     let foreign = TestFleet::new();
     foreign
         .cli("hub-eu", &["bundle", "import", &file])
-        .refused(1, &["is of the fleet", "the node took none of its events"]);
+        .refused(1, &["is of the fleet", "the node imported none of its events"]);
     // The command reads standard input, and rejects an empty file. The complete file still works afterwards.
     let command = fleet.cli_with("store-01", &["bundle", "inspect", "-"], "");
     command.refused(1, &["cut off"]);

@@ -77,7 +77,7 @@ fn an_edge_refuses_writes_until_its_enrolment_arrives() {
     if let Some((status, text)) = fleet.curl("store-01", "POST", machines, machine) {
         assert_eq!(status, 503, "{text}");
         assert!(text.contains("\"retryAfterSeconds\":1"), "{text}");
-        assert!(text.contains("does not yet hold its enrolment"), "{text}");
+        assert!(text.contains("has not yet received its enrolment"), "{text}");
         assert_eq!(fleet.curl("store-01", "GET", "/readyz", "").unwrap(), (200, "ok".to_owned()));
     }
     fleet.heal("hub-eu");

@@ -20,7 +20,7 @@ fn compact_shrinks_a_store_without_data_loss() {
     assert_eq!(fleet.json("hub-eu", &["get", "profiles"]), before);
     let metrics = fleet.cli("hub-eu", &["get", "--raw", "/metrics"]).ok().stdout;
     assert!(metrics.contains("\ndriftless_store_live_bytes "), "{metrics}");
-    fleet.cli("hub-eu", &["compact", "--stopped"]).refused(1, &["is in use", "Ask that daemon"]);
+    fleet.cli("hub-eu", &["compact", "--stopped"]).refused(1, &["is in use", "Use that daemon"]);
 
     fleet.apply("hub-eu", &profile("last")).ok();
     fleet.node("hub-eu").stop();
@@ -56,7 +56,7 @@ fn store_migrates_to_the_other_engine_and_back() {
 
         let told = fleet.cli("hub-eu", &["migrate-store", "--to", to]).ok().stdout;
 
-        assert!(told.starts_with(&format!("{to} keeps the store now, in ")), "{told}");
+        assert!(told.starts_with(&format!("the store now uses {to}, and has ")), "{told}");
         fleet.cli("hub-eu", &["migrate-store", "--to", to]).ok();
         assert_ne!(failed_start(&dir, &["hub", "--store", from]).code, 0);
         let whole = fleet.cli("hub-eu", &["fsck"]).ok().stdout;

@@ -27,8 +27,9 @@ fn change_rolls_out_in_waves_and_rolls_back_outside_any_window() {
     run(&fleet, "rollout pause profile/base").ok();
     // A client that is unaware of the rollout neither ends nor accelerates it.
     fleet.cli_with("hub-eu", &["replace", "-f", "-"], &profile("new")).ok();
-    run(&fleet, r#"patch profile/base -p {"spec":{"revision":"0123456789ab"}}"#).refused(1, &["moves it"]);
-    apply(&fleet, "newer", "--rollout").refused(1, &["still moves", "keep what they run"]);
+    run(&fleet, r#"patch profile/base -p {"spec":{"revision":"0123456789ab"}}"#)
+        .refused(1, &["is in progress for it"]);
+    apply(&fleet, "newer", "--rollout").refused(1, &["still in progress", "keep what they run"]);
     for (site, release) in [(first, "new"), (later, "old")] {
         assert_eq!(fleet.json("hub-eu", &["resolve", &format!("site/{site}")])["values"]["release"], release);
     }
@@ -41,7 +42,7 @@ fn change_rolls_out_in_waves_and_rolls_back_outside_any_window() {
     );
     assert_eq!(fleet.json("hub-eu", &["get", "profile/base"])["status"]["moves"], Value::Null);
 
-    run(&fleet, "annotate profile/base driftless.dev/window=nightly").refused(1, &["no window"]);
+    run(&fleet, "annotate profile/base driftless.dev/window=nightly").refused(1, &["not a window"]);
     run(&fleet, "annotate profile/base driftless.dev/window=sun.0300-0301").ok();
     run(&fleet, "rollout undo profile/base").ok();
     until("all sites are back", || running(&fleet, "old") == SITES);
@@ -84,7 +85,9 @@ fn another_hub_takes_over_and_an_offline_site_catches_up() {
     .refused(1, &["no hub"]);
     waits(&fleet, "hub-eu", "Approval");
     fleet.node("hub-eu").kill();
-    assert!(waits(&fleet, "hub-us", "Approval")["notes"].to_string().contains("hold for each"));
+    assert!(
+        waits(&fleet, "hub-us", "Approval")["notes"].to_string().contains("apply separately on each side")
+    );
     fleet.cli("hub-us", &["rollout", "promote", "profile/base"]).ok();
     fleet.cli("hub-us", &["rollout", "status", "profile/base", "--timeout=60s"]).ok();
     assert_eq!(running(&fleet, "old"), ["store-02"]);

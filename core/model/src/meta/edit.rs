@@ -20,6 +20,16 @@ impl<'a> ResourceMut<'a> {
         self
     }
 
+    /// Returns the spec, which first becomes null if there is none.
+    pub fn spec(self) -> &'a mut Value {
+        as_object(self.0).entry(ResourceField::Spec.key()).or_insert(Value::Null)
+    }
+
+    /// Returns the status, which first becomes null if there is none.
+    pub fn status(self) -> &'a mut Value {
+        as_object(self.0).entry(ResourceField::Status.key()).or_insert(Value::Null)
+    }
+
     /// Removes a field, and returns its value.
     pub fn remove(&mut self, field: ResourceField) -> Option<Value> {
         self.0.as_object_mut()?.remove(field.key())

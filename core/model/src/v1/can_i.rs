@@ -61,12 +61,13 @@ pub struct CanIResponse {
 }
 
 /// The decision of an access review.
-#[derive(Debug, Clone, PartialEq, Default, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CanIDecision {
     /// Whether the action is allowed; `None` only in a malformed response.
     pub allowed: Option<bool>,
     /// The explanation of a denial; may be empty.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
     /// Fields of later releases.
     #[serde(flatten)]

@@ -13,7 +13,9 @@ const CHANGES_MAX: usize = 16_384;
 
 /// A watch asked for changes that are no longer retained. List the documents again and watch from that position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("changes after position {after} are not kept any more; the oldest kept follow {oldest}")]
+#[error(
+    "changes after position {after} are no longer retained; the oldest retained change follows position {oldest}"
+)]
 pub struct WatchExpired {
     /// The position after which the watch asked for changes.
     pub after: u64,

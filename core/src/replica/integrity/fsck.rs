@@ -124,7 +124,7 @@ impl fmt::Display for LogFlaw {
         f.write_str(match self {
             Self::Unreadable => "cannot be read",
             Self::Position => "is at an invalid position",
-            Self::Jump => "follows events of its chain that are not there",
+            Self::Jump => "follows events of its chain that are missing",
             Self::Link => "is not linked to the event before it",
             Self::Dependency => "depends on an event that does not precede it",
             Self::Vector => "disagrees with the version vector",
@@ -145,7 +145,7 @@ impl fmt::Display for Defect {
                 key.escape_ascii()
             ),
             Self::Unknown { key } => {
-                write!(f, "record {} is of no known kind; did a newer version write it?", key.escape_ascii())
+                write!(f, "record {} has an unknown type; did a newer version write it?", key.escape_ascii())
             }
             Self::Lost(lost) => {
                 places(f, lost)?;
@@ -154,8 +154,8 @@ impl fmt::Display for Defect {
             Self::SetAside { scope, events } => {
                 write!(
                     f,
-                    "{events} events of {scope} are quarantined and wait for what is lost; no action is \
-                     needed"
+                    "{events} events of {scope} are quarantined until the lost events are restored; no action \
+                     is needed"
                 )
             }
             Self::Missing(lost) => {

@@ -254,7 +254,7 @@ impl MergeState {
         for LostRange { scope, chain, from_seq, to_seq } in self.quarantine.lost(&documents.storage.catalog) {
             tracing::error!(
                 %scope, author = %chain.author, boot = %chain.boot, from = from_seq, to = to_seq,
-                "events that this store held are lost, unless a peer has them"
+                "events that this replica had stored are lost, unless a peer has them"
             );
         }
         Ok(unreadable)

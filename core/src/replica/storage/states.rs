@@ -23,6 +23,18 @@ pub struct View {
     pub version: u64,
 }
 
+impl View {
+    /// Returns the resource's `spec`, or null if it has none.
+    pub fn spec(&self) -> &Value {
+        &self.resource["spec"]
+    }
+
+    /// Returns the resource's stored `status`, or null if it has none.
+    pub fn status(&self) -> &Value {
+        &self.resource["status"]
+    }
+}
+
 impl ReplicaStorage {
     /// Returns a document's view as last applied, even if it is outdated. `None` if it does not exist or is deleted.
     pub(in crate::replica) fn get_applied(&self, document: &Document) -> Result<Option<View>, StoreError> {

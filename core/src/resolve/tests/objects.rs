@@ -130,7 +130,7 @@ fn the_check_refuses_secret_data_and_keys_that_name_no_object() {
         ("Secret/pos/db", json!({"dataFrom": {"a": "plain"}}), "expected {file: NAME}"),
         ("ConfigMap/pos/db", json!({"kind": "Secret", "data": {"a": "YQ=="}}), "the key says \"ConfigMap\""),
         ("v1/Secret/pos/db", json!({}), "begin with Secret"),
-        ("apps/v1/Deployment/pos/till", json!({}), "no version stands before it"),
+        ("apps/v1/Deployment/pos/till", json!({}), "not be preceded by a version"),
         ("deployment/pos/till", json!({}), "capital letter"),
         (TILL, json!({"apiVersion": "v1"}), "the key says \"apps\""),
         (TILL, json!(2), "expected a map"),

@@ -129,8 +129,8 @@ fn unvalidated_documents_fail_the_site_with_the_path() {
     for (values, expected) in [
         (json!({"a": {"b": null}}), "profile/p: a.b: null"),
         (json!({"a": [1, null]}), "profile/p: a: null in a list"),
-        (json!({"a": {"$delete": true, "b": 1}}), "does not stand alone"),
-        (json!({"a": {"$null": false}}), "takes true"),
+        (json!({"a": {"$delete": true, "b": 1}}), "must be the only key"),
+        (json!({"a": {"$null": false}}), "only the value true"),
         (json!({"a": [{"$delete": true}]}), "not keyed"),
         (json!({"a": {"$replace": {"$replace": 1}}}), "$replace inside $replace"),
         (json!({"$replace": {}}), "not at the root"),

@@ -40,7 +40,7 @@ fn sync_and_drop_pages(path: &Path) -> io::Result<()> {
 #[cfg(target_os = "linux")]
 fn drop_pages(file: &File, path: &Path) {
     if let Err(error) = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed) {
-        tracing::warn!(path = %path.display(), %error, "what the system has cached of a file is believed");
+        tracing::warn!(path = %path.display(), %error, "cannot evict a file from the page cache, so reads may not reflect the disk");
     }
 }
 

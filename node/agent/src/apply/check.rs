@@ -76,7 +76,7 @@ impl CheckSchedule {
         let now = Instant::now();
         if now < self.grace_until && (found.health != PASSED || !found.differences.is_empty()) {
             let unknown =
-                Some(ApplyObstacle("Starting", "the application takes up its configuration".to_owned()));
+                Some(ApplyObstacle("Starting", "the application is applying its configuration".to_owned()));
             let health = Health::Starting("the --check command has not passed yet".to_owned());
             found = Observation { health, unknown, ..Observation::default() };
             self.due = now + self.check.every.min(STARTING_EVERY);

@@ -87,8 +87,10 @@ impl ApplyTarget for ClusterTarget {
                 found.unknown = Some(ApplyObstacle("NothingObserved", String::new()))
             }
             _ => {
-                found.unknown =
-                    Some(ApplyObstacle("ClusterUnknown", "the cluster has not been compared".to_owned()))
+                found.unknown = Some(ApplyObstacle(
+                    "ClusterUnknown",
+                    "the cluster has not been checked for drift".to_owned(),
+                ))
             }
         }
         if self.due.is_none() {
@@ -202,7 +204,7 @@ impl ClusterTarget {
                 _ => ApplyObstacle("Pending", describe(name, app)),
             }),
             (ClusterAgentState::Active | ClusterAgentState::Starting | ClusterAgentState::Standby, _) => {
-                Some(ApplyObstacle("Pending", "the cluster takes up the configuration".to_owned()))
+                Some(ApplyObstacle("Pending", "the cluster is applying the configuration".to_owned()))
             }
             (
                 ClusterAgentState::Behind | ClusterAgentState::Unreachable | ClusterAgentState::NotRunning,
@@ -233,7 +235,8 @@ impl ClusterTarget {
     fn take_report(&mut self) {
         self.due = None;
         if self.is_silent() {
-            let message = "driftless cluster does not run; start it, or run it once with --leave".to_owned();
+            let message =
+                "driftless cluster is not running; start it, or run it once with --leave".to_owned();
             let status = ClusterStatus {
                 state: ClusterAgentState::NotRunning,
                 message,
@@ -284,7 +287,7 @@ impl ClusterTarget {
             (ClusterAgentState::Unreachable | ClusterAgentState::NotRunning, _) => {
                 Health::Unhealthy("ClusterFailed", status.message.clone())
             }
-            _ if !is_current => Health::Starting("the cluster takes up the configuration".to_owned()),
+            _ if !is_current => Health::Starting("the cluster is applying the configuration".to_owned()),
             (_, Some((name, app))) if app.state == Readiness::Failed => {
                 Health::Unhealthy("AppFailed", describe(name, app))
             }

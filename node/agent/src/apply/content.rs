@@ -153,7 +153,7 @@ impl ContentNeeds {
                 .any(|found| found.descriptor.digest == *digest && found.subject.is_none())
         };
         if self.keys.contains_key(app) && !self.digests.get(&release.name).is_some_and(is_artifact) {
-            let why = "spec.digest is none of its artifacts, so no signature covers it";
+            let why = "spec.digest is not the digest of one of its artifacts, so no signature covers it";
             return Some(ApplyObstacle("InvalidContent", format!("{what}: {why}")));
         }
         let holding = holdings

@@ -267,16 +267,18 @@ impl DesiredState {
                 if is_activated {
                     applied("True", "Applied", "the site runs what it should")
                 } else {
-                    applied("False", "Pending", "the application takes up its configuration again")
+                    applied("False", "Pending", "the application is applying its configuration again")
                 }
             }
             (ResolveOutcome::Desired(_), _) => match delay {
                 Some(ApplyObstacle(reason, why)) => applied("False", reason, &format!("{why}; {keeps}")),
                 None => applied("False", "Pending", keeps),
             },
-            (ResolveOutcome::NoSite, _) => {
-                applied("Unknown", "NoSite", &format!("the node does not hold its site yet; {keeps}"))
-            }
+            (ResolveOutcome::NoSite, _) => applied(
+                "Unknown",
+                "NoSite",
+                &format!("the node has not received its Site resource yet; {keeps}"),
+            ),
             (ResolveOutcome::NoProfile(_), _) => {
                 applied("False", "NoProfile", &format!("no profile selects the site; {keeps}"))
             }

@@ -17,6 +17,8 @@ use driftless_fleet::site_reports::{CLUSTER, COMPLIANT};
 use driftless_format::time::rfc3339;
 use driftless_identity::principal::SiteIdentity;
 use driftless_model::encode;
+use driftless_model::meta::ResourceField;
+use driftless_model::meta::ResourceMut;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -104,9 +106,8 @@ impl DriftTracker {
     /// Loads the `DriftReport` that the node wrote before its restart, or starts an empty one.
     pub(super) fn load(held: &NodeReplica, place: &SiteIdentity) -> Result<Self, StoreError> {
         let stored = held.get(&document(place))?;
-        let report = stored
-            .and_then(|view| NodeDriftRecord::deserialize(&view.resource["spec"]).ok())
-            .unwrap_or_default();
+        let report =
+            stored.and_then(|view| NodeDriftRecord::deserialize(view.spec()).ok()).unwrap_or_default();
         Ok(Self { written: report.clone(), report, ..Self::default() })
     }
 
@@ -325,7 +326,7 @@ pub(super) fn write(
 ) -> Result<(), WriteError> {
     let document = document(place);
     let mut resource = held.get(&document)?.map_or_else(|| json!({}), |view| Value::clone(&view.resource));
-    resource["spec"] = spec;
+    ResourceMut::new(&mut resource).set(ResourceField::Spec, spec);
     held.write(DocumentWrite::new(document, ChangeRequest::Put(resource), &place.by(), now_ms)).map(drop)
 }
 

@@ -10,7 +10,12 @@ use driftless_control::GROUP_VERSION;
 use driftless_core::name::{Document, Kind};
 use driftless_format::import::{self, ImportError, ImportFormat, ImportOptions};
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::meta::MetadataField;
+use driftless_model::meta::MetadataMut;
 use driftless_model::meta::ObjectMeta;
+use driftless_model::meta::RawMetadata;
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceField;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -24,7 +29,7 @@ pub enum MachinesError {
     #[error("the command printed nothing; print an empty list, [], if there are no machines")]
     Nothing,
     /// The JSON is invalid.
-    #[error("the command printed broken JSON: {0}")]
+    #[error("the command printed invalid JSON: {0}")]
     Json(#[from] serde_json::Error),
     /// The Nodes are invalid.
     #[error(transparent)]
@@ -141,7 +146,7 @@ fn read_machines(place: &SiteIdentity, values: Vec<Value>) -> ParsedInventory {
         let taken = machine(place, value).and_then(|(name, machine)| {
             match printed.machines.insert(name.clone(), machine) {
                 None => Ok(()),
-                Some(_) => Err(format!("the machine {name} stands here a second time")),
+                Some(_) => Err(format!("the machine {name} is listed twice")),
             }
         });
         if let Err(why) = taken {
@@ -155,16 +160,16 @@ fn read_machines(place: &SiteIdentity, values: Vec<Value>) -> ParsedInventory {
 /// Validates one Machine and returns its full name and resource, keeping only labels, annotations, `spec` and `status`
 /// (without heartbeats).
 pub fn machine(place: &SiteIdentity, mut value: Value) -> Result<(String, Value), String> {
-    if value.get("kind").is_some_and(|kind| kind != "Machine") {
-        return Err(format!("its kind is {}, not Machine", value["kind"]));
+    if let Some(kind) =
+        RawResource::new(&value).get(ResourceField::Kind).filter(|kind| *kind != Kind::Machine.name())
+    {
+        return Err(format!("its kind is {kind}, not Machine"));
     }
-    let metadata = &value["metadata"];
-    let given = metadata["name"].as_str().ok_or("it has no metadata.name")?;
-    if metadata.get("namespace").is_some_and(|namespace| *namespace != place.namespace) {
-        return Err(format!(
-            "it is in the namespace {}, the site in {}",
-            metadata["namespace"], place.namespace
-        ));
+    let metadata = RawMetadata::of(&value);
+    let given = metadata.name().ok_or("it has no metadata.name")?;
+    if let Some(namespace) = metadata.get(MetadataField::Namespace).filter(|found| **found != place.namespace)
+    {
+        return Err(format!("it is in the namespace {namespace}, the site in {}", place.namespace));
     }
     let prefix = format!("{}.", place.site);
     let name = if given.starts_with(&prefix) {
@@ -177,10 +182,8 @@ pub fn machine(place: &SiteIdentity, mut value: Value) -> Result<(String, Value)
         "apiVersion": GROUP_VERSION, "kind": "Machine",
         "metadata": {"name": name, "namespace": place.namespace},
     });
-    for field in ["labels", "annotations"] {
-        if let Some(map) = value["metadata"].get_mut(field) {
-            resource["metadata"][field] = map.take();
-        }
+    for field in [MetadataField::Labels, MetadataField::Annotations] {
+        MetadataMut::of(&mut resource).set_or_remove(field, MetadataMut::of(&mut value).remove(field));
     }
     for field in ["spec", "status"] {
         if let Some(part) = value.get_mut(field) {

@@ -6,6 +6,8 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use driftless_control::error::StatusError;
 use driftless_format::yaml::to_yaml;
+use driftless_model::meta::RawMetadata;
+use driftless_model::meta::RawResource;
 use futures_util::TryStreamExt as _;
 use serde_json::{Value, json};
 
@@ -106,14 +108,14 @@ fn alternative(text: &str) -> Option<(f32, Option<Representation>)> {
 
 /// Strips a resource or list down to its metadata. A `Status` error is returned unchanged.
 fn metadata_of(value: &Value) -> Value {
-    let partial = |kind: &str, value: &Value| json!({"kind": kind, "apiVersion": "meta.k8s.io/v1", "metadata": value["metadata"]});
+    let partial = |kind: &str, value: &Value| json!({"kind": kind, "apiVersion": "meta.k8s.io/v1", "metadata": RawMetadata::of(value).json()});
     match value["items"].as_array() {
         Some(items) => {
             let mut list = partial("PartialObjectMetadataList", value);
             list["items"] = items.iter().map(|item| partial("PartialObjectMetadata", item)).collect();
             list
         }
-        None if value["kind"] == "Status" => value.clone(),
+        None if RawResource::new(value).kind() == Some("Status") => value.clone(),
         None => partial("PartialObjectMetadata", value),
     }
 }

@@ -89,12 +89,14 @@ fn admit(api: &Api, mut request: Request) -> Result<(Request, Option<RequestPerm
     let share = api.0.callers.take(caller.quota_key(), "requests");
     let share = share.ok_or_else(|| {
         StatusError::too_many_requests(&format!(
-            "this node answers one caller {REQUESTS_PER_CALLER_MAX} requests at a time"
+            "too many requests: the limit is {REQUESTS_PER_CALLER_MAX} concurrent requests for each caller"
         ))
     })?;
     let permit = std::sync::Arc::clone(&api.0.requests).try_acquire_owned();
     let permit = permit.map_err(|_| {
-        StatusError::too_many_requests(&format!("this node answers {REQUESTS_MAX} requests at a time"))
+        StatusError::too_many_requests(&format!(
+            "too many requests: the limit is {REQUESTS_MAX} concurrent requests"
+        ))
     })?;
     let vouched = PresentedCredential::of(&request, by_token);
     request.extensions_mut().insert(vouched);
@@ -175,7 +177,7 @@ fn check_staleness(api: &Api, uri: &Uri) -> Result<(), StatusError> {
     })?;
     let Some(as_of_ms) = api.backend().freshness().as_of_ms else {
         return Err(StatusError::unavailable(
-            "this node cannot say how stale it is: it has not been in sync with a hub since it started",
+            "this node's staleness is unknown: it has not been in sync with a hub since it started",
         ));
     };
     let age_ms = api.now_ms().saturating_sub(as_of_ms);

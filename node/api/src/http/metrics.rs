@@ -86,21 +86,25 @@ fn of_api(api: &Api) -> Vec<Metric> {
         ),
         gauge(
             "driftless_api_requests",
-            "Requests that the node answers now, without watches and long polls.",
+            "Requests in flight, excluding watches and long polls.",
             (crate::REQUESTS_MAX - api.0.requests.available_permits()) as f64,
         ),
         gauge(
             "driftless_api_waiters",
-            "Watches and long polls that the node answers now.",
+            "Open watches and long polls.",
             (crate::WAITERS_MAX - api.0.waiters.available_permits()) as f64,
         ),
-        gauge("driftless_ready", "1 if the node serves.", f64::from(u8::from(api.backend().ready().is_ok()))),
+        gauge(
+            "driftless_ready",
+            "1 if the node is serving.",
+            f64::from(u8::from(api.backend().ready().is_ok())),
+        ),
     ];
     // An unknown value has no sample, because zero would mean "fresh".
     if let Some(as_of_ms) = fresh.as_of_ms {
         families.push(gauge(
             "driftless_synced_timestamp_seconds",
-            "Time at which the replica was last known to hold what a hub held.",
+            "Time at which the replica was last known to be in sync with a hub.",
             seconds(as_of_ms),
         ));
         families.push(gauge(
@@ -117,7 +121,7 @@ fn of_api(api: &Api) -> Vec<Metric> {
         ));
         families.push(gauge(
             "driftless_hub_contact_age_seconds",
-            "Time since the node last heard a hub. Prefer driftless_hub_contact_timestamp_seconds.",
+            "Time since the last contact with a hub. Prefer driftless_hub_contact_timestamp_seconds.",
             age(last_contact_ms),
         ));
     }

@@ -11,10 +11,15 @@ use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, Method, Uri};
 use axum::response::Response;
 use driftless_control::error::{ResourceName, StatusCause, StatusError};
-use driftless_control::kinds::ServedKind;
 use driftless_core::name::{Document, Kind};
 use driftless_fleet::own_revocation;
 use driftless_identity::caller::{Right, ServingNode};
+use driftless_model::encode;
+use driftless_model::kinds::ServedKind;
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceField;
+use driftless_model::meta::ResourceMut;
+use driftless_model::v1::can_i::CanIDecision;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -65,7 +70,7 @@ pub(crate) async fn access_review(
     body: Body,
 ) -> Result<Response, StatusError> {
     let mut review = review(&headers, body, protobuf::access_review).await?;
-    let spec: Option<AccessReviewSpec> = serde_json::from_value(review["spec"].clone())
+    let spec: Option<AccessReviewSpec> = serde_json::from_value(RawResource::new(&review).spec().clone())
         .map_err(|error| StatusError::bad_request(format!("spec: {error}")))?;
     let spec = spec.unwrap_or_default();
     let decision = match (spec.resource_attributes, spec.non_resource_attributes) {
@@ -85,10 +90,12 @@ pub(crate) async fn access_review(
             return Err(StatusError::invalid(named, vec![StatusCause { field: "spec".to_owned(), message }]));
         }
     };
-    review["status"] = match decision {
-        Ok(()) => json!({"allowed": true}),
-        Err(why) => json!({"allowed": false, "reason": why}),
+    let decision = CanIDecision {
+        allowed: Some(decision.is_ok()),
+        reason: decision.err().unwrap_or_default(),
+        ..Default::default()
     };
+    ResourceMut::new(&mut review).set(ResourceField::Status, encode(&decision));
     Ok(request::created(review))
 }
 
@@ -102,7 +109,8 @@ pub(crate) async fn rules_review(
     let mut review = review(&headers, body, protobuf::rules_review).await?;
     let namespace = review["spec"]["namespace"].as_str().unwrap_or_default().to_owned();
     let refuses = api.read(own_revocation::hub_block_reason).await?.map_err(StatusError::internal)?;
-    review["status"] = rules::status(&caller, api.local(), &namespace, refuses.is_none());
+    let status = rules::status(&caller, api.local(), &namespace, refuses.is_none());
+    ResourceMut::new(&mut review).set(ResourceField::Status, status);
     Ok(request::created(review))
 }
 
@@ -191,7 +199,7 @@ fn may(caller: &Caller, local: &ServingNode, attributes: &ResourceAttributes) ->
     }
     served.may_be_written()?;
     if !verbs.contains(&verb) {
-        return Err(format!("there is no verb {verb:?} here, only {}", verbs.join(", ")));
+        return Err(format!("the verb {verb:?} is not supported here, only {}", verbs.join(", ")));
     }
     let namespace = match (served.namespaced(), attributes.namespace.as_str()) {
         (false, _) => "",
@@ -210,7 +218,7 @@ fn may(caller: &Caller, local: &ServingNode, attributes: &ResourceAttributes) ->
             Err(why) => refusal = Some(why),
         }
     }
-    Err(refusal.unwrap_or_else(|| format!("this node takes no writes of {}", served.plural)))
+    Err(refusal.unwrap_or_else(|| format!("this node does not accept writes of {}", served.plural)))
 }
 
 /// Checks a verb on a resource of the core group.
@@ -218,7 +226,7 @@ fn may_core(caller: &Caller, attributes: &ResourceAttributes) -> Result<(), Stri
     if !READS.contains(&attributes.verb.as_str()) {
         return Err(match attributes.resource.as_str() {
             "namespaces" => "a namespace exists as soon as it holds a resource".to_owned(),
-            _ => "the node derives events from what it holds".to_owned(),
+            _ => "events are derived from the replica, and cannot be written".to_owned(),
         });
     }
     // A single namespace is addressed by name; without a name, the review is for listing them.

@@ -8,8 +8,8 @@ use axum::Json;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use driftless_control::error::StatusError;
-use driftless_control::kinds::{SERVED, ServedKind};
 use driftless_model::encode;
+use driftless_model::kinds::{SERVED, ServedKind};
 use driftless_model::v1::discovery::{ApiResourceEntry, ApiResourceList};
 use serde_json::{Value, json};
 

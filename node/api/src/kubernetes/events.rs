@@ -46,20 +46,6 @@ const WATCH_MAX: Duration = Duration::from_secs(3_600);
 /// Minimum interval at which a watch recomputes its events.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Kinds that a list covers unless it selects one resource. The other kinds are status reports that nodes write
-/// continuously.
-const KINDS: [Kind; 9] = [
-    Kind::Hub,
-    Kind::Revocation,
-    Kind::Profile,
-    Kind::Override,
-    Kind::Rollout,
-    Kind::Site,
-    Kind::App,
-    Kind::Release,
-    Kind::ContentQuota,
-];
-
 /// Field selectors that Kubernetes supports for events, each with its JSON pointer.
 const FIELDS: &[(&str, &str)] = &[
     ("involvedObject.kind", KIND),
@@ -212,7 +198,7 @@ impl EventSelection {
             let documents: BTreeSet<Document> = match named {
                 Some(document) => document.into_iter().collect(),
                 None => {
-                    let changed = held.last_changed(&KINDS, usize::MAX).into_iter();
+                    let changed = held.last_changed(&listed_kinds(), usize::MAX).into_iter();
                     let changed = changed.map(|(_, document)| document).filter(&is_ours).take(RESOURCES_MAX);
                     let conflicted = held.conflicted().into_iter().filter(&is_ours).take(RESOURCES_MAX);
                     changed.chain(conflicted).collect()
@@ -416,4 +402,14 @@ impl EventWatcher {
             }
         }
     }
+}
+
+/// Returns the kinds that a list covers unless it selects one resource: what operators write, and the fleet's keys.
+/// Status reports would crowd those out, because nodes write them continuously.
+fn listed_kinds() -> Vec<Kind> {
+    let is_listed = |kind: &Kind| {
+        let rules = kind.definition();
+        (rules.api.writable && !kind.is_status_report()) || (rules.is_key_statement && kind.is_fleet_wide())
+    };
+    Kind::ALL.into_iter().filter(is_listed).collect()
 }

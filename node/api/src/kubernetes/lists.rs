@@ -73,7 +73,9 @@ pub(super) async fn list(
         changes.last()
     };
     if exactly.is_some_and(|exactly| exactly != last) {
-        return Err(StatusError::expired("the node lists only the present; list again without this version"));
+        return Err(StatusError::expired(
+            "lists serve only the latest resourceVersion; list again without this version",
+        ));
     }
     let version = from.map_or_else(|| versions.format(last), |from| from.version);
     let mut metadata = ListMeta::at_version(version.clone());
@@ -107,15 +109,15 @@ pub(super) fn check_options(query: &ListQuery) -> Result<(), StatusError> {
     let refusals = if is_true(query.watch.as_deref()) {
         vec![
             (sends && matching != "NotOlderThan", MATCH, "sendInitialEvents needs NotOlderThan"),
-            (!sends && has_match, MATCH, "a watch takes it only with sendInitialEvents"),
+            (!sends && has_match, MATCH, "a watch accepts it only with sendInitialEvents"),
         ]
     } else {
         vec![
             (!is_known, MATCH, "supported values: \"Exact\", \"NotOlderThan\""),
             (has_match && version.is_empty(), MATCH, "it needs a resourceVersion"),
-            (has_match && !query.continued.is_empty(), MATCH, "it does not go with continue"),
+            (has_match && !query.continued.is_empty(), MATCH, "it cannot be combined with continue"),
             (matching == "Exact" && version == "0", MATCH, "no list has exactly the version 0"),
-            (sends, "sendInitialEvents", "only watches take it"),
+            (sends, "sendInitialEvents", "only watches accept it"),
         ]
     };
     let cause =
@@ -125,7 +127,7 @@ pub(super) fn check_options(query: &ListQuery) -> Result<(), StatusError> {
         return Err(StatusError::invalid(ResourceName { plural: "", kind: "ListOptions", name: "" }, causes));
     }
     if !query.continued.is_empty() && !matches!(version, "" | "0") {
-        return Err(StatusError::bad_request("a list that continues takes no resourceVersion"));
+        return Err(StatusError::bad_request("resourceVersion cannot be combined with continue"));
     }
     Ok(())
 }

@@ -11,10 +11,10 @@ mod v2;
 use axum::Json;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
-use driftless_control::kinds::{SERVED, ServedKind};
 use driftless_core::schema::kinds;
 use driftless_core::schema::shape::{Field, FieldShape};
 use driftless_model::encode;
+use driftless_model::kinds::{SERVED, ServedKind};
 use driftless_model::v1::discovery::{OpenApiKind, OpenApiSchema};
 use serde_json::{Map, Value, json};
 

@@ -115,7 +115,7 @@ async fn list_past(
     wants_table: bool,
 ) -> ReadResponse {
     if is_true(query.watch.as_deref()) {
-        return Err(StatusError::bad_request("at: the past does not change; leave out the watch"));
+        return Err(StatusError::bad_request("at: a past state cannot be watched; remove watch"));
     }
     let served = target.served;
     let namespace = target.namespace.clone();

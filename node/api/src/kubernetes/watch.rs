@@ -45,7 +45,9 @@ pub(crate) async fn watch(
     stop: Option<RequestStop>,
 ) -> Result<Response, StatusError> {
     let permit = Arc::clone(&api.0.waiters).try_acquire_owned().map_err(|_| {
-        StatusError::too_many_requests("this node serves 1024 watches and long polls at a time")
+        StatusError::too_many_requests(
+            "too many requests: the limit is 1024 concurrent watches and long polls",
+        )
     })?;
     feed.is_watched.store(true, std::sync::atomic::Ordering::Relaxed);
     let sends_initial = is_true(query.send_initial_events.as_deref());

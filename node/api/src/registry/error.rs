@@ -30,7 +30,7 @@ impl Error {
     }
 
     pub(super) fn method() -> Self {
-        Self::new(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", "this path does not take the method")
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", "this path does not support the method")
     }
 }
 

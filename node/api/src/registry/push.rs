@@ -46,7 +46,7 @@ pub(super) async fn serve(
     request: Request,
 ) -> Result<Response, Error> {
     if api.local().site.is_some() {
-        let why = "an edge serves only what releases name; push to a hub";
+        let why = "an edge serves only content that releases reference; push to a hub";
         return Err(Error::new(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", why));
     }
     let Some((namespace, path)) = route.name.split_once('/').filter(|(namespace, _)| is_label(namespace))
@@ -222,7 +222,7 @@ impl RegistryPush<'_> {
             return Err(Error::new(
                 StatusCode::URI_TOO_LONG,
                 "UNSUPPORTED",
-                format!("one push sets {TAGS_MAX} tags at most"),
+                format!("one push can set at most {TAGS_MAX} tags"),
             ));
         }
         let tags = names.iter().map(|tag| route::tag(tag)).collect::<Result<Vec<RepositoryKey>, _>>()?;
@@ -237,7 +237,7 @@ impl RegistryPush<'_> {
         let media_type =
             outline.media_type.as_deref().or(given).map(str::trim).filter(|given| MANIFESTS.contains(given));
         let media_type = media_type
-            .ok_or_else(|| invalid(format!("its media type is none of {}", MANIFESTS.join(", "))))?;
+            .ok_or_else(|| invalid(format!("its media type is not one of {}", MANIFESTS.join(", "))))?;
         self.adopt(&outline).await?;
         let children = self.children(&outline).await?;
         let digest = if let RepositoryKey::Manifest(digest) = key {

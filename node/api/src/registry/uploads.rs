@@ -86,8 +86,12 @@ impl Uploads {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .remove(&(name.clone(), id.to_owned()));
-        let unknown =
-            || Error::unknown("BLOB_UPLOAD_UNKNOWN", "the upload has ended, or is busy; begin it again");
+        let unknown = || {
+            Error::unknown(
+                "BLOB_UPLOAD_UNKNOWN",
+                "the upload has ended, or is in use by another request; start it again",
+            )
+        };
         found.map(|(upload, _)| upload).ok_or_else(unknown)
     }
 }

@@ -96,7 +96,7 @@ async fn write_before_enrolment_is_retryable() {
         assert_eq!((&status["kind"], &status["reason"]), (&json!("Status"), &json!("ServiceUnavailable")));
         assert_eq!(status["details"]["retryAfterSeconds"], 1, "{path}");
         assert!(
-            status["message"].as_str().unwrap().contains("does not yet hold its enrolment"),
+            status["message"].as_str().unwrap().contains("has not yet received its enrolment"),
             "{}",
             refused.text
         );

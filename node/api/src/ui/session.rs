@@ -14,6 +14,8 @@ use driftless_control::error::StatusError;
 use driftless_core::name::Kind;
 use driftless_format::time::rfc3339;
 use driftless_identity::caller::Right;
+use driftless_model::encode;
+use driftless_model::v1::session::UiSessionResponse;
 use serde_json::{Value, json};
 
 use crate::http::request::bearer;
@@ -70,18 +72,21 @@ pub(crate) async fn begin(
         all.remove(&oldest);
     }
     if all.len() >= SESSIONS_MAX {
-        return Err(StatusError::too_many_requests(&format!("this node keeps {SESSIONS_MAX} sessions")));
+        return Err(StatusError::too_many_requests(&format!(
+            "this node has reached its limit of {SESSIONS_MAX} sessions"
+        )));
     }
     let expires = rfc3339(session.expires_ms);
     all.insert(key(&token), Arc::new(session));
-    Ok(Json(json!({
-        "token": token,
-        "expires": expires,
-        "name": caller.name,
-        "mayWrite": caller.may_somewhere(api.local(), Right::Write).is_ok(),
-        "node": api.local().node,
-        "site": api.local().site.as_ref().map(|(_, site)| site),
-        "namespaces": namespaces,
+    Ok(Json(encode(&UiSessionResponse {
+        token,
+        expires,
+        may_write: caller.may_somewhere(api.local(), Right::Write).is_ok(),
+        name: caller.name,
+        node: api.local().node.clone(),
+        site: api.local().site.as_ref().map(|(_, site)| site.clone()),
+        namespaces: namespaces.into_iter().collect(),
+        ..Default::default()
     })))
 }
 

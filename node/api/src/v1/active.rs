@@ -55,7 +55,7 @@ pub(crate) async fn config(
     let current = active.borrow().clone();
     let Some(current) = current else {
         return Err(StatusError::unavailable(
-            "this edge runs no configuration yet; see its site's conditions",
+            "this edge has no active configuration yet; see its site's conditions",
         ));
     };
     let etag = HeaderValue::from_str(&format!("\"{}\"", hash_of(&current))).map_err(StatusError::internal)?;

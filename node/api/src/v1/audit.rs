@@ -15,7 +15,7 @@ use axum::Json;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
 use driftless_core::ids::EventId;
-use driftless_core::name::{Document, Kind, Scope, ScopeKind};
+use driftless_core::name::{Kind, Scope, ScopeKind};
 use driftless_core::replica::{HistoryEntry, whole_writes};
 use driftless_format::time::{parse_rfc3339, rfc3339};
 use driftless_identity::caller::Right;
@@ -33,6 +33,7 @@ use driftless_control::authorization::check_reading_in;
 use driftless_control::documents::kind_of;
 use driftless_control::error::StatusError;
 use driftless_control::selector::ListLabelSelector;
+use driftless_core::name::Placement;
 
 /// Default number of events per response.
 const LIMIT_DEFAULT: usize = 100;
@@ -223,7 +224,7 @@ fn effect_of(text: &str) -> Result<EffectFilter, StatusError> {
         "effective" => Ok(EffectFilter::Effective),
         "void" => Ok(EffectFilter::Void),
         "denied" => Ok(EffectFilter::Denied),
-        _ => Err(StatusError::bad_request(format!("effect: {text:?} is none of effective, void, denied"))),
+        _ => Err(StatusError::bad_request(format!("effect: {text:?} is not one of effective, void, denied"))),
     }
 }
 
@@ -252,30 +253,29 @@ impl AuditFilter {
                     && self.kind.is_none_or(|kind| kind == Kind::Entry)
             }
             ScopeKind::Profiles { namespace } => {
-                is_ours(namespace)
-                    && self
-                        .kind
-                        .is_none_or(|kind| matches!(kind, Kind::Profile | Kind::Override | Kind::Rollout))
+                is_ours(namespace) && self.may_be_placed(&[Placement::Profiles, Placement::ProfilesOrSite])
             }
             ScopeKind::Site { namespace, site } => {
                 is_ours(namespace)
                     && self.site.as_ref().is_none_or(|wanted| wanted == site)
-                    && self.kind.is_none_or(|kind| {
-                        !matches!(
-                            kind,
-                            Kind::Profile | Kind::Rollout | Kind::App | Kind::Release | Kind::ContentQuota
-                        )
-                    })
+                    && self.may_be_placed(&[
+                        Placement::Site,
+                        Placement::WithinSite,
+                        Placement::ProfilesOrSite,
+                    ])
             }
             ScopeKind::Catalog { namespace, .. } => {
-                is_ours(namespace) && self.kind.is_none_or(|kind| matches!(kind, Kind::App | Kind::Release))
+                is_ours(namespace) && self.may_be_placed(&[Placement::App, Placement::WithinApp])
             }
             ScopeKind::Quotas { namespace } => {
-                is_ours(namespace)
-                    && !self.filters_by_site()
-                    && self.kind.is_none_or(|kind| kind == Kind::ContentQuota)
+                is_ours(namespace) && !self.filters_by_site() && self.may_be_placed(&[Placement::Quotas])
             }
         }
+    }
+
+    /// Returns whether the query selects any kind with one of these placements.
+    fn may_be_placed(&self, placements: &[Placement]) -> bool {
+        self.kind.is_none_or(|kind| placements.contains(&kind.definition().placement))
     }
 
     fn matches(&self, entry: &HistoryEntry, concerns: &AffectedSitesIndex) -> bool {
@@ -291,7 +291,7 @@ impl AuditFilter {
             && (self.all
                 || self.kind.is_some()
                 || !entry.effect.is_effective()
-                || !is_status_report(document))
+                || !document.kind().is_status_report())
             && contains(&self.user, &header.by)
             && contains(&self.reason, &header.reason)
             && self.is_of_effect(entry, concerns)
@@ -306,10 +306,4 @@ impl AuditFilter {
             Some(EffectFilter::Denied) => !concerns.denied(entry).is_empty(),
         }
     }
-}
-
-/// Returns whether the document is a status report that nodes write continuously, as opposed to a change by an
-/// operator.
-fn is_status_report(document: &Document) -> bool {
-    matches!(document.kind(), Kind::SiteStatus | Kind::Machine | Kind::DriftReport | Kind::HubStatus)
 }

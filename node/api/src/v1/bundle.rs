@@ -147,7 +147,7 @@ pub(crate) fn check_keys(api: &Api, vouched: &PresentedCredential) -> Result<(),
         return Ok(());
     }
     let named = ResourceName { plural: "snapshots", kind: "Snapshot", name: "" };
-    let why = "a node gives its keys only to a command on its own machine: use the admin.kubeconfig of its data directory";
+    let why = "a node exports its keys only to a client on its own machine: use the admin.kubeconfig of its data directory";
     Err(StatusError::forbidden(named, why))
 }
 
@@ -344,9 +344,10 @@ enum ImportFailure {
 impl ImportFailure {
     fn after(self, accepted: u64) -> StatusError {
         let progress_note = match accepted {
-            0 => "; the node took none of its events".to_owned(),
+            0 => "; the node imported none of its events".to_owned(),
             _ => format!(
-                "; the node took {accepted} of its events before, and they stand, but a site applies none of them until it has the rest"
+                "; the node had imported {accepted} of its events, which stay valid, but a site applies none \
+                 of them until it has the rest"
             ),
         };
         let why = match self {
@@ -384,7 +385,7 @@ impl BundleImport {
     ) -> Result<(), ImportFailure> {
         loop {
             let frame = tokio::time::timeout(IDLE_TIMEOUT, frames.next()).await.map_err(|_| {
-                ImportFailure::Status(StatusError::bad_request("nothing of the bundle arrived for 60 s"))
+                ImportFailure::Status(StatusError::bad_request("no data of the bundle arrived for 60 s"))
             })?;
             RequestStop::check(stop).map_err(ImportFailure::Status)?;
             match frame {
@@ -414,7 +415,7 @@ impl BundleImport {
                 return Err(ImportFailure::Import(ImportError::Revoked { maker: head.maker.to_string() }));
             }
             if head.purpose == Purpose::Snapshot {
-                let why = "this is a snapshot and no bundle: use `driftless snapshot restore`";
+                let why = "this is a snapshot, not a bundle: use `driftless snapshot restore`";
                 return Err(ImportFailure::Status(StatusError::unprocessable(why)));
             }
         }
@@ -498,7 +499,7 @@ fn maker_of(head: &BundleHeader) -> Result<PeerIdentity, String> {
         Ok(certified)
     } else {
         Err(format!(
-            "this bundle names {} as its maker, but its certificate names {}",
+            "this bundle names {} as its exporter, but its certificate names {}",
             head.maker, certified.principal
         ))
     }

@@ -94,7 +94,9 @@ pub(crate) fn wait(text: Option<&str>, default_ms: u64) -> Result<Duration, Stat
 
 /// Acquires a permit for a watch or long poll, or fails with 429.
 pub(crate) fn waiter(api: &Api) -> Result<tokio::sync::OwnedSemaphorePermit, StatusError> {
-    std::sync::Arc::clone(&api.0.waiters)
-        .try_acquire_owned()
-        .map_err(|_| StatusError::too_many_requests("this node serves 1024 watches and long polls at a time"))
+    std::sync::Arc::clone(&api.0.waiters).try_acquire_owned().map_err(|_| {
+        StatusError::too_many_requests(
+            "too many requests: the limit is 1024 concurrent watches and long polls",
+        )
+    })
 }

@@ -132,7 +132,7 @@ fn parse_token(token: &str) -> Result<Document, StatusError> {
     };
     document().ok_or_else(|| {
         StatusError::bad_request(format!(
-            "continue: {token:?} is not a token of this node; leave it out to begin again"
+            "continue: {token:?} is not a token of this node; omit it to start again"
         ))
     })
 }
@@ -150,7 +150,9 @@ pub(crate) async fn acknowledge(
     })?;
     let document =
         document(&api, &acknowledgement.kind, acknowledgement.namespace.as_deref(), &acknowledgement.name)?;
-let event = acknowledge_conflicts(&api, &caller, document, acknowledgement.paths, &acknowledgement.reason).await?;
+    let event =
+        acknowledge_conflicts(&api, &caller, document, acknowledgement.paths, &acknowledgement.reason)
+            .await?;
     let event = event.map(|event| event.to_string());
     Ok(Json(encode(&AcknowledgeConflictsResponse { event, ..Default::default() })))
 }

@@ -257,7 +257,7 @@ pub(crate) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
         },
         Metric {
             name: "driftless_content_releases",
-            help: "Releases that one of several hubs holds, and pinned ones that no hub holds.",
+            help: "Releases that only one of several hubs stores, and pinned releases that no hub stores.",
             kind: MetricKind::Gauge,
             samples: releases.into(),
         },
@@ -285,14 +285,14 @@ impl BlobDownload {
         self.left -= bytes.len() as u64;
         if read.is_err() || (self.left == 0 && self.hasher.digest() != self.id.digest) {
             self.blobs.reverify(&self.id, u64::MAX, self.now_ms).map_err(io::Error::other)?;
-            return Err(io::Error::other("the disk gave other bytes than those of the blob"));
+            return Err(io::Error::other("the bytes read from disk do not match the blob's digest"));
         }
         Ok(Some((bytes.into(), self)))
     }
 }
 
 fn content(api: &Api) -> Result<&ContentStore, StatusError> {
-    api.backend().content().ok_or_else(|| StatusError::absent("this node keeps no content"))
+    api.backend().content().ok_or_else(|| StatusError::absent("this node has no content store"))
 }
 
 /// Returns the content store, first waiting until a freshly started node has planned which blobs its releases need.
@@ -316,7 +316,9 @@ pub(crate) fn pushing(api: &Api, caller: &Caller, namespace: &str) -> Result<Arc
         .may_at_home(api.local(), Right::Write, Some(namespace))
         .map_err(|why| StatusError::forbidden(named, &why))?;
     if api.local().site.is_some() {
-        return Err(StatusError::bad_request("an edge takes no content from clients; push it to a hub"));
+        return Err(StatusError::bad_request(
+            "an edge does not accept content from clients; push it to a hub",
+        ));
     }
     Ok(Arc::clone(&content(api)?.blobs))
 }

@@ -35,7 +35,9 @@ pub(crate) async fn serve(
         StatusError::bad_request(format!("expected {{apply, delete, namespace}}: {error}"))
     })?;
     if planned_changes.apply.len() + planned_changes.delete.len() > RESOURCES_MAX {
-        return Err(StatusError::bad_request(format!("one request takes at most {RESOURCES_MAX} resources")));
+        return Err(StatusError::bad_request(format!(
+            "one request can have at most {RESOURCES_MAX} resources"
+        )));
     }
     let max_sites =
         MaxSites::parse(planned_changes.max_sites.as_deref(), planned_changes.permit_sites.as_deref())?;

@@ -140,9 +140,9 @@ pub(crate) fn check_authority(
     Err(StatusError::forbidden_path(
         "the fleet's authority",
         &format!(
-            "it signs only for people with credentials of {node}, and another hub issued those of {}: use \
-             the admin.kubeconfig of {node}'s data directory, or make credentials there (`driftless \
-             kubeconfig --user NAME --role admin`)",
+            "it signs only for users with credentials of {node}, and another hub issued those of {}: use the \
+             admin.kubeconfig of {node}'s data directory, or create credentials there (`driftless kubeconfig \
+             --user NAME --role admin`)",
             caller.name
         ),
     ))

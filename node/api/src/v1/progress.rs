@@ -193,7 +193,7 @@ impl Api {
         Ok(vec![
             gauge(
                 "driftless_changes_pending",
-                "Of the newest 256 changes, those that some site does not hold (durable) or run (applied).",
+                "Of the newest 256 changes, those that some site has not stored (durable) or applied (applied).",
                 pending,
             ),
             gauge(
@@ -209,7 +209,8 @@ impl Api {
             ),
             gauge(
                 "driftless_newest_change_sites",
-                "Sites that the newest change concerns (interested), and those that hold it (durable), run it (applied), or cannot be asked (unknown).",
+                "Sites that the newest change affects (interested), and those that have stored it (durable), \
+                 have applied it (applied), or cannot be queried (unknown).",
                 sites,
             ),
         ])

@@ -109,7 +109,7 @@ async fn active(api: &Api, site: &SiteFacts, resolution: &Resolution) -> Result<
     {
         let current: Option<Arc<Value>> = active.borrow().clone();
         return current.map(Arc::unwrap_or_clone).ok_or_else(|| {
-            StatusError::unavailable("this edge runs no configuration yet; see its site's conditions")
+            StatusError::unavailable("this edge has no active configuration yet; see its site's conditions")
         });
     }
     match active_hash(site) {

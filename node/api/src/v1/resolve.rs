@@ -53,7 +53,7 @@ pub(crate) async fn resolve(
         None => complete_site_inputs(&api, &caller, name, namespace).await?,
     };
     if resolve_request.with.len() > WITH_MAX {
-        return Err(StatusError::bad_request("with: a what-if takes at most 256 resources"));
+        return Err(StatusError::bad_request("with: a what-if query can have at most 256 resources"));
     }
     let with =
         resolve_request.with.into_iter().map(|resource| Ok((document_of(&site, &resource)?, resource)));
@@ -190,7 +190,7 @@ pub(super) async fn past_site_inputs(
     let scopes: BTreeSet<Scope> = catalog.into_iter().chain([profiles, site.scope()]).collect();
     let wanted = |document: &Document| match document.kind() {
         Kind::Site | Kind::SiteStatus => document.name() == site.name(),
-        kind => matches!(kind, Kind::Profile | Kind::Override | Kind::App | Kind::Release),
+        kind => kind.is_resolution_input(),
     };
     let past = as_of::collect(api, scopes, wanted, at_ms).await?;
     let Some((desired, facts)) = past.inputs(&site).map_err(|forgotten| as_of::gone(&forgotten))? else {

@@ -197,7 +197,7 @@ fn plan(
     let is_deletion = event.operations().iter().any(|operation| operation.path() == DELETED_PATH);
     if !is_deletion && (header.incarnation < state.incarnation() || state.is_deleted()) {
         return Err(StatusError::unprocessable(format!(
-            "{} {:?} was deleted after this event, and took what it wrote along; revert the deletion instead",
+            "{} {:?} was deleted after this event, together with the values that the event wrote; revert the deletion instead",
             document.kind(),
             document.name()
         )));

@@ -127,7 +127,7 @@ async fn notes(api: &Api, rollout: &Rollout) -> Result<Vec<String>, StatusError>
     }
     if status.coordinated_apart {
         notes.push(
-            "two hubs coordinated this rollout while they were apart; the budgets held for each".to_owned(),
+            "two hubs coordinated this rollout during a partition; the budgets were enforced separately on each side".to_owned(),
         );
     }
     let own = &api.local().node;
@@ -139,14 +139,16 @@ async fn notes(api: &Api, rollout: &Rollout) -> Result<Vec<String>, StatusError>
         let coordinator = &rollout.programme.coordinator;
         if is_away(&coordinator) {
             notes.push(format!(
-                "the coordinator {coordinator} does not answer; `rollout takeover` goes on at this hub"
+                "the coordinator {coordinator} does not answer; `rollout takeover` continues the rollout at this hub"
             ));
         } else if coordinator != own {
-            notes.push(format!("hub {coordinator} coordinates, and knows what the rollout waits for"));
+            notes.push(format!(
+                "hub {coordinator} is the coordinator; query it to see what the rollout is waiting for"
+            ));
         }
         if let Some(hub) = rollout.programme.previous_coordinator.as_ref().filter(is_away) {
             notes
-                .push(format!("hub {hub} may still coordinate its side; the budgets then hold for each hub"));
+                .push(format!("hub {hub} may still coordinate its side of the partition; the budgets then apply separately on each side"));
         }
     }
     Ok(notes)

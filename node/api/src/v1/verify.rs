@@ -39,7 +39,9 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 pub(crate) async fn verify(State(api): State<Api>, uri: Uri) -> Result<Response, StatusError> {
     let AuditVerifyRequest { prefix } = request::query(&uri)?;
     let permit = Arc::clone(&api.0.verifications).try_acquire_owned().map_err(|_| {
-        StatusError::too_many_requests("this node is being verified already; one such request runs at a time")
+        StatusError::too_many_requests(
+            "a verification of this node is already running; only one can run at a time",
+        )
     })?;
     let named = move |held: &NodeReplica| {
         held.scopes()

@@ -65,7 +65,7 @@ pub(super) fn issue(
     let is_interactive = match exec.interactive_mode.as_deref() {
         Some("Never") => false,
         Some("Always") if !is_terminal => {
-            return Err(format!("{program} needs a terminal, and standard input is none"));
+            return Err(format!("{program} needs a terminal, and standard input is not one"));
         }
         _ => is_terminal,
     };

@@ -90,7 +90,7 @@ fn unsupported_fields_are_rejected_by_name() {
         (json!({"proxy-url": "ftp://a"}), &nothing, ["cluster \"hub\": proxy-url", "neither http://"]),
         (nothing.clone(), &json!({"as": "ada"}), ["user \"hub\": as", "themselves"]),
         (nothing.clone(), &json!({"as-groups": ["a"]}), ["user \"hub\": as-groups", "themselves"]),
-        (nothing.clone(), &json!({"username": "ada"}), ["user \"hub\": username", "no passwords"]),
+        (nothing.clone(), &json!({"username": "ada"}), ["user \"hub\": username", "not passwords"]),
         (nothing.clone(), &json!({"auth-provider": {"name": "oidc"}}), ["auth-provider", "use exec"]),
         (nothing.clone(), &json!({"tokenFile": "absent"}), ["absent", "No such file"]),
     ] {

@@ -60,7 +60,7 @@ impl ClusterReconciler {
             }
             (None, Some(_)) => Some(ReconcileProblem::failed(
                 "NeedsEachOther",
-                format!("it needs {need}, and the needs form a circle"),
+                format!("it needs {need}, and the dependencies form a cycle"),
             )),
             (None, None) => Some(ReconcileProblem::failed(
                 "NeedsMissingApp",

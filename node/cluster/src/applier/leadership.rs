@@ -32,7 +32,7 @@ impl ClusterReconciler {
         let live = self.own(lease()).await?;
         if self.lease.is_held() {
             if live.is_none_or(|live| LeaseSpec::of(&live).holder_identity != goal.node) {
-                return Err(ClusterUnavailable::new("the Lease was taken away"));
+                return Err(ClusterUnavailable::new("another node has taken over the Lease"));
             }
             self.renew().await?;
         } else if let Some((holder, ends)) =
@@ -102,7 +102,7 @@ impl ClusterReconciler {
         }
         let namespace = &self.options.namespace;
         let not_ours = |why| ClusterUnavailable {
-            message: format!("Secret/{namespace}/{NAME} is no ApplySet of ours: {why}"),
+            message: format!("Secret/{namespace}/{NAME} is not a Driftless ApplySet: {why}"),
             needs_person: true,
         };
         self.set =

@@ -253,7 +253,7 @@ impl ClusterReconciler {
             attempt.memory.retry = None;
             return Ok(ObjectOutcome::NotApplied(ReconcileProblem::progressing(
                 "Terminating",
-                "it is being deleted, and is made again then",
+                "it is being deleted, and will then be recreated",
             )));
         }
         attempt.keep_random(&live);
@@ -293,8 +293,10 @@ impl ClusterReconciler {
             Err(refusal) if refusal.is_immutable() && self.may_recreate(attempt, &verdict.live) => {
                 attempt.memory.mark_deleted();
                 let refused = self.delete(&attempt.resource, key, &verdict.live).await?;
-                let again =
-                    ReconcileProblem::progressing("Terminating", "it is made again for an immutable field");
+                let again = ReconcileProblem::progressing(
+                    "Terminating",
+                    "it is recreated, because an immutable field changed",
+                );
                 Ok(attempt.fail(refused.unwrap_or(again), WRITE_BACKOFF))
             }
             Err(refusal) => Ok(self.refused(attempt, &refusal)),
@@ -339,7 +341,7 @@ impl ClusterReconciler {
         }
         let problem = match refusal.code {
             _ if refusal.is_immutable() => {
-                let way = format!("a profile with {RECREATE} lets Driftless make it again");
+                let way = format!("a profile with {RECREATE} lets Driftless recreate it");
                 // The server's cause quotes the whole value, and names the rule last.
                 let causes: Vec<&str> =
                     refusal.causes.iter().filter_map(|cause| cause.rsplit(": ").next()).collect();

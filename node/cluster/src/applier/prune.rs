@@ -117,7 +117,7 @@ impl ClusterReconciler {
                         self.report
                             .status
                             .warnings
-                            .insert(format!("pruning leaves out {kind}: {}", refusal.message));
+                            .insert(format!("pruning skips {kind}: {}", refusal.message));
                     }
                     unlisted.insert((group, kind));
                 }
@@ -274,7 +274,7 @@ impl ClusterReconciler {
         if let Some(group) =
             discovery.stale.iter().find(|group| is_namespace && !group.ends_with("metrics.k8s.io"))
         {
-            return Ok(Some(format!("the server of {group} does not say what it holds")));
+            return Ok(Some(format!("discovery failed for the API group {group}")));
         }
         let may_hold = |found: &&KubeApiResource| match is_namespace {
             true => found.is_namespaced && found.kind != "Event",

@@ -118,7 +118,7 @@ fn take_certificate(user: &mut AuthInfo) -> Result<Option<CertifiedKey>, BoxErro
     let (chain, key) = match (chain, key) {
         (None, None) => return Ok(None),
         (Some(chain), Some(key)) => (CertificateDer::pem_slice_iter(&chain).collect::<Result<_, _>>()?, key),
-        _ => return Err("a client certificate and its key go together".into()),
+        _ => return Err("a client certificate and its key must be given together".into()),
     };
     let key = rustls::crypto::ring::sign::any_supported_type(&PrivateKeyDer::from_pem_slice(&key)?)?;
     Ok(Some(CertifiedKey::new(chain, key)))

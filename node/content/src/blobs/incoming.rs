@@ -111,7 +111,7 @@ impl Incoming {
         let (digest, size) = Digest::of_reader(File::open(&self.path)?)?;
         if (digest, size) != (self.id.digest, self.size) {
             remove_file(&self.path)?;
-            return Err(BlobError::Wrong(format!("the {size} bytes that came have the digest {digest}")));
+            return Err(BlobError::Wrong(format!("the {size} received bytes have the digest {digest}")));
         }
         // After a failed fsync, pages may be lost on disk yet still readable from the cache, so a later fetch must not
         // resume from this file.

@@ -78,7 +78,7 @@ impl Upload {
         let found = if named.sha256().is_some() { digest.to_string() } else { sha512_of(&file)? };
         if found != named.as_str() {
             return Err(BlobError::Wrong(format!(
-                "the {} bytes that came have the digest {found}",
+                "the {} received bytes have the digest {found}",
                 self.written
             )));
         }

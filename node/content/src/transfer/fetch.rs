@@ -30,7 +30,7 @@ pub enum FetchError {
     #[error("it does not hold the content")]
     Missing,
     /// The peer is serving too many other nodes.
-    #[error("it serves too many others")]
+    #[error("it is serving too many other peers")]
     Busy,
     /// The stream failed.
     #[error("the link failed: {0}")]

@@ -11,10 +11,10 @@ use driftless_model::meta::{MetadataField, MetadataMut, RawMetadata};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::kinds::ServedKind;
 use crate::metadata;
 use crate::ownership::Ownership;
 use crate::{Control, GROUP_VERSION, resource_version};
+use driftless_model::kinds::ServedKind;
 
 /// Initial buffer capacity for a serialised resource, in bytes; enough for most.
 const TEXT_BYTES: usize = 4 << 10;

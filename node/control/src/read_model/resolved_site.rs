@@ -9,6 +9,7 @@ use driftless_fleet::inputs::SiteFacts;
 use driftless_fleet::site_reports::{
     CATCHING_UP, COMPLIANT, HEALTHY, OUTSIDE_WINDOW, PREFETCHING, SiteNodeReport, cluster_of, reports,
 };
+use driftless_model::meta::RawResource;
 use driftless_model::meta::{Condition, ConditionStatus};
 use driftless_model::resources::site::SiteSpec;
 use driftless_model::resources::site_status::{ClusterProcessState, NodeReportView, SiteClusterReport};
@@ -200,7 +201,7 @@ impl ResolvedSite {
         let found = self.worst(COMPLIANT, "NothingObserved")?;
         let unknown = |reason, message| Some(condition(COMPLIANT, "Unknown", reason, message));
         if found.is_true() && !is_connected {
-            return unknown("NotConnected", "the site had no drift when it was last heard");
+            return unknown("NotConnected", "the site had no drift when it was last seen");
         }
         if found.is_true() && self.reports().any(|report| report.condition(COMPLIANT).is_none()) {
             return unknown("OlderNode", "a node of the site runs a release that reports no drift");
@@ -369,5 +370,5 @@ pub fn active_hash(site: &SiteFacts) -> Option<&str> {
 }
 
 fn reported_status(site: &SiteFacts) -> &Value {
-    site.report.as_deref().map_or(&Value::Null, |report| &report["status"])
+    site.report.as_deref().map_or(&Value::Null, |report| RawResource::new(report).status())
 }

@@ -43,11 +43,7 @@ pub(crate) fn is_computed(kind: Kind) -> bool {
 
 /// Returns whether a change to a document of kind `changed` can affect the computed status of kind `computed`.
 pub fn affects_status(changed: Kind, computed: Kind) -> bool {
-    let decides = matches!(
-        changed,
-        Kind::Site | Kind::SiteStatus | Kind::Profile | Kind::Override | Kind::App | Kind::Release
-    );
-    is_computed(computed) && decides
+    is_computed(computed) && (changed.is_resolution_input() || changed == Kind::SiteStatus)
 }
 
 impl StatusTracker {

@@ -130,7 +130,7 @@ impl RolloutTask {
             {
                 decision = RolloutDecision::Wait(RolloutWait::new(
                     "Offline",
-                    "the hub has started, and sites connect again",
+                    "the hub has just started, and sites are reconnecting",
                 ));
             }
             if let Some(wait) =
@@ -187,8 +187,8 @@ fn wait_for_repair(
         RolloutDecision::Finish => !programme.is_fully_promoted(),
     };
     let message = format!(
-        "{damaged} is damaged in this hub's store, so the state of some sites is unknown; `rollout takeover` at another \
-         hub goes on, and `rollout promote --full` moves all sites now"
+        "{damaged} is damaged in this hub's store, so the state of some sites is unknown; `rollout takeover` \
+         continues at another hub, and `rollout promote --full` updates all sites now"
     );
     must_wait.then(|| RolloutWait::new(DOCUMENT_DAMAGED, message))
 }

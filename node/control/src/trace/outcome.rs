@@ -61,7 +61,7 @@ pub(crate) fn applied(site: &ResolvedSite) -> TraceVerdict {
 fn without_effect(subject: &TracedChange) -> Option<TraceReason> {
     if let Some(version) = subject.needs_version {
         let message = format!(
-            "held, and not executed: it needs schema version {version}, this software executes up to {SCHEMA_VERSION}"
+            "stored, but not applied: it needs schema version {version}, and this release supports up to {SCHEMA_VERSION}"
         );
         return Some(TraceReason::new("NeedsVersion", message));
     }

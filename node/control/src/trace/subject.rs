@@ -113,7 +113,7 @@ async fn by_id(control: &Control, text: &str) -> Result<HistoryEntry, StatusErro
     let is_hex = prefix.bytes().all(|byte| byte.is_ascii_hexdigit());
     if !is_hex || prefix.len() < PREFIX_CHARS_MIN || prefix.len() > 2 * EventId::BYTES {
         return Err(StatusError::bad_request(format!(
-            "event: {text:?} is no event id; give {PREFIX_CHARS_MIN} of its hex digits or more, as `history` shows them"
+            "event: {text:?} is not an event id; give at least {PREFIX_CHARS_MIN} of its hex digits, as `history` shows them"
         )));
     }
     if let Some(entry) = control.recent_event(&prefix).await? {
@@ -143,7 +143,8 @@ async fn by_id(control: &Control, text: &str) -> Result<HistoryEntry, StatusErro
         }
     }
     Err(StatusError::absent(format!(
-        "this node holds no event {text}; it may not have arrived, or a checkpoint covers it; ask the hub where it was written"
+        "this node holds no event {text}; it may not have arrived yet, or was compacted into a checkpoint; \
+         query the hub where it was written"
     )))
 }
 
@@ -199,21 +200,21 @@ pub fn void(authority: &Authority, event: &Event) -> TraceReason {
     match authority.effect_of(event) {
         Effect::Forked => TraceReason::new(
             "VoidForked",
-            "void: its author signed two different events at one place of the chain, there or before",
+            "void: its author signed two different events with the same sequence number, at or before this one",
         ),
         Effect::Withdrawn if authority.allows(author, &header.document) => TraceReason::new(
             "VoidRevoked",
-            "void: its author's key was revoked, and the revocation does not let it stand",
+            "void: its author's key was revoked, and the revocation does not list it as valid",
         ),
         Effect::Withdrawn => TraceReason::new(
             "VoidEnrolment",
-            "void: the hub that enrolled its author was revoked, and the revocation does not let that stand",
+            "void: the hub that enrolled its author was revoked, and the revocation does not list that enrolment as valid",
         ),
         Effect::Void | Effect::Effective => {
             let kind = header.document.kind();
             TraceReason::new(
                 "VoidCheckpoint",
-                format!("void: a checkpoint, and the history of a {kind} is kept"),
+                format!("void: it is a checkpoint, and the history of a {kind} is never compacted"),
             )
         }
     }
@@ -272,5 +273,5 @@ fn superseded_by(state: &DocumentState, event: &Event, operation: &RegisterOpera
 
 /// Returns whether documents of this kind contribute to configurations.
 pub(crate) fn is_configuration(kind: Kind) -> bool {
-    matches!(kind, Kind::Profile | Kind::Override | Kind::Site | Kind::App | Kind::Release | Kind::SiteStatus)
+    kind.is_resolution_input() || kind == Kind::SiteStatus
 }

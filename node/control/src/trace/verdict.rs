@@ -86,7 +86,7 @@ pub(crate) fn of_peer(hub: &str, report: &PeerDelivery, scope: &Scope) -> TraceV
         Delivery::NotHere => TraceVerdict::new(
             PropagationState::Waiting,
             "HubLacksIt",
-            format!("{hub} does not hold it itself"),
+            format!("{hub} has not received it itself"),
         ),
         Delivery::Comparing => {
             let message = format!("{hub} and the peer are still comparing their events");
@@ -124,7 +124,7 @@ fn outside(peer: &PeerKind, scope: &Scope) -> TraceVerdict {
             PropagationState::OutsideInterest,
             "NotWanted",
             format!(
-                "the site does not want {scope}: no profile or override that applies there names the app"
+                "the site does not subscribe to {scope}: no profile or override that applies there names the app"
             ),
         )
     } else {
@@ -158,10 +158,10 @@ pub(crate) fn of_silence(silence: &HubUnavailable) -> TraceVerdict {
             TraceVerdict { ago_ms: *for_ms, ..verdict }
         }
         HubUnavailable::Late => {
-            TraceVerdict::new(PropagationState::Unknown, "NoAnswer", "it did not answer in time")
+            TraceVerdict::new(PropagationState::Unknown, "NoAnswer", "it did not respond in time")
         }
         HubUnavailable::Busy => {
-            TraceVerdict::new(PropagationState::Unknown, "Busy", "it gets more requests than it can answer")
+            TraceVerdict::new(PropagationState::Unknown, "Busy", "it is overloaded with requests")
         }
     }
 }
@@ -221,9 +221,8 @@ fn never_seen(site: &SiteTraceInputs<'_>, scope: &Scope) -> TraceVerdict {
     }
     match silent_hubs(site) {
         Some(silent) => {
-            let message = format!(
-                "no hub that answers has heard the site since the hub started; no answer from: {silent}"
-            );
+            let message =
+                format!("no reachable hub has seen the site since the hub started; no answer from: {silent}");
             TraceVerdict::new(PropagationState::Unknown, "HubCannotBeAsked", message)
         }
         None => {

@@ -164,7 +164,7 @@ fn too_long(spec: &Value, site: &SiteFacts, state: &DocumentState, now_ms: u64) 
     (!is_within).then(|| StatusCause {
         field: field.to_owned(),
         message: format!(
-            "site/{} lets a local override last {lifetime} at most (spec.localOverride.maxTTL{}); say expiresAt, {} or sooner",
+            "site/{} lets a local override last {lifetime} at most (spec.localOverride.maxTTL{}); set expiresAt to {} or sooner",
             site.document.name(),
             writer(state, "maxTTL"),
             rfc3339(latest_ms)

@@ -127,7 +127,9 @@ impl WritePlan {
                 now_ms: time_ms,
             };
             writer.follow(&document).map_err(|error| {
-                StatusError::internal(format!("the Rollout is written, and its subject is not yet: {error}"))
+                StatusError::internal(format!(
+                    "the Rollout was written, but writing its subject failed: {error}"
+                ))
             })?;
         }
         let deleted = last.is_some();

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::site_limits::MaxSites;
 use crate::Control;
 use crate::error::{StatusError, named};
-use crate::kinds::ServedKind;
+use driftless_model::kinds::ServedKind;
 
 /// Field manager of writes that name none, such as reverts.
 const OWN_MANAGER: &str = "driftless";

@@ -124,10 +124,7 @@ impl BlastRadiusLimits {
         document: &Document,
         of_client: Option<MaxSites>,
     ) -> Result<Self, StatusError> {
-        let concerns_sites = matches!(
-            document.kind(),
-            Kind::Profile | Kind::Override | Kind::App | Kind::Release | Kind::Site
-        );
+        let concerns_sites = document.kind().is_resolution_input();
         let is_limit = document.kind() == Kind::Profile && document.name() == PROFILE;
         match concerns_sites && !document.is_site_written() {
             true if is_limit => Ok(Self::new(of_client, stored(held, document.namespace())?.unwrap_or(None))),

@@ -17,9 +17,9 @@ use serde_json::Value;
 
 use crate::Control;
 use crate::impact::{ChangedSite, SiteEffect};
-use crate::kinds::ServedKind;
 use crate::read_model::masks;
 use crate::write::site_limits::SITES_NAMED_MAX;
+use driftless_model::kinds::ServedKind;
 
 /// Condition types that produce a warning when true.
 const BAD: [&str; 3] = ["Ambiguous", "Failed", masks::MASKED];
@@ -70,7 +70,7 @@ pub(crate) fn of_sites(changed: &[ChangedSite<'_>]) -> Vec<String> {
     let fails = describe(SiteEffect::Fails, "sites that do not resolve with this keep what they run");
     let none = describe(
         SiteEffect::LosesProfiles,
-        "sites to which no profile applies with this keep what they run, unless they say allowEmpty",
+        "sites to which no profile applies with this keep what they run, unless they set allowEmpty",
     );
     fails.into_iter().chain(none).collect()
 }

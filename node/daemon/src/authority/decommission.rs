@@ -51,7 +51,7 @@ impl Runtime {
         };
         if let Some(site) = sites.iter().find(is_online).filter(|_| !request.online) {
             return Err(bad(&format_args!(
-                "{site} was heard a moment ago: stop its nodes and wait half a minute, or add --online; its \
+                "{site} was seen a moment ago: stop its nodes and wait half a minute, or add --online; its \
                  nodes then keep their data, and get no more updates"
             )));
         }
@@ -116,12 +116,16 @@ pub(crate) fn conditions(node: &DaemonNode) -> Vec<NodeCondition> {
         let named: Vec<String> =
             named.map(|change| format!("{} by {}", change.document, change.by)).collect();
         let message = format!(
-                "{} changes that people made here were dropped with {scope}, and the hub that \
-                 decommissioned it did not have them. The newest: {}. Make them again where they still matter",
-                unknown.count,
-                named.join(", ")
-            );
-NodeCondition { scope: Some(scope.to_string()), changes: Some(unknown.count), ..NodeCondition::new("ChangesDecommissioned", message) }
+            "{} changes that users made here were dropped with {scope}, and the hub that decommissioned \
+                 it did not have them. The newest: {}. Make them again where they still matter",
+            unknown.count,
+            named.join(", ")
+        );
+        NodeCondition {
+            scope: Some(scope.to_string()),
+            changes: Some(unknown.count),
+            ..NodeCondition::new("ChangesDecommissioned", message)
+        }
     });
     rows.collect()
 }

@@ -41,13 +41,14 @@ const ISSUER: &str = "issuer/";
 enum SignedImportError {
     #[error(transparent)]
     Signing(#[from] SigningError),
-    #[error("the answer was changed on its way: {0}")]
+    #[error("the signed response was modified in transit: {0}")]
     Merge(#[source] MergeError),
     #[error(
-        "this hub lacks events that the answer builds on: connect it with the hub that made the request, and repeat"
+        "this hub lacks events that the signed response depends on: connect it to the hub that made the \
+         request, and try again"
     )]
     Early,
-    #[error("the answer cannot be used: {0}")]
+    #[error("the signed response cannot be used: {0}")]
     Refused(String),
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -132,7 +133,7 @@ pub(crate) fn record_pending(
     let bytes = resource.to_string().into_bytes();
     let is_full = waiting.len() >= SIGNED_TOGETHER_MAX && !waiting.contains(&name);
     if is_full || bytes.len() > WAITING_BYTES_MAX {
-        tracing::warn!(%key, "the request to the fleet's authority has no room for this: prepare it with `driftless revoke --prepare`");
+        tracing::warn!(%key, "the signing request to the fleet's authority is full: prepare this revocation with `driftless revoke --prepare`");
         return Ok(());
     }
     replica.set_local(&name, Some(bytes))
@@ -157,7 +158,7 @@ impl Runtime {
     /// Imports the events that the authority signed offline. They are durable when this returns.
     pub(crate) async fn import_signed(&self, answer: Value, by: String) -> Result<Value, StatusError> {
         let answer: SigningResponse = serde_json::from_value(answer).map_err(|error| {
-            StatusError::bad_request(format!("no answer of the fleet's authority: {error}"))
+            StatusError::bad_request(format!("not a signed response of the fleet's authority: {error}"))
         })?;
         let taken = self.owner.write_async(move |node| merge_signed(&mut node.replica, &answer));
         match taken.await.map_err(|error| StatusError::unavailable(error.to_string()))? {

@@ -13,7 +13,7 @@ pub(crate) enum RevokeError {
         "this hub does not hold the fleet's authority: revoke at the hub that does, or have it signed where the key is (--prepare)"
     )]
     NoAuthority,
-    #[error("{0}; to revoke now, say that nothing stands (--nothing-stands)")]
+    #[error("{0}; to revoke now, invalidate all of the key's events (--nothing-stands)")]
     Restored(&'static str),
     #[error(
         "no such key is enrolled, or it was revoked already: see `driftless get members` or `get hubs`, and `get revocations`"
@@ -24,8 +24,9 @@ pub(crate) enum RevokeError {
     )]
     Oneself,
     #[error(
-        "the revocation takes {0} events, and one request to the fleet's authority has \
-         {SIGNED_TOGETHER_MAX} at most: revoke one node at a time, or say that nothing stands (--nothing-stands)"
+        "the revocation needs {0} events, and one signing request to the fleet's authority has at most \
+         {SIGNED_TOGETHER_MAX}: revoke one node at a time, or invalidate all of the key's events \
+         (--nothing-stands)"
     )]
     TooMuch(usize),
     #[error("this hub could not take over the access tokens that the other hub revoked: {0}")]

@@ -179,7 +179,7 @@ fn requested_revocations(
     own: Author,
 ) -> Result<Vec<KeyRevocation>, RevokeError> {
     if [&request.hub, &request.site, &request.key].into_iter().flatten().count() != 1 {
-        return Err(RevokeError::Request("say whose keys: one of hub, site and key"));
+        return Err(RevokeError::Request("specify whose keys to revoke: one of hub, site and key"));
     }
     // A revocation preserves the events that this node has stored, and a restored node does not have all of them yet.
     if let Some(why) = catch_up::write_block_reason(replica)

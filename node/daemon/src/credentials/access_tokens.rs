@@ -50,7 +50,8 @@ pub(crate) enum WithdrawError {
     )]
     Unknown(TokenId),
     #[error(
-        "{WITHDRAWN_MAX} credentials are withdrawn here and not expired yet: revoke at another hub, or wait"
+        "{WITHDRAWN_MAX} credentials are revoked here and have not expired yet, which is the limit: revoke at \
+         another hub, or wait"
     )]
     TooMany,
     #[error(transparent)]
@@ -67,7 +68,9 @@ impl Runtime {
         let means_nothing =
             |role: &&String| Right::of_role(role.split_once('@').map_or(role, |(name, _)| name)).is_none();
         if let Some(role) = request.roles.iter().find(means_nothing) {
-            return Err(StatusError::bad_request(format!("{role:?} is none of viewer, operator and admin")));
+            return Err(StatusError::bad_request(format!(
+                "{role:?} is not one of viewer, operator and admin"
+            )));
         }
         let at = request.at.as_deref().map(|at| {
             at.parse().map_err(|_| StatusError::bad_request(format!("at: {at:?} is neither hubs nor edges")))

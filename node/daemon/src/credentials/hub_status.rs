@@ -5,6 +5,8 @@ use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_seconds;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::ACCESS_SECONDS_MAX;
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceMut;
 use driftless_model::resources::hub_status::RevokedCredentialLists;
 use serde_json::{Value, json};
 
@@ -38,8 +40,8 @@ pub(crate) fn with_access(replica: &NodeReplica, hub: &str, mut status: Value) -
     let users = revoked_users_in(stored).filter(|(_, until)| until.saturating_add(ACCESS_SECONDS_MAX) > now);
     let by_id = tokens.map(|(id, expires)| (id.to_string(), expires)).collect();
     RevokedCredentialLists { by_id, by_user: users.collect() }.write_to(&mut status);
-    if let Some(nodes) = stored["spec"].get(REVOKED_NODES) {
-        status["spec"][REVOKED_NODES] = nodes.clone();
+    if let Some(nodes) = RawResource::new(stored).spec().get(REVOKED_NODES) {
+        ResourceMut::new(&mut status).spec()[REVOKED_NODES] = nodes.clone();
     }
     Ok(status)
 }

@@ -17,6 +17,8 @@ use driftless_core::store::StoreError;
 use driftless_fleet::clock::{now_ms, now_seconds};
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::LEAF_LIFETIME;
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceMut;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -84,7 +86,7 @@ pub(crate) async fn publish(runtime: Runtime) {
 
 /// Returns the entries in a hub's status.
 pub(super) fn listed_in(status: &Value) -> ImpliedRevocations {
-    ImpliedRevocations::deserialize(&status["spec"][REVOKED_NODES]).unwrap_or_default()
+    ImpliedRevocations::deserialize(&RawResource::new(status).spec()[REVOKED_NODES]).unwrap_or_default()
 }
 
 /// Returns the name of a key in the list.
@@ -147,7 +149,7 @@ fn list(
     let added = missing.by_ref().take(LISTED_MAX.saturating_sub(listed.len()));
     listed.extend(added.map(|(key, entry)| (key.clone(), entry.clone())));
     if listed != before {
-        status["spec"][REVOKED_NODES] = json!(listed);
+        ResourceMut::new(&mut status).spec()[REVOKED_NODES] = json!(listed);
         replica.write(DocumentWrite::new(status_of(hub), ChangeRequest::Put(status), by, now_ms()))?;
     }
     Ok(missing.count())

@@ -370,7 +370,9 @@ impl Runtime {
             )));
         }
         if !self.identity().is_hub() {
-            return Err(StatusError::bad_request("hubs end access, and this node is an edge: ask a hub"));
+            return Err(StatusError::bad_request(
+                "only hubs revoke access, and this node is an edge: use a hub",
+            ));
         }
         let hub = self.identity().display_name();
         let now = now_seconds();

@@ -107,7 +107,7 @@ pub enum EdgeError {
     #[error("{0}")]
     NotYet(&'static str),
     /// The site does not allow this local override.
-    #[error("the local override would not stand: {}", denials(.0))]
+    #[error("the local override would have no effect: {}", denials(.0))]
     Denied(Vec<DeniedOverrideWrite>),
 }
 
@@ -329,7 +329,7 @@ impl Edge {
     pub async fn status(&self) -> Result<Value, EdgeError> {
         let document = Document::new(Kind::SiteStatus, &self.place.namespace, &self.place.site)?;
         let view = read(&AgentBackend(&*self.backend), move |held| held.get(&document)).await??;
-        let mut status = view.map_or(Value::Null, |view| view.resource["status"].clone());
+        let mut status = view.map_or(Value::Null, |view| view.status().clone());
         if status.is_null() {
             status = json!({});
         }

@@ -86,14 +86,15 @@ pub async fn join(
             }
             Ok(Ok((_, (JoinReply::Refused(refused), _)))) => return Err(refused.into()),
             Ok(Ok((_, (JoinReply::Renewed(_) | JoinReply::Retired, _)))) => {
-                last = "the hub's answer does not fit the request".to_owned()
+                last = "the hub's response does not match the request".to_owned()
             }
             Ok(Err(ExchangeError::OtherHub(refused))) => {
                 last = refused.to_string();
                 other = Some(refused);
             }
             Ok(Err(ExchangeError::Dial(error))) if error.is_other_fleet() => {
-                last = format!("the node at this address is of another fleet than the token ({error})");
+                last =
+                    format!("the node at this address belongs to a different fleet than the token ({error})");
             }
             Ok(Err(error)) => last = error.to_string(),
             Err(_) => last = format!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs()),
@@ -128,7 +129,8 @@ pub(super) enum ExchangeError {
     #[error(transparent)]
     Dial(#[from] DialError),
     #[error(
-        "a new hub needs the right time, and its clock says {time}, when the other hub's certificate is not valid: set the clock"
+        "a new hub needs the correct time, but at its clock's time {time} the other hub's certificate is not \
+         valid: set the clock"
     )]
     Clock { time: String },
     #[error("cannot export TLS keying material to bind the request to the connection")]
@@ -162,9 +164,9 @@ async fn request_join(
     if hub.key != token.hub_key() {
         connection.close(0u32.into(), b"the token is of another hub");
         return Err(ExchangeError::OtherHub(match hub.principal {
-            Principal::Hub { name } if name == token.hub() => {
-                JoinRefused::Token { detail: "its hub has a new key since: create a new one".to_owned() }
-            }
+            Principal::Hub { name } if name == token.hub() => JoinRefused::Token {
+                detail: "its hub has since rotated its key: create a new one".to_owned(),
+            },
             _ => JoinRefused::OtherHub { hub: token.hub().to_owned() },
         }));
     }
@@ -190,7 +192,7 @@ pub(crate) enum RenewFailure {
     Refused(#[from] JoinRefused),
     #[error(transparent)]
     Grant(#[from] RenewalError),
-    #[error("no hub could be asked: {0}")]
+    #[error("no hub could be reached: {0}")]
     Unreachable(String),
 }
 
@@ -219,7 +221,7 @@ pub(crate) async fn renew(
             }
             Ok(Ok((_, (JoinReply::Refused(refused), _)))) => return Err(refused.into()),
             Ok(Ok((_, (JoinReply::Granted(_) | JoinReply::Retired, _)))) => {
-                last = "the hub's answer does not fit the request".to_owned()
+                last = "the hub's response does not match the request".to_owned()
             }
             Ok(Err(error)) => last = error.to_string(),
             Err(_) => last = format!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs()),
@@ -273,7 +275,7 @@ async fn request_revocation_at(
             Ok(Ok(JoinReply::Refused(refused))) => return Err(refused.into()),
             Ok(Ok(_)) => {
                 return Err(RenewFailure::Unreachable(
-                    "the hub's answer does not fit the request".to_owned(),
+                    "the hub's response does not match the request".to_owned(),
                 ));
             }
             Ok(Err(error)) => return Err(RenewFailure::Unreachable(error.to_string())),

@@ -128,8 +128,7 @@ pub(crate) fn correct(time: u64) {
 pub(crate) fn condition() -> Option<NodeCondition> {
     ClockRecord::now(0).is_corrected().then(|| {
         let (machine, time) = (rfc3339(machine_ms()), rfc3339(now_ms()));
-        let message =
-            format!("the machine's clock says {machine}, and the node goes by {time}: set the clock");
+        let message = format!("the machine's clock says {machine}, and the node uses {time}: set the clock");
         NodeCondition::new("ClockWrong", message)
     })
 }

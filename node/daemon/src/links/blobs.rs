@@ -189,7 +189,7 @@ async fn follow(runtime: &Runtime, link: &BlobLink) {
         let Err(error) =
             copying::follow(&runtime.content().repositories, &mut following.position, stream).await;
         if link.connection.close_reason().is_none() && error.kind() != std::io::ErrorKind::UnexpectedEof {
-            tracing::warn!(peer = %link.peer, %error, "the hub cannot copy repositories, and tries again");
+            tracing::warn!(peer = %link.peer, %error, "the hub cannot replicate repositories; retrying");
         }
         sleep(FOLLOW_RETRY_INTERVAL).await;
     }

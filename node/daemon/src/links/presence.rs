@@ -156,9 +156,7 @@ impl CachedPresence {
                 };
                 SitePresence { synced, why, ..presence }
             }
-            Some(hub) => {
-                SitePresence { why: Some(format!("last heard by {hub}; not connected")), ..presence }
-            }
+            Some(hub) => SitePresence { why: Some(format!("last seen by {hub}; not connected")), ..presence },
         }
     }
 

@@ -74,7 +74,7 @@ pub(crate) async fn send(runtime: &Runtime, connection: &quinn::Connection, key:
         Ok::<_, quinn::WriteError>(())
     });
     if !matches!(given.await, Ok(Ok(()))) {
-        tracing::debug!(%key, "a revoked node did not take the revocation of its key");
+        tracing::debug!(%key, "a revoked node did not acknowledge the revocation of its key");
     }
 }
 
@@ -102,7 +102,7 @@ pub(crate) async fn receive(runtime: &Runtime, connection: &quinn::Connection) {
             );
             connection.close(0u32.into(), b"understood");
         }
-        Ok(Ok(false)) => tracing::warn!("a peer says without proof that this node's key was revoked"),
+        Ok(Ok(false)) => tracing::warn!("a peer claims without proof that this node's key was revoked"),
         // The writer thread logs why it stopped.
         Ok(Err(_)) | Err(_) => {}
     }

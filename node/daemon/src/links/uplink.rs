@@ -197,9 +197,9 @@ async fn first_live(
             Err(error) => (error.to_string(), Some(error)),
         };
         if failures.insert(error.clone()) {
-            tracing::warn!(address, error, "no uplink there; trying the next address");
+            tracing::warn!(address, error, "cannot connect the uplink; trying the next address");
         } else {
-            tracing::debug!(address, error, "no uplink there; trying the next address");
+            tracing::debug!(address, error, "cannot connect the uplink; trying the next address");
         }
         if closed.is_some_and(|closed| closed.is_out_of_date()) {
             why = NoUplink::Refused;
@@ -225,7 +225,9 @@ async fn after_renewal(runtime: &Runtime, address: String) -> Option<UplinkSessi
     }
     let opened = UplinkSession::open(runtime, &address).await;
     opened
-        .inspect_err(|error| tracing::warn!(address, error, "no uplink there, despite new certificates"))
+        .inspect_err(|error| {
+            tracing::warn!(address, error, "cannot connect the uplink, even with renewed certificates")
+        })
         .ok()
 }
 
@@ -247,7 +249,7 @@ async fn supervise(
                 return has_moved;
             }
             () = wait_for_uplink_elsewhere(runtime) => {
-                tracing::info!("another node of the site has the uplink; this one ends its own");
+                tracing::info!("another node of the site has the uplink; this node closes its own");
                 uplink.end(runtime).await;
                 return has_moved;
             }
@@ -256,7 +258,7 @@ async fn supervise(
         tracing::info!(
             from = uplink.address,
             to = found.address,
-            "the uplink is at home again: it failed back to a preferred hub"
+            "the uplink failed back to a preferred hub"
         );
         let mut away = std::mem::replace(uplink, found);
         away.end(runtime).await;
@@ -327,7 +329,7 @@ impl UplinkSession {
                     Ok(Self { session, hub, address: address.to_owned(), since: Instant::now(), task })
                 }
                 Ok(None) => Err("the session did not begin".to_owned()),
-                Err(_) => Err(format!("no greeting within {} s", LIVE_WITHIN.as_secs())),
+                Err(_) => Err(format!("no handshake within {} s", LIVE_WITHIN.as_secs())),
             },
             ended = task.join_next() => {
                 Err(ended.and_then(Result::ok).unwrap_or_else(|| "the session ended".to_owned()))

@@ -68,7 +68,7 @@ pub(crate) async fn run(
         let mut holdings = match planned {
             Ok(holdings) => holdings,
             Err(error) => {
-                tracing::error!(%error, "the node cannot look after its content, and tries again");
+                tracing::error!(%error, "content maintenance failed; retrying");
                 sleep(RETRY).await;
                 continue;
             }
@@ -182,6 +182,6 @@ async fn publish_availability(runtime: &Runtime, holdings: &[ReleaseContentStatu
     });
     // The writer thread logs why it stopped.
     if let Ok(Err(error)) = written.await {
-        tracing::warn!(%error, "the hub cannot tell the fleet which content it holds, and tries again");
+        tracing::warn!(%error, "the hub cannot publish which content it stores; retrying");
     }
 }

@@ -20,18 +20,6 @@ use crate::Runtime;
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of documents read per scan, which delays requests by a few milliseconds at most.
 const DOCUMENTS_PER_SCAN: usize = 256;
-/// Kinds that clients write, and that can therefore have finalizers.
-const KINDS: [Kind; 9] = [
-    Kind::Profile,
-    Kind::Override,
-    Kind::Rollout,
-    Kind::Site,
-    Kind::Machine,
-    Kind::DriftReport,
-    Kind::App,
-    Kind::Release,
-    Kind::ContentQuota,
-];
 
 /// Completes deletions whose finalizers are gone, for as long as the hub runs.
 pub(crate) async fn watch(runtime: Runtime) {
@@ -44,7 +32,7 @@ pub(crate) async fn watch(runtime: Runtime) {
         let Ok((due, turn)) = looked else { return };
         marks = turn;
         let due = due.unwrap_or_else(|error| {
-            tracing::warn!(%error, "the node could not look for deletions to complete");
+            tracing::warn!(%error, "the node could not scan for pending deletions");
             vec![]
         });
         for document in due {
@@ -73,10 +61,13 @@ impl DeletionScanner {
     fn scan(&mut self, replica: &Replica) -> Result<Vec<Document>, StoreError> {
         match self.follower.poll(replica).documents {
             Some(changed) => {
-                self.open.extend(changed.filter(|document| KINDS.contains(&document.kind())).cloned());
+                self.open.extend(changed.filter(|document| can_have_finalizers(document.kind())).cloned());
             }
             None => {
-                let all = KINDS.into_iter().flat_map(|kind| replica.names(kind, None, &BTreeMap::new()));
+                let all = Kind::ALL
+                    .into_iter()
+                    .filter(|kind| can_have_finalizers(*kind))
+                    .flat_map(|kind| replica.names(kind, None, &BTreeMap::new()));
                 self.open = all.collect();
             }
         }
@@ -101,4 +92,9 @@ fn complete(replica: &mut Replica, document: &Document, by: &str) -> Result<(), 
     }
     let write = DocumentWrite::new(document.clone(), ChangeRequest::Delete, by, now_ms());
     replica.write(write.because("the last finalizer is gone")).map(drop)
+}
+
+/// Returns whether clients write a kind, because only they set finalizers.
+fn can_have_finalizers(kind: Kind) -> bool {
+    kind.definition().api.writable
 }

@@ -16,7 +16,7 @@ pub(super) fn send(state: &str) {
         socket.send_to_addr(state.as_bytes(), &address(&name)?)
     });
     if let Err(error) = sent {
-        tracing::warn!(%error, socket = %name.display(), "the node cannot tell systemd its state");
+        tracing::warn!(%error, socket = %name.display(), "the node cannot notify systemd of its state");
     }
 }
 

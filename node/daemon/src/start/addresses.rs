@@ -30,7 +30,7 @@ impl Advertise {
             let valid = [address.clone(), with_port].into_iter().find(|text| is_address(text));
             valid.filter(|_| address != AUTO).ok_or_else(|| {
                 DaemonError::Stopped(format!(
-                    "--advertise takes HOST:PORT, or {AUTO} alone, and not {address:?}"
+                    "--advertise must be HOST:PORT, or only {AUTO}, not {address:?}"
                 ))
             })
         };

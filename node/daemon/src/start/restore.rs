@@ -43,13 +43,13 @@ pub enum RestoreError {
         source: std::io::Error,
     },
     /// The file is a bundle, but not a snapshot.
-    #[error("this is a bundle and no snapshot: take it into a running node with `driftless bundle import`")]
+    #[error("this is a bundle, not a snapshot: import it into a running node with `driftless bundle import`")]
     NotASnapshot,
     /// The snapshot's certificates do not belong to the node that it names as its creator.
     #[error("{0}")]
     Maker(String),
     /// The file is complete, but lacks events.
-    #[error("{missing} stretches of events are missing from the snapshot: take another one")]
+    #[error("{missing} ranges of events are missing from the snapshot: take another one")]
     Incomplete {
         /// Number of missing ranges of events.
         missing: u64,
@@ -75,7 +75,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Keys(#[from] IdentityError),
     /// The system has no randomness.
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random bytes from the system: {0}")]
     Random(#[from] getrandom::Error),
 }
 
@@ -156,7 +156,7 @@ impl Restoration {
             (BundlePart::Record(record), Some(_))
                 if self.has_identity && record.name.starts_with(IDENTITY_PREFIX) =>
             {
-                Err(self.other_identity("it has an identity, and the snapshot brings one"))
+                Err(self.other_identity("it has an identity, and the snapshot contains one too"))
             }
             (BundlePart::Record(record), Some(filling)) if record.name != PROVISIONAL_RECORD => {
                 filling.record(record)

@@ -90,7 +90,7 @@ pub(crate) fn metrics(node: &DaemonNode) -> Vec<Metric> {
         gauge("driftless_peers", "Peers seen since the start, by kind and state.", counts.collect()),
         gauge(
             "driftless_peer_lag_events",
-            "Events that a peer lacks. Named are hubs, and the peers that lag most, up to 64.",
+            "Events that a peer lacks, for hubs and for the peers that lag most, up to 64.",
             samples(&|peer| Some(peer.lag_events as f64)),
         ),
         gauge(

@@ -33,7 +33,7 @@ const CAUSES: [(&str, &str, &str, &str); 46] = [
     ("no node enrolled for it", "Unknown", "NotEnrolled", "token create"),
     ("its hub is not connected", "Unknown", "HubCannotBeAsked", "hub-us (eu; not connected"),
     ("its hub was cut off by an operator", "Unknown", "HubCannotBeAsked", "an operator has cut the link"),
-    ("its hub does not answer", "Unknown", "HubCannotBeAsked", "did not answer in time"),
+    ("its hub does not answer", "Unknown", "HubCannotBeAsked", "did not respond in time"),
     ("it may have moved to a silent hub", "Unknown", "HubCannotBeAsked", "last connected to hub-eu"),
     ("everything was cut off", "Unknown", "HubCannotBeAsked", "an operator has cut the link"),
     // The change is outside the site's interest.

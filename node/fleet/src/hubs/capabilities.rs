@@ -98,10 +98,7 @@ pub fn other_hubs(replica: &Replica) -> Result<Vec<NodeVersion>, StoreError> {
             let status =
                 Document::new(Kind::HubStatus, FLEET_NAMESPACE, &name).expect("a hub's name is valid");
             let status = replica.get(&status)?;
-            Ok(NodeVersion::of_hub(
-                &name,
-                status.as_ref().map_or(&Value::Null, |view| &view.resource["spec"]),
-            ))
+            Ok(NodeVersion::of_hub(&name, status.as_ref().map_or(&Value::Null, |view| view.spec())))
         })
         .collect()
 }

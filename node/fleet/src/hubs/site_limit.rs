@@ -6,6 +6,7 @@
 use driftless_core::name::Kind;
 use driftless_model::encode;
 use driftless_model::meta::ObjectMeta;
+use driftless_model::meta::RawMetadata;
 use driftless_model::resources::profile::{ProfileLifecycle, ProfileResource, ProfileResourceSpec};
 use driftless_model::resources::selector::SiteSelector;
 use serde_json::Value;
@@ -39,7 +40,7 @@ pub fn profile(limit: &str) -> Value {
 
 /// Returns the unparsed site limit from the limit profile.
 pub fn limit(profile: &Value) -> Option<&str> {
-    profile["metadata"]["annotations"][LIMIT].as_str()
+    RawMetadata::of(profile).annotation(LIMIT)
 }
 
 /// Returns the number of sites that a resource's [`PERMIT`] annotation allows.

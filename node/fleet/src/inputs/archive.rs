@@ -5,6 +5,7 @@
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::{REVISION_SHORT_DIGITS, revision};
+use driftless_model::meta::RawResource;
 use driftless_model::resources::profile::ProfileLifecycle;
 use serde_json::{Value, json};
 
@@ -33,7 +34,7 @@ pub(crate) fn packed(spec: &Value) -> Value {
 /// Returns the spec in an archive if it hashes to the `wanted` revision. The original lifecycle is recovered by trying
 /// each value.
 pub(crate) fn unpacked(archive: &Value, wanted: &str) -> Option<Value> {
-    let mut spec = archive["spec"].as_object()?.clone();
+    let mut spec = RawResource::new(archive).spec().as_object()?.clone();
     spec.remove("lifecycle").filter(|lifecycle| lifecycle == ProfileLifecycle::Archived.as_str())?;
     spec.insert("revision".to_owned(), json!(wanted));
     let mut spec = Value::Object(spec);

@@ -43,7 +43,7 @@ impl NamespaceInputs {
     pub fn keeps_sites(&self, before: &Self, document: &Document) -> bool {
         let reach = |inputs| {
             let object = Self::object(inputs, document).filter(|object| object.specs().nth(1).is_none())?;
-            Some(SelectorReach::of_profile(&object.root["spec"]))
+            Some(SelectorReach::of_profile(object.spec()))
         };
         document.kind() == Kind::Profile && reach(self).is_some_and(|now| Some(now) == reach(before))
     }

@@ -8,6 +8,8 @@ use driftless_core::name::Kind;
 use driftless_core::replica::View;
 use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMove, RolloutMoveState, RolloutMoves};
 use driftless_core::resolve::{ObjectInput, revision};
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceMut;
 use driftless_model::resources::profile::ProfileSpecView;
 use serde_json::{Value, json};
 
@@ -52,16 +54,16 @@ impl InputObject {
     ) -> Result<Self, E> {
         let mut object = Self::of(view.clone());
         let kind = view.document.kind();
-        if !matches!(kind, Kind::Profile | Kind::App) || !view.resource["spec"].is_object() {
+        if !matches!(kind, Kind::Profile | Kind::App) || !view.spec().is_object() {
             return Ok(object);
         }
         let mut at = |wanted: &str| {
-            if !wanted.is_empty() && !revision(&view.resource["spec"]).starts_with(wanted) {
+            if !wanted.is_empty() && !revision(view.spec()).starts_with(wanted) {
                 return find(wanted);
             }
             let mut own = Arc::clone(&view.resource);
             if ProfileSpecView::of(&own).revision != wanted {
-                Arc::make_mut(&mut own)["spec"][REVISION_SLOT] = json!(wanted);
+                ResourceMut::new(Arc::make_mut(&mut own)).spec()[REVISION_SLOT] = json!(wanted);
             }
             Ok(own)
         };
@@ -91,9 +93,14 @@ impl InputObject {
         Ok(object)
     }
 
+    /// Returns the spec of the base variant.
+    pub(super) fn spec(&self) -> &Value {
+        RawResource::new(&self.root).spec()
+    }
+
     /// Returns the base variant as a resolution input.
     pub(super) fn input(&self) -> ObjectInput<'_> {
-        ObjectInput { name: &self.name, spec: &self.root["spec"] }
+        ObjectInput { name: &self.name, spec: self.spec() }
     }
 
     /// Returns the revision of a profile that a site runs.
@@ -109,13 +116,13 @@ impl InputObject {
                 site.admitted(moves, &found.slot).is_some_and(|run| run.id == found.id)
             };
             let run = moves.counting().filter(is_run).filter_map(|found| targets.get(&found.id));
-            run.map(|(name, root)| ObjectInput { name, spec: &root["spec"] })
+            run.map(|(name, root)| ObjectInput { name, spec: RawResource::new(root).spec() })
         })
     }
 
     /// Returns each spec that some site may run.
     pub(super) fn specs(&self) -> impl Iterator<Item = &Value> {
         let targets = self.moving.iter().flat_map(|moving| moving.targets.values().map(|(_, root)| root));
-        [&self.root].into_iter().chain(targets).map(|root| &root["spec"])
+        [&self.root].into_iter().chain(targets).map(|root| RawResource::new(root).spec())
     }
 }

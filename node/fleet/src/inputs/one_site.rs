@@ -8,8 +8,11 @@ use std::collections::BTreeSet;
 use driftless_core::document::view;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, ReplicaView};
+use driftless_core::resolve::moves::REVISION_SLOT;
 use driftless_core::resolve::{Inputs, SelectorReach, SiteAttributes};
 use driftless_core::store::StoreError;
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceField;
 
 use super::{InputObject, NamespaceInputs, PinnedRevisionCache, SiteFacts, archive, profiles_and_overrides};
 use crate::follower::ChangeCursor;
@@ -139,8 +142,10 @@ impl<'a> OtherSitesFilter<'a> {
         // On error, return false: the caller then reads the document itself and reports the error.
         let Ok(Some(state)) = self.replica.state(document) else { return false };
         let part = view::part(&state, &["/spec/lifecycle", "/spec/revision", "/spec/selector", "/status"]);
-        let has_revisions = part.get("status").is_some() || part["spec"].get("revision").is_some();
-        state.is_live() && !has_revisions && !SelectorReach::of_profile(&part["spec"]).includes(site)
+        let part = RawResource::new(&part);
+        let has_revisions =
+            part.get(ResourceField::Status).is_some() || part.spec().get(REVISION_SLOT).is_some();
+        state.is_live() && !has_revisions && !SelectorReach::of_profile(part.spec()).includes(site)
     }
 }
 

@@ -12,6 +12,8 @@ use driftless_core::replica::{HistoryEntry, Replica, ReplicaView, View, attribut
 use driftless_core::resolve::{UNKNOWN_REVISION, revision};
 use driftless_core::store::StoreError;
 use driftless_model::decode;
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceMut;
 use driftless_model::resources::profile::ProfileSpecView;
 use serde_json::{Value, json};
 
@@ -118,9 +120,9 @@ pub fn state_at(
 
 /// Returns a profile's spec at a revision. An empty string means the current one.
 pub(crate) fn spec_at(replica: &Replica, profile: &View, wanted: &str) -> Result<Option<Value>, StoreError> {
-    let View { document, resource, .. } = profile;
-    if revision(&resource["spec"]).starts_with(wanted) {
-        return Ok(Some(resource["spec"].clone()));
+    let document = &profile.document;
+    if revision(profile.spec()).starts_with(wanted) {
+        return Ok(Some(profile.spec().clone()));
     }
     match archived(&replica.latest(), document, wanted)? {
         Some((spec, _)) => Ok(Some(spec)),
@@ -140,7 +142,7 @@ fn archived(
 
 /// Returns the revision that a profile pins, unless it is the profile's current revision.
 pub fn pin(profile: &Value) -> Option<String> {
-    let spec = &profile["spec"];
+    let spec = RawResource::new(profile).spec();
     let pin = decode::<ProfileSpecView<'_>>(spec).revision;
     let is_own = pin.is_empty() || revision(spec).starts_with(pin);
     (!is_own).then(|| pin.to_owned())
@@ -167,8 +169,7 @@ pub(super) fn pinned(view: &View, history: &[HistoryEntry], pin: &str) -> Pinned
             (spec, Some(attributed(Arc::new(state), history)))
         }
         None => {
-            let mut spec =
-                last_applying(&view.document, history).unwrap_or_else(|| selecting(&view.resource["spec"]));
+            let mut spec = last_applying(&view.document, history).unwrap_or_else(|| selecting(view.spec()));
             spec[UNKNOWN_REVISION] = json!(pin);
             (spec, None)
         }
@@ -196,7 +197,7 @@ fn last_applying(document: &Document, history: &[HistoryEntry]) -> Option<Value>
     let visited = each_state(history, &mut |state| {
         if state.is_live() {
             let resource = view::resource(document, state);
-            let spec = &resource["spec"];
+            let spec = RawResource::new(&resource).spec();
             all.push(PastRevision {
                 revision: revision(spec),
                 pin: pin(&resource),
@@ -225,10 +226,10 @@ fn at_revision(document: &Document, history: &[HistoryEntry], pin: &str) -> Opti
     let mut is_ambiguous = false;
     let visited = each_state(history, &mut |state| {
         let mut resource = view::resource(document, state);
-        let own = revision(&resource["spec"]);
+        let own = revision(RawResource::new(&resource).spec());
         if state.is_live() && own.starts_with(pin) {
             is_ambiguous |= found.as_ref().is_some_and(|(other, ..)| *other != own);
-            found = Some((own, resource["spec"].take(), state.clone()));
+            found = Some((own, ResourceMut::new(&mut resource).spec().take(), state.clone()));
         }
     });
     // If the events cannot be replayed into a document, there is no state.

@@ -6,6 +6,9 @@ use driftless_core::replica::{Replica, View};
 use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoveState, RolloutMoves};
 use driftless_core::schema::FieldError;
 use driftless_core::store::StoreError;
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceField;
+use driftless_model::meta::ResourceMut;
 use driftless_model::resources::rollout::{RolloutStatus, RolloutStatusPhase};
 use serde_json::{Value, json};
 
@@ -23,26 +26,27 @@ pub fn keep_status(
     resource: &mut Value,
 ) -> Result<Option<FieldError>, StoreError> {
     let has_status = matches!(document.kind(), Kind::Profile | Kind::App | Kind::Rollout | Kind::Release);
-    if !has_status || !resource["spec"].is_object() {
+    if !has_status || !RawResource::new(resource).spec().is_object() {
         return Ok(None);
     }
-    let kept = before.filter(|before| before.resource["status"].is_object());
+    let kept = before.filter(|before| before.status().is_object());
     let Some(before) = kept else {
         // Older releases stored rollouts without running them. Those have no status, and must not start merely because
         // of an upgrade.
         if document.kind() == Kind::Rollout
-            && before.is_none_or(|before| before.resource["spec"] != resource["spec"])
+            && before.is_none_or(|before| before.spec() != RawResource::new(resource).spec())
         {
-            resource["status"] =
-                json!(RolloutStatus { phase: RolloutStatusPhase::Pending, ..Default::default() });
+            let pending = RolloutStatus { phase: RolloutStatusPhase::Pending, ..Default::default() };
+            ResourceMut::new(resource).set(ResourceField::Status, json!(pending));
         }
         return Ok(None);
     };
-    resource["status"] = before.resource["status"].clone();
+    ResourceMut::new(resource).set(ResourceField::Status, before.status().clone());
     match document.kind() {
         Kind::Rollout => {
-            let refused = check_rollout_write(&Rollout::of(replica, before.clone())?, &mut resource["spec"]);
-            Ok(refused.or(check_coordinator(replica, &before.resource["spec"], &resource["spec"])?))
+            let spec = ResourceMut::new(resource).spec();
+            let refused = check_rollout_write(&Rollout::of(replica, before.clone())?, spec);
+            Ok(refused.or(check_coordinator(replica, before.spec(), spec)?))
         }
         Kind::Release => Ok(None),
         _ => check_subject_write(replica, before, resource),
@@ -65,19 +69,21 @@ fn check_subject_write(
         match active_rollout(replica, before.document.namespace(), &moves, slot)? {
             // A manifest need not include the revision pin that the rollout has set.
             Some(_) if is_profile && wanted.written(slot).is_empty() => {
-                resource["spec"][REVISION_SLOT] = json!(moves.written(slot));
+                ResourceMut::new(resource).spec()[REVISION_SLOT] = json!(moves.written(slot));
             }
             Some(rollout) => {
                 let field =
                     if is_profile { "spec.revision".to_owned() } else { format!("spec.channels.{slot}") };
                 return Ok(refusal(
                     &field,
-                    format!("rollout {rollout} moves it; promote, abort or undo the rollout first"),
+                    format!(
+                        "rollout {rollout} is in progress for it; promote, abort or undo the rollout first"
+                    ),
                 ));
             }
             None => {
                 let patch = json!({"since": {slot: moves.next_number()}, "moves": {&moved.rollout: null}});
-                driftless_core::replica::merge_patch(&mut resource["status"], &patch);
+                driftless_core::replica::merge_patch(ResourceMut::new(resource).status(), &patch);
             }
         }
     }
@@ -88,7 +94,7 @@ fn check_subject_write(
 ///
 /// The spec has not passed the schema yet, so it is compared as JSON: decoding would hide a field of the wrong type.
 fn check_rollout_write(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
-    let before = &rollout.view.resource["spec"];
+    let before = rollout.view.spec();
     if rollout.status().id.is_empty() {
         return None;
     }

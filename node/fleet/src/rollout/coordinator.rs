@@ -175,7 +175,7 @@ impl StepObservations {
             let needed = steps.needed().iter().sum::<usize>() + 1;
             if needed > MOVES_MAX as usize {
                 let message = format!(
-                    "the waves take {needed} moves, and {MOVES_MAX} are allowed: raise maxConcurrent"
+                    "the waves need {needed} steps, and {MOVES_MAX} are allowed: raise maxConcurrent"
                 );
                 return Err(RolloutWait::new("TooManyMoves", message));
             }
@@ -221,7 +221,7 @@ impl StepObservations {
             steps.sites.iter().filter(|site| is_open(site.subject.name()) && site.is_admitted(steps.moved));
         let waits = open.filter_map(|site| match (site.is_online, &site.progress) {
             (true, SiteRolloutProgress::Updating | SiteRolloutProgress::Healthy) => {
-                Some((0, "Updating", "take the change up", site))
+                Some((0, "Updating", "apply the change", site))
             }
             _ if is_promoted => None,
             (true, SiteRolloutProgress::OutsideWindow) => {
@@ -278,7 +278,7 @@ fn admit(steps: &RolloutStepPlanner<'_>, wave: usize) -> Result<RolloutDecision,
     if steps.left() == 0 {
         return Err(RolloutWait::new(
             "TooManyMoves",
-            format!("the rollout has used its moves; {PROMOTE_FULL}"),
+            format!("the rollout has reached its limit of steps; {PROMOTE_FULL}"),
         ));
     }
     steps.next(wave).map(|next| RolloutDecision::Move(Box::new(next))).ok_or_else(|| held_back(steps.moved))

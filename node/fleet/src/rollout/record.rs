@@ -12,6 +12,7 @@ use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState, RolloutMoves
 use driftless_core::store::StoreError;
 use driftless_model::decode;
 use driftless_model::meta::ObjectMeta;
+use driftless_model::meta::RawResource;
 use driftless_model::resources::rollout::{RolloutResourceSpec, RolloutStatus, RolloutStatusPhase};
 use serde::Serialize;
 use serde_json::Value;
@@ -65,7 +66,7 @@ impl Rollout {
 
     /// Builds the snapshot for a `Rollout` view, reading its subject from the replica.
     pub fn of(replica: &Replica, view: View) -> Result<Self, StoreError> {
-        let spec = RolloutSpec::read(&view.resource["spec"]);
+        let spec = RolloutSpec::read(view.spec());
         let invalid = spec.as_ref().err().cloned();
         let spec = spec.unwrap_or_default();
         let subject = spec.subject(view.document.namespace());
@@ -126,7 +127,7 @@ impl Rollout {
 
     /// Decodes the spec as it is stored, without the defaults that [`Self::programme`] has.
     pub fn stored_spec(&self) -> RolloutResourceSpec {
-        decode(&self.view.resource["spec"])
+        decode(self.view.spec())
     }
 
     /// Returns a string field of the rollout's status, or an empty string if it is missing.
@@ -156,7 +157,7 @@ impl Rollout {
     }
 
     fn status_json(&self) -> &Value {
-        &self.view.resource["status"]
+        self.view.status()
     }
 
     fn generation(&self) -> u64 {
@@ -206,5 +207,5 @@ pub(super) fn active_rollout(
 }
 
 fn status_of(rollout: &Value) -> RolloutStatus {
-    decode(&rollout["status"])
+    decode(RawResource::new(rollout).status())
 }

@@ -158,7 +158,7 @@ impl RolloutScenario {
         let [eu, us] = [hubs[0].rollout()?, hubs[1].rollout()?];
         Ok(RolloutOutcome {
             phases: vec![eu.phase(), us.phase()],
-            status: eu.view.resource["status"].clone(),
+            status: eu.view.status().clone(),
             was_taken_over: eu.programme.previous_coordinator.is_some(),
             failed: touched.clone().filter(|site| site.fails).count(),
             touched: touched.count(),

@@ -46,7 +46,7 @@ pub(super) fn detect_in_text(
     Err(match CsvTable::guess(text).filter(|table| table.columns.len() > 1 && !is_structured) {
         Some(table) => unknown(
             format!("{path}, with the columns {},", join_truncated(&table.columns, 20)),
-            "no column tells both the number and the place of a store; --id-column and --region do",
+            "no columns identify both the number and the location of a site; use --id-column and --region",
         ),
         None if first.is_empty() => unknown(path.to_owned(), "it is empty"),
         None => unknown(
@@ -67,7 +67,7 @@ fn format_from_entry(entry: &str) -> Option<Result<ImportFormat, &'static str>> 
         ("entries", _) if opens => Some(Ok(ImportFormat::HelmIndex)),
         ("hierarchy", _) if opens => Some(Ok(ImportFormat::Hiera)),
         ("kind", "Node" | "NodeList") => Some(Ok(ImportFormat::KubernetesNodes)),
-        ("apiVersion", "driftless.dev/v1") => Some(Err("it is a manifest, which `driftless apply -f` takes")),
+        ("apiVersion", "driftless.dev/v1") => Some(Err("it is a manifest; use `driftless apply -f`")),
         _ => None,
     }
 }

@@ -165,7 +165,7 @@ fn machine_name(
     let name = format!("{site}.{}", node.to_lowercase());
     let checked = match import.check_name(Kind::Machine, &name) {
         Ok(()) if seen.insert(name.clone()) => return Some(name),
-        Ok(()) => format!("the machine {node:?} stands here a second time"),
+        Ok(()) => format!("the machine {node:?} is listed twice"),
         Err(_) if node.is_empty() => "the machine has no name".to_owned(),
         Err(why) => why,
     };

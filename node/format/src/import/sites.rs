@@ -231,7 +231,7 @@ impl<'p> SiteRowConverter<'p> {
         let name = site_name(import, number)?;
         if let Some((line, _)) = self.names.get(&name).filter(|(line, _)| *line != row.line) {
             return Err(format!(
-                "the store {number:?} would be {name} a second time; line {line} has that name"
+                "the store {number:?} would get the name {name}, which line {line} already has"
             ));
         }
         let mut labels: BTreeMap<&str, String> = BTreeMap::new();
@@ -265,7 +265,7 @@ impl<'p> SiteRowConverter<'p> {
                     .first()
                     .map(|state| format!(" (several countries may have a state {state})"));
                 format!(
-                    "nothing tells its region{}; --region, --region-column or --label country=… would",
+                    "its region cannot be determined{}; use --region, --region-column or --label country=…",
                     state.unwrap_or_default()
                 )
             })?;

@@ -173,7 +173,7 @@ fn nodes_become_machines_without_heartbeats() {
     );
     let why: Vec<_> = report.problems.iter().map(|problem| problem.why.as_str()).collect();
     assert_eq!(why[0], "only Nodes become Machines, found \"Pod\"");
-    assert_eq!(why[1], "the machine \"n1.cluster\" stands here a second time");
+    assert_eq!(why[1], "the machine \"n1.cluster\" is listed twice");
     assert!(why[2].contains("not a DNS name"));
     assert_eq!(why[3], "the machine has no name");
     assert_eq!(report.problems[0].at, "input:1 items[1]");
@@ -214,7 +214,7 @@ fn a_table_of_machines_is_read_in_any_column_order() {
     assert!(
         report.problems[1].to_string().starts_with("input:4: memory_mib is \"many\", not a whole number")
     );
-    assert!(report.problems[2].why.contains("second time"));
+    assert!(report.problems[2].why.contains("would get the name"));
     let missing = try_read(ImportFormat::MachineCsv, &ImportOptions::default(), text).unwrap_err();
     assert!(missing.to_string().starts_with("--site is needed"), "{missing}");
     let bad = try_read(ImportFormat::MachineCsv, &at_site("a.b"), text).unwrap_err();

@@ -178,7 +178,9 @@ impl<'de> Visitor<'de> for StrictJsonVisitor<'_, '_> {
         if value.abs() >= 9_007_199_254_740_992.0 && (value >= 1.8e19 || value <= -9.2e18) {
             return Err(E::custom("a number outside of 64 bits; quote it to keep it as text"));
         }
-        Number::from_f64(value).map(Value::Number).ok_or_else(|| E::custom("a number that JSON cannot carry"))
+        Number::from_f64(value)
+            .map(Value::Number)
+            .ok_or_else(|| E::custom("a number that JSON cannot represent"))
     }
 
     fn visit_str<E>(self, value: &str) -> Result<Value, E> {
@@ -202,7 +204,7 @@ impl<'de> Visitor<'de> for StrictJsonVisitor<'_, '_> {
         while let Some(key) = entries.next_key::<String>()? {
             if map.contains_key(&key) && self.shared.dialect != Dialect::Ruby {
                 return Err(A::Error::custom(format_args!(
-                    "the key {key:?} stands twice in one object; remove one of them"
+                    "the key {key:?} appears twice in one object; remove one of them"
                 )));
             }
             // As in YAML, a key counts as a node.

@@ -19,9 +19,9 @@ pub(super) fn resolve(text: &str) -> Value {
         _ if is_any(&["", "~", "null"]) => Value::Null,
         _ if is_any(&["yes", "true", "on"]) => Value::Bool(true),
         _ if is_any(&["no", "false", "off"]) => Value::Bool(false),
-        _ if is_any(&[".inf", "+.inf", "-.inf", ".nan"]) => unkept("a number without a form in JSON"),
+        _ if is_any(&[".inf", "+.inf", "-.inf", ".nan"]) => unkept("a number that JSON cannot represent"),
         _ if text.len() > 1 && text.starts_with(':') => {
-            unkept("an unquoted text with a colon first, which Puppet refuses")
+            unkept("an unquoted string that starts with a colon, which Puppet refuses")
         }
         _ if !text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) => Value::from(text),
         _ if DATE.is_match(text) => unkept("an unquoted date, which Puppet refuses"),

@@ -165,7 +165,7 @@ fn number(text: &str) -> Option<ResolvedScalar> {
         });
     }
     if matches!(digits.to_ascii_lowercase().as_str(), ".inf" | ".nan") {
-        return Some(ResolvedScalar::Unkept("has no form in JSON"));
+        return Some(ResolvedScalar::Unkept("cannot be represented in JSON"));
     }
     if !is_float(digits) {
         return None;

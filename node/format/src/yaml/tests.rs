@@ -97,13 +97,13 @@ fn keys_must_be_unique_strings() {
     assert!(refused("1: x\n").contains("this one is a number; write \"1\":"));
     assert!(refused("true: x\n").contains("write \"true\":"));
     assert!(refused("{a: {{ .Values.x }}}\n").contains("template"));
-    assert!(refused("{\"a\": 1, \"a\": 2}").contains("stands twice"));
+    assert!(refused("{\"a\": 1, \"a\": 2}").contains("appears twice"));
 }
 
 #[test]
 fn unrepresentable_numbers_are_rejected() {
     assert!(refused("18446744073709551616").contains("outside of 64 bits; quote it"));
-    assert!(refused(".inf").contains("no form in JSON"));
+    assert!(refused(".inf").contains("represented in JSON"));
     assert!(refused("1e+999").contains("too large"));
     assert!(refused("{\"n\": 18446744073709551616}").contains("quote it"));
 }
@@ -117,7 +117,7 @@ fn aliases_and_merge_keys_work_within_bounds() {
     assert_eq!(read["many"], json!({"a": 1, "b": 8}));
     assert_eq!(read["list"], json!([{"a": 1, "b": 2}]));
     assert_eq!(one("'<<': 1\n"), json!({"<<": 1}));
-    assert!(refused("a: &a [*a]").contains("inside of the node"));
+    assert!(refused("a: &a [*a]").contains("inside the node"));
     assert!(refused("<<: 3\n").contains("merge key"));
     assert!(refused("a: *nobody\n").starts_with("site.yaml:1:4"), "{}", refused("a: *nobody\n"));
 }

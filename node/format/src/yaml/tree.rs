@@ -294,7 +294,7 @@ impl<'a> YamlTreeBuilder<'a> {
         let Some(node) = self.anchors.get(&anchor) else {
             return Err(YamlError::Alias {
                 at: self.location(at),
-                why: "this alias stands inside of the node that it names; write the value out",
+                why: "this alias is inside the node that it refers to; write the value out",
             });
         };
         let nodes = node.nodes;

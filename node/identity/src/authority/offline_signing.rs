@@ -70,10 +70,10 @@ pub struct SigningResponse {
 #[derive(Debug, thiserror::Error)]
 pub enum SigningError {
     /// The file does not contain a valid signing request or response.
-    #[error("this is no {0}, or it was cut or changed on its way")]
+    #[error("this is not a valid {0}: it may have been truncated or modified in transit")]
     Malformed(&'static str),
     /// The file was made for another fleet.
-    #[error("this is of fleet {}, not of {}", found.short(), expected.short())]
+    #[error("this belongs to fleet {}, not to {}", found.short(), expected.short())]
     OtherFleet {
         /// Fleet that the file names.
         found: FleetId,
@@ -197,7 +197,7 @@ fn describe(event: &Event) -> Result<String, SigningError> {
             let part = part.unwrap_or_default();
             let signed = if stands { "stays good" } else { "is refused" };
             let text = format!(
-                "revoke the key {key}{part}: {} of its events stand, and each credential that it signed {signed}",
+                "revoke the key {key}{part}: {} of its events stay valid, and each credential that it signed {signed}",
                 list.events()
             );
             (text, &REVOCATION_PATHS)

@@ -87,7 +87,7 @@ pub enum JoinFrameError {
     #[error("frame of {0} bytes, at most {JOIN_FRAME_BYTES_MAX} are allowed")]
     TooLong(usize),
     /// The payload is not valid JSON for the expected message type.
-    #[error("not understood, perhaps of another release: {0}")]
+    #[error("cannot be decoded, perhaps because it is from another release: {0}")]
     Content(String),
 }
 

@@ -95,8 +95,8 @@ pub enum AccessError {
     NotAToken,
     /// The issuer is not a hub that this node trusts.
     #[error(
-        "the bearer token was signed by no hub that this node trusts: the hub was revoked, or this node has not \
-         heard of it yet"
+        "the bearer token was not signed by a hub that this node trusts: the hub was revoked, or its \
+         enrolment has not reached this node yet"
     )]
     Issuer,
     /// The signature is not that of the named hub.
@@ -109,7 +109,7 @@ pub enum AccessError {
     #[error("the bearer token was revoked")]
     Revoked,
     /// The token is restricted to a different kind of node.
-    #[error("the bearer token is valid at {} only, and this node is none of them", .0.name())]
+    #[error("the bearer token is valid at {} only, and this node is not one of them", .0.name())]
     NotHere(NodeKind),
 }
 

@@ -121,7 +121,7 @@ pub(in crate::cli) fn parse_named(arguments: &[String]) -> Result<Vec<ResourceAr
         return Ok(kinds.into_iter().map(ResourceArgument::All).collect());
     }
     if first == "all" {
-        return Err(CliError::Usage("all and a name do not go together; name the kind".to_owned()));
+        return Err(CliError::Usage("all cannot be combined with a name; specify the kind".to_owned()));
     }
     let each = |kind: CliResourceType| rest.iter().map(move |name| ResourceArgument::One(kind, name.clone()));
     Ok(kinds.into_iter().flat_map(each).collect())

@@ -141,7 +141,7 @@ impl DemoFleet {
                     .collect::<Vec<_>>()
                     .join(" ");
                 format!(
-                    "{}\nThe other nodes go on. To start this one again: driftless {again}",
+                    "{}\nThe other nodes keep running. To start this one again: driftless {again}",
                     node.child.exit_report(&how)
                 )
             })

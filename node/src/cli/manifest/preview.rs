@@ -122,8 +122,7 @@ fn impact_fields(resource: &Value) -> Value {
 
 /// Returns whether a site's configuration can depend on resources of this kind.
 fn concerns_sites(resource: CliResourceType) -> bool {
-    let kinds = [Kind::Profile, Kind::Override, Kind::App, Kind::Release, Kind::Site];
-    kinds.iter().any(|kind| CliResourceType::of_kind(*kind) == resource)
+    Kind::ALL.into_iter().any(|kind| kind.is_resolution_input() && CliResourceType::of_kind(kind) == resource)
 }
 
 /// Formats an impact response as human-readable text.

@@ -167,7 +167,7 @@ impl FromStr for Invitation {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let invalid = || Error::Stranger("this text is no invitation: copy it whole".to_owned());
+        let invalid = || Error::Stranger("this is not a valid invitation: copy it completely".to_owned());
         let json = unhex(text.trim()).ok_or_else(invalid)?;
         serde_json::from_slice(&json).map(Self).map_err(|_| invalid())
     }

@@ -138,7 +138,9 @@ impl Transaction<'_> {
         let added = added(pending.value.as_ref(), &keys, (number, &store.codec().writer), Nesting::Field);
         let value = added.filter(|_| is_pointer).ok_or_else(|| Error::Decode {
             key: table.full_key(key),
-            source: serde_json::Error::custom(format!("the JSON pointer {pointer:?} leads to no integer")),
+            source: serde_json::Error::custom(format!(
+                "the JSON pointer {pointer:?} does not refer to an integer"
+            )),
         })?;
         store.check_rule(&table.full_key(key), || value.plain())?;
         pending.set((value, vec![]));

@@ -110,7 +110,7 @@ async fn admit(incoming: Incoming, mut eviction: Eviction, serving: Weak<StoreSe
         // After a failed handshake, the connection has been closed already.
         _ = authenticated => return,
         _ = eviction => b"too many unauthenticated connections",
-        () = sleep(HANDSHAKE_TIMEOUT) => b"no greeting in time",
+        () = sleep(HANDSHAKE_TIMEOUT) => b"no handshake in time",
     };
     connection.close(VarInt::from_u32(0), reason);
 }
@@ -253,14 +253,14 @@ fn sync_connection(
     let mut binding = [0; 32];
     connection
         .export_keying_material(&mut binding, PROTOCOL, &[])
-        .map_err(|_| Error::Exchange("the connection has no secret to bind to".to_owned()))?;
+        .map_err(|_| Error::Exchange("cannot export TLS keying material for channel binding".to_owned()))?;
     let runtime = network.handle();
     let reader = BlockingStream { stream: reader, runtime: runtime.clone() };
     let writer = BlockingStream { stream: writer, runtime: runtime.clone() };
     let silent = connection.clone();
     let waiting = runtime.spawn(async move {
         sleep(HANDSHAKE_TIMEOUT).await;
-        silent.close(VarInt::from_u32(0), b"no greeting in time");
+        silent.close(VarInt::from_u32(0), b"no handshake in time");
     });
     let outcome = store.exchange_over(reader, writer, SyncUntil::Ended, &binding, |peer| {
         waiting.abort();

@@ -137,7 +137,7 @@ impl Store {
         let mut magic = [0; MAGIC.len()];
         reader.read_exact(&mut magic).map_err(broken)?;
         if magic != *MAGIC {
-            return Err(Error::Exchange("the other side is no store of this version".to_owned()));
+            return Err(Error::Exchange("the peer is not a store of a compatible version".to_owned()));
         }
         let found = read_length(reader)? as usize;
         if found > HANDSHAKE_BYTES_MAX {

@@ -412,7 +412,7 @@ fn restarted_node_is_not_reported_as_a_duplicate() {
     world.advance_time(12_000);
     world.input(
         eu,
-        EngineInput::Closed { session: dead, reason: "nothing was heard".into(), silent_ms: 12_000 },
+        EngineInput::Closed { session: dead, reason: "nothing was received".into(), silent_ms: 12_000 },
     );
     world.advance_time(60_000);
     assert_eq!(world.nodes[eu].engine.conditions(), []);
@@ -436,7 +436,7 @@ fn crash_looping_node_is_not_reported_as_a_duplicate() {
         if let Some(session) = dead.replace(session) {
             world.input(
                 hub,
-                EngineInput::Closed { session, reason: "nothing was heard".into(), silent_ms: 12_000 },
+                EngineInput::Closed { session, reason: "nothing was received".into(), silent_ms: 12_000 },
             );
         }
         assert_eq!(world.nodes[hub].engine.conditions(), [], "run {boot}");

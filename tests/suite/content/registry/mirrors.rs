@@ -35,7 +35,7 @@ fn a_failing_upstream_harms_neither_what_the_hub_serves_nor_its_disk() {
     let before = disk();
     for (fault, said) in [
         (UpstreamFault::Errors, "503"),
-        (UpstreamFault::WrongManifests, "gave other bytes"),
+        (UpstreamFault::WrongManifests, "do not match the digest"),
         (UpstreamFault::WrongBlobs, "have the digest"),
         (UpstreamFault::EndlessBlobs, "have the digest"),
         (UpstreamFault::BrokenBlobs, "cannot read blob"),

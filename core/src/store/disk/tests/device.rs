@@ -26,7 +26,7 @@ fn opening_a_store_bypasses_the_page_cache() {
         let claimed = StoreDirectory::claim(dir.path(), engine).unwrap();
 
         for file in &kept {
-            assert!(!is_cached(file), "{} is believed", file.display());
+            assert!(!is_cached(file), "{} may not reflect the disk", file.display());
         }
         drop(claimed);
         assert_filled(&open(dir.path()).unwrap(), 20);

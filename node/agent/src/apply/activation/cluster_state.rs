@@ -119,7 +119,7 @@ impl ApplierLoop {
 pub(in crate::apply) fn load(held: &NodeReplica) -> Result<Option<Option<Arc<Value>>>, StoreError> {
     let damaged = |error| StoreError::Damaged {
         key: None,
-        reason: format!("the cluster's goal cannot be read: {error}"),
+        reason: format!("the desired cluster state cannot be read: {error}"),
     };
     held.local(KEY)?.map(|bytes| serde_json::from_slice(&bytes).map_err(damaged)).transpose()
 }
@@ -141,5 +141,5 @@ fn site_status(held: &NodeReplica, place: &SiteIdentity) -> Result<Value, StoreE
     let Ok(document) = Document::new(Kind::SiteStatus, &place.namespace, &place.site) else {
         return Ok(Value::Null);
     };
-    Ok(held.get(&document)?.map(|view| view.resource["status"].clone()).unwrap_or_default())
+    Ok(held.get(&document)?.map(|view| view.status().clone()).unwrap_or_default())
 }

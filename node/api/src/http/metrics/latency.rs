@@ -15,7 +15,7 @@ use crate::access::RouteRule;
 use crate::http::request::is_true;
 
 const NAME: &str = "driftless_api_request_duration_seconds";
-const HELP: &str = "Time until an answer begins. Watches and long polls are left out, because they wait.";
+const HELP: &str = "Time to the first byte of a response, excluding watches and long polls.";
 /// Upper bounds of the buckets, in seconds. None is a whole number, which the two exposition formats would render
 /// differently.
 const BOUNDS: [f64; 6] = [0.005, 0.025, 0.1, 0.5, 2.5, 12.5];

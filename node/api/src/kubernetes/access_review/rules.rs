@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use driftless_control::kinds::SERVED;
 use driftless_identity::caller::ServingNode;
+use driftless_model::kinds::SERVED;
 use serde_json::{Value, json};
 
 use super::{CORE, READS, ResourceAttributes, may};

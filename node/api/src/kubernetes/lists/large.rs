@@ -21,7 +21,11 @@ use driftless_core::name::Kind;
 use driftless_core::replica::View;
 use driftless_model::encode;
 use driftless_model::meta::ListMeta;
-use serde_json::{Value, json};
+use driftless_model::meta::MetadataField;
+use driftless_model::meta::MetadataMut;
+use driftless_model::meta::ResourceField;
+use driftless_model::meta::ResourceMut;
+use serde_json::Value;
 
 use super::{ContinueToken, list_opening, shown_as_table};
 use crate::Api;
@@ -128,13 +132,14 @@ fn as_table(api: &Api, feed: &Feed, metadata: Value, objects: ViewsWithStatus, r
             // `managedFields` would make up half of each row, and no table shows it.
             RowObject::Metadata => {
                 let mut resource = driftless_control::metadata::to_served_with_ownership(&view.resource).0;
-                resource["metadata"]["resourceVersion"] = json!(api.versions().format(view.version));
+                MetadataMut::of(&mut resource)
+                    .set(MetadataField::ResourceVersion, api.versions().format(view.version));
                 resource
             }
             RowObject::Whole => render_stored(api, &view),
         };
         if let Some(status) = status {
-            resource["status"] = status;
+            ResourceMut::new(&mut resource).set(ResourceField::Status, status);
         }
         resource
     });

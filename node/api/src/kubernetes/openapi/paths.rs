@@ -3,8 +3,8 @@
 //! kubectl looks for `patch` with the parameters `dryRun` and `fieldValidation`, and uses `get` to find the schema for
 //! `explain`.
 
-use driftless_control::kinds::{SERVED, ServedKind};
 use driftless_model::encode;
+use driftless_model::kinds::{SERVED, ServedKind};
 use driftless_model::v1::discovery::OpenApiKind;
 use serde::Serialize;
 use serde_json::{Map, Value, json};

@@ -5,7 +5,7 @@
 //! query parameter `dryRun`. The document holds only this information. Field numbers are those of gnostic's
 //! `OpenAPIv2.proto`.
 
-use driftless_control::kinds::SERVED;
+use driftless_model::kinds::SERVED;
 
 use crate::GROUP;
 

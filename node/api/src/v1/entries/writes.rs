@@ -100,7 +100,8 @@ pub(crate) async fn transact(
         operations.first().ok_or_else(|| StatusError::bad_request("operations: the list is empty"))?;
     let space = space_of(first.key()).to_owned();
     if let Some(other) = operations.iter().find(|operation| space_of(operation.key()) != space) {
-        let message = format!("a transaction stays in one space, and {:?} is not in {space:?}", other.key());
+        let message =
+            format!("a transaction is limited to one space, and {:?} is not in {space:?}", other.key());
         return Err(StatusError::bad_request(message));
     }
     commit(&site, stop, &uri, move |store, default_reason| {

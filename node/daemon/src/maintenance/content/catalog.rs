@@ -64,7 +64,7 @@ pub(crate) async fn follow(runtime: Runtime, api: Api, wanted: watch::Sender<Opt
             }
             Ok(None) => {}
             Err(error) => {
-                tracing::warn!(%error, "the hub cannot read which content it needs, and tries again");
+                tracing::warn!(%error, "the hub cannot determine which content it needs; retrying");
                 catalog = CatalogScanner::default();
                 sleep(RETRY).await;
                 continue;

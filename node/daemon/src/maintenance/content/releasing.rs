@@ -60,13 +60,13 @@ pub(crate) async fn follow(runtime: Runtime) {
             Ok(Ok((has_changed, next, read))) => {
                 (is_due, follower, policies) = (is_due | has_changed, next, read)
             }
-            Ok(Err(error)) => tracing::warn!(%error, "the hub cannot read which releases to make"),
+            Ok(Err(error)) => tracing::warn!(%error, "the hub cannot determine which releases to create"),
             Err(_) => return,
         }
         if is_due && !policies.is_empty() {
             let before = std::mem::replace(&mut obstacles, make_releases(&runtime, policies.clone()).await);
             for (image, why) in obstacles.iter().filter(|(image, why)| before.get(*image) != Some(why)) {
-                tracing::warn!(image, why, "the hub makes no release of a tag");
+                tracing::warn!(image, why, "the hub cannot create a release from a tag");
             }
         }
         sleep((begun.elapsed() * 4).clamp(SCAN_DELAY_MIN, RETRY)).await;

@@ -38,7 +38,7 @@ impl Rollout {
         let Some(subject) = &self.subject else { return refused("NoSubject", "its subject does not exist") };
         let slot = self.programme.slot();
         if let Some(other) = active_rollout(replica, subject.document.namespace(), &self.moves, slot)? {
-            return refused("Queued", format!("rollout {other} still moves its subject"));
+            return refused("Queued", format!("rollout {other} is still in progress for its subject"));
         }
         let ends = if subject.document.kind() == Kind::App {
             self.versions(replica, subject)?

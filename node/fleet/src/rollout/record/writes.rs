@@ -9,6 +9,7 @@ use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState};
 use driftless_core::resolve::revision;
 use driftless_format::time::rfc3339;
 use driftless_model::encode;
+use driftless_model::meta::ResourceMut;
 use driftless_model::meta::{Condition, ConditionStatus};
 use driftless_model::resources::rollout::{RolloutResourceSpec, RolloutStatus};
 use serde_json::{Value, json};
@@ -253,7 +254,7 @@ impl RolloutWriter<'_> {
         }
         let stored = rollout.status_json().clone();
         driftless_core::replica::merge_patch(
-            &mut std::sync::Arc::make_mut(&mut rollout.view.resource)["status"],
+            ResourceMut::new(std::sync::Arc::make_mut(&mut rollout.view.resource)).status(),
             &patch.to_json(),
         );
         rollout.status = status_of(&rollout.view.resource);

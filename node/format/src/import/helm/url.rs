@@ -13,13 +13,13 @@ pub(super) fn resolve(repository: Option<&str>, url: &str) -> Result<String, Str
         return Ok(url.to_owned());
     }
     let repository = repository
-        .ok_or_else(|| format!("its address {url:?} is relative; --repository URL tells where it starts"))?;
+        .ok_or_else(|| format!("its address {url:?} is relative; give its base with --repository URL"))?;
     let repository = repository.split('#').next().unwrap_or_default();
     let (directory, query) = repository.split_once('?').unwrap_or((repository, ""));
     let directory = format!("{}/", self::encoded(directory.strip_suffix('/').unwrap_or(directory)));
     let base = Uri::parse(directory.as_str()).ok().filter(Uri::has_authority);
-    let base =
-        base.ok_or_else(|| format!("--repository {repository:?} is no URL such as https://charts.example"))?;
+    let base = base
+        .ok_or_else(|| format!("--repository {repository:?} is not a URL such as https://charts.example"))?;
     let resolved =
         chart.map_err(|error| wrong(&error))?.resolve_against(&base).map_err(|error| wrong(&error))?;
     let path = resolved.as_str().split(['?', '#']).next().unwrap_or_default();

@@ -40,7 +40,7 @@ impl SemanticVersion {
         for (at, part) in core.split('.').enumerate() {
             let number = numbers.get_mut(at).ok_or_else(|| wrong("more than three numbers"))?;
             if part.is_empty() || !part.bytes().all(|byte| byte.is_ascii_digit()) {
-                return Err(wrong("a part that is no number"));
+                return Err(wrong("a part that is not a number"));
             }
             *number = part.parse().map_err(|_| wrong("a number beyond 64 bits"))?;
         }

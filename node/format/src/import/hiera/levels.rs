@@ -48,7 +48,7 @@ pub(super) fn read(import: &mut ImportContext<'_>, text: &str) -> Result<Levels,
     let Some(entries) = entries.filter(|entries| entries.iter().all(Value::is_object)) else {
         return Err(import.format_mismatch(
             HIERARCHY,
-            "its hierarchy is no list of levels with names and paths, as in version 5",
+            "its hierarchy is not a list of levels with names and paths, as in version 5",
         ));
     };
     let (mut all, mut unread) = (vec![], vec![]);

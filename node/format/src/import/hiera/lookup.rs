@@ -77,7 +77,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
     /// Returns the value of a key; `None` if no layer of the node has it.
     pub(super) fn key(&mut self, key: &str) -> Result<Option<Value>, LookupInterrupt<'l>> {
         if self.stack.iter().any(|open| open == key) || self.stack.len() >= DEPTH_MAX {
-            return Err(format!("its lookups run in a circle, or {DEPTH_MAX} deep").into());
+            return Err(format!("its lookups form a cycle, or nest {DEPTH_MAX} deep").into());
         }
         self.stack.push(key.to_owned());
         let found = self.strategy(key).and_then(|strategy| self.merged(key, strategy));
@@ -186,16 +186,16 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
             let (function, argument) = call(expression.trim());
             let value = match function {
                 "alias" if text.len() != expression.len() + "%{}".len() => {
-                    return Err("Puppet refuses an alias within a longer text".to_owned().into());
+                    return Err("Puppet refuses an alias within a longer string".to_owned().into());
                 }
                 "alias" | "lookup" | "hiera" => self.dotted(argument)?,
                 "literal" => Value::from(argument),
                 "scope" => self.scope(&variable(argument)),
-                other => return Err(format!("Puppet knows no function {other} in a text").into()),
+                other => return Err(format!("Puppet has no interpolation function {other}").into()),
             };
             self.work_bytes += value.to_string().len() + INTERPOLATION_BYTES;
             if self.work_bytes > WORK_BYTES_MAX || self.stack.len() >= DEPTH_MAX {
-                return Err("its interpolations run in a circle, or grow beyond 8 MiB".to_owned().into());
+                return Err("its interpolations form a cycle, or grow beyond 8 MiB".to_owned().into());
             }
             if function == "alias" {
                 return Ok(value);
@@ -214,7 +214,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
         let known = (self.variable)(name).or_else(|| *self.claims.get(name)?);
         if known.is_none() && !name.is_empty() {
             self.warnings
-                .insert(format!("it takes %{{{name}}} as empty; give the table of nodes that column"));
+                .insert(format!("it treats %{{{name}}} as empty; add that column to the table of nodes"));
         }
         Value::from(known.unwrap_or_default())
     }
@@ -232,7 +232,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
                 }
                 _ => {
                     return Err(format!(
-                        "Puppet refuses {written:?}, because {segment:?} is no key of a map"
+                        "Puppet refuses {written:?}, because {segment:?} is not a key of a map"
                     )
                     .into());
                 }
@@ -240,7 +240,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
         }
         Ok(found.unwrap_or_else(|| {
             self.warnings
-                .insert(format!("it takes {written} as empty, because no level here has that; a module may"));
+                .insert(format!("it treats {written} as empty, because no level defines it; a module may"));
             Value::from("")
         }))
     }
@@ -299,6 +299,7 @@ fn printed(value: &Value) -> Result<String, String> {
         Value::Array(items) => {
             Ok(format!("[{}]", items.iter().map(element).collect::<Result<Vec<_>, _>>()?.join(", ")))
         }
-        _ => Err("it puts a value into a text that only Ruby can print; alias() keeps its type".to_owned()),
+        _ => Err("it interpolates a value that only Ruby can convert to a string; alias() keeps its type"
+            .to_owned()),
     }
 }

@@ -125,7 +125,7 @@ impl Strategy {
             (Self::Hash, Value::Object(higher), Value::Object(lower)) => {
                 Ok(lower.into_iter().chain(higher).collect())
             }
-            (Self::Hash, ..) => Err("Puppet refuses a value that is no map in a hash merge".to_owned()),
+            (Self::Hash, ..) => Err("Puppet refuses a value that is not a map in a hash merge".to_owned()),
             (Self::Deep(deep), higher, lower) => deep.merge(higher, lower, OperandAliasing::Separate),
         }
     }
@@ -276,7 +276,7 @@ fn sort(items: &mut [Value]) -> Result<(), String> {
     } else if items.iter().all(Value::is_number) {
         items.sort_by(|a, b| a.as_f64().partial_cmp(&b.as_f64()).unwrap_or(Ordering::Equal));
     } else if items.iter().any(|item| *item != items[0]) {
-        return Err("sort_merged_arrays meets a list that has not only texts, or only numbers".to_owned());
+        return Err("sort_merged_arrays needs a list of only strings or only numbers".to_owned());
     }
     Ok(())
 }

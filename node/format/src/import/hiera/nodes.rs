@@ -81,7 +81,7 @@ impl PuppetNodeTable {
                 (Ok(()), line) => import.refuse(
                     1,
                     at,
-                    format!("the node {node:?} would be {site} a second time; line {line} has that name"),
+                    format!("the node {node:?} would get the name {site}, which line {line} already has"),
                 ),
             }
         }

@@ -87,7 +87,7 @@ impl CanI {
         let status = session.call(&request).await?.body.status;
         let allowed = status
             .allowed
-            .ok_or_else(|| CliError::unexpected_response("an access review", "it says neither yes nor no"))?;
+            .ok_or_else(|| CliError::unexpected_response("an access review", "it has no status.allowed"))?;
         if !self.quiet {
             print::out(&match (allowed, status.reason.as_str()) {
                 (true, _) => "yes\n".to_owned(),

@@ -94,7 +94,7 @@ impl Authority {
                     CliSession::open(global)?.post(&RequestPath::new("/v1/authority"), &signed).await?;
                 let count = |name: &str| answer[name].as_u64().unwrap_or_default();
                 print::out(&format!(
-                    "{} signed events taken, {} known already\n",
+                    "{} signed events imported, {} already known\n",
                     count("taken"),
                     count("known")
                 ))
@@ -149,7 +149,7 @@ fn sign(request: &Path, answer: &Path, key: &Path, yes: bool) -> Result<(), CliE
         return Err(refused(&"this is signed already: run `driftless authority accept` with it at a hub"));
     }
     let signing_request: SigningRequest = serde_json::from_value(signing_request)
-        .map_err(|error| refused(&format!("no request to the fleet's authority: {error}")))?;
+        .map_err(|error| refused(&format!("not a signing request to the fleet's authority: {error}")))?;
     let pem = std::fs::read_to_string(key)
         .map_err(|source| CliError::io("read", key.display().to_string(), source))?;
     let authority = SecretKey::from_pem(&pem)
@@ -186,8 +186,7 @@ fn read_json(file: &Path) -> Result<Value, CliError> {
     let shown = file.display().to_string();
     let text = limit::read_file(file, FILE_BYTES_MAX)
         .map_err(|source| CliError::io("read", shown.clone(), source))?;
-    serde_json::from_slice(&text)
-        .map_err(|error| CliError::Refused(format!("{shown} is not what it should be: {error}")))
+    serde_json::from_slice(&text).map_err(|error| CliError::Refused(format!("{shown} is invalid: {error}")))
 }
 
 fn write(file: &Path, value: &Value) -> Result<(), CliError> {

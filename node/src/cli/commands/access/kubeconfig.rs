@@ -84,7 +84,7 @@ impl Kubeconfig {
         };
         let existing = if target.exists() { read_yaml(&target)? } else { json!({}) };
         let merged = merge(existing, &config).map_err(|why| {
-            CliError::Refused(format!("{} is no kubeconfig: {why}. It was not changed.", target.display()))
+            CliError::Refused(format!("{} is not a kubeconfig: {why}. It was not changed.", target.display()))
         })?;
         replace(&target, &to_yaml(&merged))?;
         let context = created.current_context;
@@ -120,7 +120,7 @@ fn of_user(
     let known =
         |role: &&String| Right::of_role(role.split_once('@').map_or(role, |(name, _)| name)).is_none();
     if let Some(unknown) = roles.iter().find(known) {
-        return Err(CliError::Usage(format!("--role: {unknown:?} is none of viewer, operator and admin")));
+        return Err(CliError::Usage(format!("--role: {unknown:?} is not one of viewer, operator and admin")));
     }
     let dir = global.data_dir.as_deref().ok_or_else(|| {
         CliError::Usage("--user needs the data directory of a hub: --data-dir DIR".to_owned())

@@ -55,7 +55,7 @@ impl Rekey {
         finish_key_rotation(&dir)?;
         let name = node.display_name();
         crate::cli::output::note::note(&format!(
-            "{name} has a new key; restart it: until then it goes on with the old one"
+            "{name} has a new key; restart it: until then it keeps using the old one"
         ));
         Ok(())
     }

@@ -81,7 +81,7 @@ pub(in crate::cli::commands) async fn revoke(
     let response = session.call(request).await?;
     let line = |RevokedKeySummary { node, revocation, valid_events, .. }: &RevokedKeySummary| {
         let revocation = revocation.as_deref().unwrap_or("?");
-        format!("{node} revoked as {revocation}; {valid_events} events of it stand")
+        format!("{node} revoked as {revocation}; {valid_events} of its events stay valid")
     };
     Ok(response.revoked.iter().flatten().map(line).collect())
 }

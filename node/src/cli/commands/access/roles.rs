@@ -135,7 +135,7 @@ impl AccessListArgs {
         let now = now_ms();
         let mut lines: Vec<Vec<String>> = list.credentials.iter().map(|row| line(row, now)).collect();
         if lines.is_empty() {
-            crate::cli::output::note::note("No credentials of people or programs are known here.");
+            crate::cli::output::note::note("No credentials of users or service accounts are known here.");
             return Ok(());
         }
         lines.sort();

@@ -169,7 +169,8 @@ impl Create {
 
     /// Validates the arguments, and returns the request that they describe.
     pub(in crate::cli::commands) fn request(&self, namespace: &str) -> Result<CreateTokenRequest, CliError> {
-        let no_duration = |ttl: &String| CliError::Usage(format!("--ttl: {ttl:?} is no duration such as 1h"));
+        let no_duration =
+            |ttl: &String| CliError::Usage(format!("--ttl: {ttl:?} is not a duration such as 1h"));
         let parse = |ttl: &String| parse_duration(ttl).ok_or_else(|| no_duration(ttl));
         let ttl_seconds = self.ttl.as_ref().map(parse).transpose()?.map(|ttl_ms| ttl_ms / 1_000);
         if let Some(user) = &self.user {
@@ -180,8 +181,7 @@ impl Create {
         let role = match self.roles.as_slice() {
             [role] if role == EDGE || role == HUB => role,
             _ => {
-                let why =
-                    "--role: edge or hub may join; for a program that calls the API, name it with --user";
+                let why = "--role must be edge or hub; for a service account that calls the API, use --user";
                 return Err(CliError::Usage(why.to_owned()));
             }
         };
@@ -259,7 +259,7 @@ fn site_names(file: &str) -> Result<Vec<String>, CliError> {
         .collect();
     match names.iter().find(|name| name.contains(['/', '\\']) || name.starts_with('.')) {
         Some(name) => {
-            Err(CliError::Refused(format!("{file}: {name:?} is no name of a site. No token was minted.")))
+            Err(CliError::Refused(format!("{file}: {name:?} is not a valid site name. No token was minted.")))
         }
         None if names.is_empty() => Err(CliError::Refused(format!("{file} names no site"))),
         None => Ok(names),

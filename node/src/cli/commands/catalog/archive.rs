@@ -88,7 +88,7 @@ pub(super) fn identify(path: &Path) -> io::Result<PushSourceKind> {
         return Ok(PushSourceKind::Images(Archive::at(path, None, None)));
     }
     if !metadata.is_file() {
-        return Err(io::Error::other("it is no file, chart or OCI layout; name the files one by one"));
+        return Err(io::Error::other("it is not a file, chart or OCI layout; list the files individually"));
     }
     // A failed export leaves an empty file, and releases are immutable, so reject it now.
     if metadata.len() == 0 {

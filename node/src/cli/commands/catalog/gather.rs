@@ -235,7 +235,7 @@ impl Gathering<'_> {
         self.manifests_bytes += bytes.len() as u64;
         self.check_limits()?;
         if Digest::of(&bytes) != top.digest {
-            return Err(refused("its source gave other bytes"));
+            return Err(refused("the bytes from its source do not match the digest"));
         }
         let manifest = OciManifest::parse(&bytes).map_err(|why| refused(&why))?;
         let [has, wanted] = [&manifest.platforms(), &self.order.platforms];
@@ -261,7 +261,7 @@ impl Gathering<'_> {
                 }
                 _ => {
                     return Err(refused(
-                        "it names a blob without a size, or too many indexes stand above it",
+                        "it references a blob without a size, or is nested in too many indexes",
                     ));
                 }
             }

@@ -82,7 +82,7 @@ impl Push {
         Document::new(Kind::App, &session.namespace, &self.app)
             .and_then(|_| Document::new(Kind::Release, &session.namespace, &name))
             .map_err(|error| {
-                CliError::Usage(format!("--app and --version give no name for a release: {error}"))
+                CliError::Usage(format!("--app and --version do not form a valid release name: {error}"))
             })?;
         // An empty query checks the caller's permission before any source is read.
         missing(session, &[]).await?;

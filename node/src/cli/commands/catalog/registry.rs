@@ -106,13 +106,14 @@ impl RemoteRepository {
         let bytes = self.whole(response)?;
         let digest = Digest::of(&bytes);
         if name.parse().is_ok_and(|wanted: Digest| wanted != digest) {
-            return Err(self.refusal(&format!("gave other bytes for {name}")));
+            return Err(self.refusal(&format!("returned bytes that do not match the digest of {name}")));
         }
         let own =
             serde_json::from_slice::<ResponseBody>(&bytes).unwrap_or_default().media_type.unwrap_or_default();
         let media_type = [own.as_str(), &content_type].into_iter().find(|found| MANIFESTS.contains(found));
-        let media_type = media_type
-            .ok_or_else(|| self.refusal(&format!("gave {content_type:?} for {name}, which is no image")))?;
+        let media_type = media_type.ok_or_else(|| {
+            self.refusal(&format!("returned {content_type:?} for {name}, which is not an image"))
+        })?;
         let descriptor =
             Descriptor { media_type: media_type.to_owned(), digest, size: Some(bytes.len() as u64) };
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some((digest, bytes));
@@ -267,9 +268,9 @@ impl RemoteRepository {
             return Ok(login.and_then(|login| login.basic()));
         }
         let parameters = parameters_of(parameters);
-        let realm = parameters.get("realm").ok_or_else(|| self.refusal("names no place to sign in"))?;
+        let realm = parameters.get("realm").ok_or_else(|| self.refusal("names no authentication realm"))?;
         if self.origin.starts_with("https:") && !realm.starts_with("https://") {
-            return Err(self.refusal(&format!("wants a sign-in without TLS at {realm}")));
+            return Err(self.refusal(&format!("requests authentication without TLS at {realm}")));
         }
         let scope = format!("repository:{}:pull", self.reference.repository);
         let asked = [("service", parameters.get("service").map_or("", String::as_str)), ("scope", &scope)];
@@ -287,7 +288,7 @@ impl RemoteRepository {
                 }
             }
         };
-        let answer = answer.map_err(|error| self.refusal(&format!("signs no client in: {error}")))?;
+        let answer = answer.map_err(|error| self.refusal(&format!("refused the authentication: {error}")))?;
         match answer.status().as_u16() {
             200..300 => {}
             429 | 500.. => return Err(self.error_from_response(answer)),
@@ -306,12 +307,13 @@ impl RemoteRepository {
     }
 
     fn parse<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, CliError> {
-        serde_json::from_slice(bytes).map_err(|error| self.refusal(&format!("gave no valid JSON: {error}")))
+        serde_json::from_slice(bytes)
+            .map_err(|error| self.refusal(&format!("returned invalid JSON: {error}")))
     }
 
     fn whole(&self, response: Response<Body>) -> Result<Vec<u8>, CliError> {
         limit::read(response.into_body().into_reader(), MANIFEST_BYTES_MAX)
-            .map_err(|error| self.refusal(&format!("gave a response that cannot be read: {error}")))
+            .map_err(|error| self.refusal(&format!("returned a response that cannot be read: {error}")))
     }
 
     fn no_access(&self) -> CliError {

@@ -58,7 +58,7 @@ pub(super) fn pack_chart(folder: &Path, into: &Path) -> Result<PathBuf, CliError
     run_helm(command).map_err(refused)?;
     let made = into.read_dir().and_then(|mut files| files.next().transpose());
     let made = made.map_err(|error| refused(error.to_string()))?;
-    made.map(|file| file.path()).ok_or_else(|| refused("helm made no file".to_owned()))
+    made.map(|file| file.path()).ok_or_else(|| refused("helm wrote no file".to_owned()))
 }
 
 /// Runs helm from a blocking thread of the runtime.

@@ -183,7 +183,7 @@ impl EdgeConnection {
                 Err(failure) if failure.is_forbidden() => return Err(failure),
                 Err(failure) => {
                     if !std::mem::replace(&mut has_failed, true) {
-                        tracing::warn!(error = %failure, "the edge has not taken the report");
+                        tracing::warn!(error = %failure, "the edge has not accepted the report");
                     }
                     RETRY_DELAY
                 }
@@ -229,7 +229,7 @@ fn lock(dir: &Path) -> Result<File, CliError> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(CliError::Refused(format!(
-            "driftless cluster runs already with {}; stop it first",
+            "driftless cluster is already running with {}; stop it first",
             dir.display()
         ))),
         Err(TryLockError::Error(error)) => Err(failed(error)),

@@ -92,7 +92,7 @@ fn read_token(given: String) -> Result<String, CliError> {
     let failed = |source| CliError::io("read the token in", file, source);
     let size = std::fs::metadata(file).map_err(failed)?.len();
     if size > TOKEN_BYTES_MAX {
-        return Err(CliError::Usage(format!("{file} has {size} bytes and is no token")));
+        return Err(CliError::Usage(format!("{file} has {size} bytes and is not a token")));
     }
     let text = text::read_file(file).map_err(failed)?;
     Ok(text.trim().to_owned())
@@ -105,11 +105,13 @@ pub(in crate::cli::commands) fn content(
 ) -> Result<BlobLimits, CliError> {
     let mut limits = BlobLimits::default();
     if let Some(text) = limit {
-        let wrong = || CliError::Usage(format!("content-limit: {text:?} is no size such as 20GB or 500MiB"));
+        let wrong =
+            || CliError::Usage(format!("content-limit: {text:?} is not a size such as 20GB or 500MiB"));
         limits.bytes_max = Some(parse_size(&text).ok_or_else(wrong)?);
     }
     if let Some(text) = keep_free {
-        let wrong = || CliError::Usage(format!("content-keep-free: {text:?} is no share from 0% to 100%"));
+        let wrong =
+            || CliError::Usage(format!("content-keep-free: {text:?} is not a percentage from 0% to 100%"));
         let percent = text.trim().strip_suffix('%').and_then(|number| number.trim().parse().ok());
         limits.free_percent = percent.filter(|percent| *percent <= 100).ok_or_else(wrong)?;
     }
@@ -125,7 +127,7 @@ pub(in crate::cli::commands) fn duration(
     let Some(text) = text else { return Ok(default) };
     match parse_duration(&text) {
         Some(ms) if ms > 0 => Ok(Duration::from_millis(ms)),
-        _ => Err(CliError::Usage(format!("--{name}: {text:?} is no duration such as 60s"))),
+        _ => Err(CliError::Usage(format!("--{name}: {text:?} is not a duration such as 60s"))),
     }
 }
 

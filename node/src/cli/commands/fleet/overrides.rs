@@ -11,6 +11,8 @@ use driftless_fleet::clock::now_ms;
 use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
 use driftless_model::encode;
 use driftless_model::meta::ObjectMeta;
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceMut;
 use driftless_model::resources::overrides::{OverrideResource, OverrideResourceSpec};
 use driftless_model::resources::selector::SiteSelector;
 use driftless_model::v1::resolve::SiteResolutionRequest;
@@ -148,7 +150,7 @@ impl Set {
         };
         let outcome = match &before {
             None => "created",
-            Some(before) if before["spec"] == after["spec"] => "unchanged",
+            Some(before) if RawResource::new(before).spec() == RawResource::new(&after).spec() => "unchanged",
             Some(_) => "configured",
         };
         print::out(&format!("{} {outcome}{}\n", resource.reported(&name), self.intent.suffix()))
@@ -178,7 +180,7 @@ impl Set {
         if self.changes.is_empty() && self.values.is_empty() && self.vars.is_empty() && before.is_none() {
             return Err(CliError::Usage("name a value to change: PATH=VALUE or --var NAME=VALUE".to_owned()));
         }
-        let Value::Object(spec) = &mut wanted["spec"] else {
+        let Value::Object(spec) = ResourceMut::new(&mut wanted).spec() else {
             return Err(CliError::Refused(format!("override {name:?} has no spec. Nothing was changed.")));
         };
         if self.intent.reason.is_none() && !spec.contains_key("reason") {
@@ -219,13 +221,13 @@ impl Set {
     fn expires_at(&self, is_new: bool, now_ms: u64) -> Result<Option<String>, CliError> {
         match (&self.lasts, &self.until) {
             (Some(lasts), _) => {
-                let wrong = || CliError::Usage(format!("--for: {lasts:?} is no duration such as 72h"));
+                let wrong = || CliError::Usage(format!("--for: {lasts:?} is not a duration such as 72h"));
                 let lasts_ms = parse_duration(lasts).ok_or_else(wrong)?;
                 Ok(Some(rfc3339(now_ms.saturating_add(lasts_ms))))
             }
             (None, Some(until)) if parse_rfc3339(until).is_some() => Ok(Some(until.clone())),
             (None, Some(until)) => {
-                Err(CliError::Usage(format!("--until: {until:?} is no time such as 2027-01-01T00:00:00Z")))
+                Err(CliError::Usage(format!("--until: {until:?} is not a time such as 2027-01-01T00:00:00Z")))
             }
             (None, None) if is_new && !self.permanent => Err(CliError::Usage(
                 "when does the override expire? --for 72h, --until TIME, or --permanent".to_owned(),

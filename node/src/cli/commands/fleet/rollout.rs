@@ -141,7 +141,7 @@ fn prepare_patch(spec: &mut RolloutResourceSpec, progress: &RolloutProgress) -> 
     let is_plain_resume =
         spec.state == Some(RolloutDesiredState::Run) && spec.budget.is_none() && spec.promoted.is_none();
     if is_plain_resume && failed > progress.max_failed {
-        return refused(format!("would stop again: mend the failed sites, or add --max-failed {failed}"));
+        return refused(format!("would stop again: fix the failed sites, or add --max-failed {failed}"));
     }
     Ok(())
 }
@@ -210,7 +210,7 @@ fn subject(argument: &str) -> Result<RolloutSubject, CliError> {
         (resource, name) if matches!(resource.kind, "Profile" | "App") => {
             Ok(RolloutSubject { kind: resource.kind.into(), name, ..Default::default() })
         }
-        _ => Err(CliError::Usage(format!("rollouts move profiles and apps, and {argument} is neither"))),
+        _ => Err(CliError::Usage(format!("only profiles and apps have rollouts, and {argument} is neither"))),
     }
 }
 

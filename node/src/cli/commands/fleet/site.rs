@@ -143,7 +143,7 @@ fn check_limits(request: &CreateTokenRequest) -> Result<(), CliError> {
 /// Prompts for confirmation at the terminal, and fails unless the answer is "yes".
 fn confirm(sites: &[String]) -> Result<(), CliError> {
     crate::cli::output::note::note(&format!(
-        "This drops all data and history of {} on every hub, for good. Type yes to go on:",
+        "This permanently drops all data and history of {} on every hub. Type yes to continue:",
         sites.join(", ")
     ));
     let mut answer = String::new();

@@ -9,8 +9,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use clap::Args;
-use driftless_model::request::RequestPath;
-use serde_json::Value;
+use driftless_model::v1::session::UiSessionRequest;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -64,7 +63,7 @@ impl Ui {
                 note::note(&format!("{program} does not start ({error}); open the address yourself."));
             }
         }
-        note::note("The page works while this command runs. Ctrl-C ends it.");
+        note::note("The web UI is available while this command runs. Ctrl-C stops it.");
         proxy.serve().await
     }
 }
@@ -73,10 +72,10 @@ impl WebUiProxy {
     pub(in crate::cli) async fn open(session: &CliSession, port: u16) -> Result<Self, CliError> {
         let failed = |error| CliError::io("listen on", format!("port {port}"), error);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
-        let begun = session.post(&RequestPath::new("/v1/session"), &Value::Null).await?;
-        let token = begun["token"]
-            .as_str()
-            .ok_or_else(|| CliError::unexpected_response("a sign-in", "it has no token"))?;
+        let token = session.call(&UiSessionRequest).await?.body.token;
+        if token.is_empty() {
+            return Err(CliError::unexpected_response("a sign-in", "it has no token"));
+        }
         let mut url = format!(
             "http://{}{}#session={token}",
             listener.local_addr().map_err(failed)?,

@@ -82,8 +82,9 @@ impl Verify {
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;
         let within_ms = match &self.within {
             None => 0,
-            Some(text) => parse_duration(text)
-                .ok_or_else(|| CliError::Usage(format!("--within: {text:?} is no duration such as 30s")))?,
+            Some(text) => parse_duration(text).ok_or_else(|| {
+                CliError::Usage(format!("--within: {text:?} is not a duration such as 30s"))
+            })?,
         };
         let nodes = nodes::find(global, &self.peers, self.dir.as_deref(), self.all)?;
         let ends = Instant::now() + Duration::from_millis(within_ms);

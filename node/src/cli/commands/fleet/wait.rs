@@ -144,7 +144,7 @@ impl WaitArgs {
                 }
                 ResourceArgument::All(resource) => {
                     return Err(CliError::Usage(format!(
-                        "which {}? Name them, or say --all or -l LABELS",
+                        "which {}? Name them, or pass --all or -l LABELS",
                         resource.plural
                     )));
                 }
@@ -215,7 +215,7 @@ fn timeout(text: &str) -> Result<Duration, CliError> {
     }
     let ms = if text == "0" { Some(0) } else { parse_duration(text) };
     ms.map(Duration::from_millis)
-        .ok_or_else(|| CliError::Usage(format!("--timeout: {text:?} is no duration such as 30s")))
+        .ok_or_else(|| CliError::Usage(format!("--timeout: {text:?} is not a duration such as 30s")))
 }
 
 /// The conditions in the status of a resource of any kind.
@@ -259,7 +259,7 @@ impl WaitCondition {
                 }
             }
             _ => Err(CliError::Usage(format!(
-                "--for: {text:?} is none of condition=NAME[=VALUE], jsonpath=TEMPLATE[=VALUE], delete, create"
+                "--for: {text:?} is not one of condition=NAME[=VALUE], jsonpath=TEMPLATE[=VALUE], delete, create"
             ))),
         }
     }

@@ -89,7 +89,7 @@ async fn show<R: ApiRequest>(
     match output {
         OutputFormat::Table | OutputFormat::Wide => print::out(&as_text(&response)),
         OutputFormat::Name => {
-            Err(CliError::Usage("a reason has no name; use yaml, json or jsonpath".to_owned()))
+            Err(CliError::Usage("why does not support -o name; use yaml, json or jsonpath".to_owned()))
         }
         output => print::out_as(&output, &render_objects(&[response.json], true, &output, false)?),
     }

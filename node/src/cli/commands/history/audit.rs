@@ -155,7 +155,7 @@ impl Audit {
         match parse_named(&self.names)?.as_slice() {
             [ResourceArgument::All(kind)] => Ok((Some(*kind), None)),
             [ResourceArgument::One(kind, name)] => Ok((Some(*kind), Some(name.clone()))),
-            _ => Err(CliError::Usage("audit looks at one kind or one resource at a time".to_owned())),
+            _ => Err(CliError::Usage("audit accepts one kind or one resource at a time".to_owned())),
         }
     }
 }

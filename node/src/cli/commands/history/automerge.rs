@@ -25,7 +25,7 @@ pub(in crate::cli::commands) async fn save(
     }
     // Older nodes ignore the parameter, and respond with JSON.
     if !bytes.starts_with(&MAGIC) {
-        return Err(CliError::unexpected_response("the export", "it is no Automerge file"));
+        return Err(CliError::unexpected_response("the export", "it is not an Automerge file"));
     }
     if file == Path::new("-") {
         return print::bytes(&bytes);

@@ -51,7 +51,7 @@ impl Blame {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let named = parse_several(&self.names)?;
         let [(resource, name)] = named.as_slice() else {
-            return Err(CliError::Usage("blame looks at one resource at a time".to_owned()));
+            return Err(CliError::Usage("blame accepts one resource at a time".to_owned()));
         };
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| CliError::Usage(error.to_string()))?;

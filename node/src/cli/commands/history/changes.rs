@@ -49,7 +49,7 @@ impl HistoryArgs {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let named = parse_several(&self.names)?;
         let [(resource, name)] = named.as_slice() else {
-            return Err(CliError::Usage("a history is of one resource".to_owned()));
+            return Err(CliError::Usage("history accepts one resource at a time".to_owned()));
         };
         let request = HistoryRequest {
             kind: resource.plural.to_owned(),

@@ -106,7 +106,7 @@ async fn import(session: &CliSession, file: &str) -> Result<u8, CliError> {
     }
     if report.refused > 0 {
         crate::cli::output::note::note(&format!(
-            "No node can take {} of the events; the log says why.",
+            "{} of the events are invalid and were rejected; see the node's log.",
             report.refused
         ));
     }
@@ -132,13 +132,13 @@ async fn import(session: &CliSession, file: &str) -> Result<u8, CliError> {
 
 /// Lists the missing events, and tells the user how to get them.
 fn missing(report: &BundleImportReport) -> String {
-    let mut text = "This node lacks events that the maker holds:".to_owned();
+    let mut text = "This node lacks events that the exporting node has:".to_owned();
     for BundleEventGap { scope, author, from, to, is_before, .. } in &report.missing {
         let events = if from == to { format!("event {from}") } else { format!("events {from} to {to}") };
         text.push_str(&format!(
             "\n  {scope}: {events} of {} ({})",
             author.get(..12).unwrap_or(author),
-            if *is_before { "the bundle begins after them" } else { "they could not be taken" }
+            if *is_before { "the bundle begins after them" } else { "they could not be imported" }
         ));
     }
     let others = report.missing_count.saturating_sub(report.missing.len() as u64);
@@ -150,9 +150,9 @@ fn missing(report: &BundleImportReport) -> String {
         _ => "`driftless bundle export --full` at the site",
     };
     text.push_str(&format!(
-        "\nCarry a bundle of this node to the maker (`driftless bundle export` here, `bundle import` \
-         there). It lists the events of this node, and the maker's next bundle begins after them. Or export \
-         everything: {export}."
+        "\nCarry a bundle of this node to the exporting node (`driftless bundle export` here, `bundle import` \
+         there). It lists the events of this node, and the exporting node's next bundle begins after them. Or \
+         export everything: {export}."
     ));
     text
 }

@@ -38,10 +38,10 @@ impl MigrateStore {
         }
         let to_failure = |error| crate::cli::commands::daemon_failure(&error);
         let Some(backup) = DiskStore::migrate(&store, to).map_err(to_failure)? else {
-            return print::out(&format!("{to} keeps the store already\n"));
+            return print::out(&format!("the store already uses {to}\n"));
         };
         let bytes = DiskStore::open(&store, DiskOptions::default()).map_err(to_failure)?.space().disk_bytes;
         let backup = backup.display();
-        print::out(&format!("{to} keeps the store now, in {bytes} bytes; the old store is in {backup}\n"))
+        print::out(&format!("the store now uses {to}, and has {bytes} bytes; the old store is in {backup}\n"))
     }
 }

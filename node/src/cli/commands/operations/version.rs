@@ -8,6 +8,7 @@ use driftless_core::name::Kind;
 use driftless_fleet::hubs::capabilities::NodeVersion;
 use driftless_model::encode;
 use driftless_model::meta::ObjectMeta;
+use driftless_model::meta::RawResource;
 use driftless_model::request::RequestPath;
 use driftless_model::resources::member::EnrolledKeySpec;
 use driftless_model::resources::revocation::RevocationSpec;
@@ -138,13 +139,13 @@ async fn nodes(session: &CliSession, namespace: Option<&str>) -> Result<Vec<Node
     let mut rows = vec![];
     for status in &session.items(Kind::HubStatus, None).await? {
         if let Some((_, name)) = hubs.get(&identity(status)) {
-            rows.push(row("hub", None, NodeVersion::of_hub(name, &status["spec"])));
+            rows.push(row("hub", None, NodeVersion::of_hub(name, RawResource::new(status).spec())));
         }
     }
     for status in &session.items(Kind::SiteStatus, namespace).await? {
         if let Some((namespace, site)) = sites.get(&identity(status)) {
             rows.extend(
-                NodeVersion::of_site(site, &status["status"])
+                NodeVersion::of_site(site, RawResource::new(status).status())
                     .map(|node| row("edge", Some(namespace.as_str()), node)),
             );
         }

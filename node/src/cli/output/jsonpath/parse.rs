@@ -160,8 +160,8 @@ fn boolean(cursor: &mut JsonPathScanner) -> Result<Value, ParseError> {
         "false" => Ok(Value::Bool(false)),
         word => Err(ParseError::Expected {
             at,
-            expected: "a path, a quoted text, a number, true or false",
-            found: format!("{word:?}; a path starts with a dot, and text stands in quotes"),
+            expected: "a path, a quoted string, a number, true or false",
+            found: format!("{word:?}; a path starts with a dot, and a string needs quotes"),
         }),
     }
 }

@@ -97,7 +97,7 @@ fn errors_report_character_position() {
     assert_eq!(refused("{range .items[*]}{.a}"), "jsonpath, character 2: this {range} has no {end}");
     assert_eq!(refused("ab{end}"), "jsonpath, character 4: this {end} has no {range}");
     assert!(refused("{metadata.name}").contains("a path starts with a dot"));
-    assert!(refused("{.a[?(@.b==c)]}").contains("text stands in quotes"));
+    assert!(refused("{.a[?(@.b==c)]}").contains("a string needs quotes"));
     assert!(refused("{'open}").contains("closing quote"));
     assert!(refused("{.a[0:2:0]}").contains("step of at least 1"));
     assert!(refused("{.a[99999999999999999999]}").contains("an integer"));

@@ -12,7 +12,7 @@ pub(super) fn set(target: &mut Value, above: &[String], path: &[String], value: 
             // A list element keeps its merge key fields.
             (Value::Object(element), Value::Object(fields)) if is_element(above) => element.extend(fields),
             (_, value) if is_element(above) => {
-                return Err(format!("{value} is no map, as an element has to be"));
+                return Err(format!("{value} is not a map, but a list element must be one"));
             }
             (target, value) => *target = value,
         }
@@ -74,7 +74,7 @@ fn named(list: &[String], name: &str) -> Result<Value, String> {
         return Ok(json!({"name": name}));
     }
     let (number, protocol) = name.split_once('/').unwrap_or((name, "TCP"));
-    let number: u16 = number.parse().map_err(|_| format!("{name:?} is no port such as 53/UDP"))?;
+    let number: u16 = number.parse().map_err(|_| format!("{name:?} is not a port such as 53/UDP"))?;
     let field = if is_element(&list[..list.len() - 1]) { "containerPort" } else { "port" };
     Ok(json!({field: number, "protocol": protocol}))
 }

@@ -5,7 +5,10 @@ use driftless_core::name::Kind;
 use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoves};
 use driftless_core::resolve::{revision, short};
 use driftless_format::time::{exact_duration, parse_duration};
+use driftless_model::meta::MetadataMut;
+use driftless_model::meta::RawResource;
 use driftless_model::meta::Resource;
+use driftless_model::meta::ResourceMut;
 use driftless_model::resources::profile::ProfileSpecView;
 use driftless_model::resources::rollout::{
     CountOrPercent, RolloutDisruptionBudget, RolloutFailurePolicy, RolloutOfflinePolicy, RolloutResource,
@@ -133,7 +136,7 @@ impl Pace {
     ) -> Result<String, CliError> {
         let mut metadata = json!({"generateName": format!("{}-", subject.name)});
         if let Some(reason) = &intent.reason {
-            metadata["annotations"] = json!({CHANGE_CAUSE: reason});
+            MetadataMut::new(&mut metadata).annotations().insert(CHANGE_CAUSE.to_owned(), json!(reason));
         }
         let rollouts = CliResourceType::of_kind(Kind::Rollout);
         let wanted = json!({"metadata": metadata, "spec": self.spec(&subject, own_hub(session).await?)});
@@ -205,7 +208,7 @@ pub(in crate::cli) fn keep_base(live: &Value, patch: &mut Value) -> Vec<Value> {
     let is_new = |slot: &str, to: &str| !moves.under_way(slot).any(|moved| moved.to == to);
     let mut subjects = vec![];
     if untargeted.kind == RolloutSubjectKind::Profile {
-        let [present, newest] = [live, &after].map(|profile| revision(&profile["spec"]));
+        let [present, newest] = [live, &after].map(|profile| revision(RawResource::new(profile).spec()));
         let base =
             Some(moves.written(REVISION_SLOT)).filter(|pin| !pin.is_empty()).unwrap_or(short(&present));
         let to = Some(ProfileSpecView::of(patch).revision)
@@ -214,7 +217,7 @@ pub(in crate::cli) fn keep_base(live: &Value, patch: &mut Value) -> Vec<Value> {
             .to_owned();
         if !to.starts_with(base) {
             if ProfileSpecView::of(&after).revision != base {
-                patch["spec"][REVISION_SLOT] = json!(base);
+                ResourceMut::new(patch).spec()[REVISION_SLOT] = json!(base);
             }
             let subject = RolloutSubject { to_revision: Some(short(&to).to_owned()), ..untargeted.clone() };
             subjects.extend(is_new(REVISION_SLOT, short(&to)).then_some(subject));
@@ -257,7 +260,7 @@ pub(super) fn portion(text: &str) -> Result<CountOrPercent, String> {
         }
         None => text.trim().parse::<u32>().ok().map(|count| CountOrPercent::Count(count.into())),
     };
-    portion.ok_or_else(|| "expected a whole number, or a share from 0% to 100%".to_owned())
+    portion.ok_or_else(|| "expected a whole number, or a percentage from 0% to 100%".to_owned())
 }
 
 pub(super) fn duration_ms(text: &str) -> Result<u64, String> {

@@ -171,7 +171,7 @@ pub(super) fn of_demo(file: &Path, first: Option<String>) -> Result<Vec<Compared
     let shown = file.display().to_string();
     if !file.exists() {
         return Err(CliError::Refused(format!(
-            "{shown} does not exist, so this is no demo's directory; compare other nodes with --peers URL…"
+            "{shown} does not exist, so this is not a demo's directory; compare other nodes with --peers URL…"
         )));
     }
     let text = std::fs::read(file).map_err(|source| CliError::io("read", shown.clone(), source))?;

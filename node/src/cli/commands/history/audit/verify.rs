@@ -78,7 +78,7 @@ impl AuditVerify {
                 _ => {
                     let failure: AuditVerifyFailure = decode(&object);
                     let message = failure.message.as_deref().unwrap_or("no reason given");
-                    return Err(CliError::Refused(format!("the node could not go on: {message}")));
+                    return Err(CliError::Refused(format!("the verification failed at the node: {message}")));
                 }
             }
         };
@@ -118,7 +118,7 @@ impl AuditVerify {
         ));
         if totals.documents_left > 0 {
             crate::cli::output::note::note(&format!(
-                "{} documents were not compared: events are missing, or they changed all the time.",
+                "{} documents were not compared: events are missing, or they kept changing.",
                 totals.documents_left
             ));
         }

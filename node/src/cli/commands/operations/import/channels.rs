@@ -10,6 +10,7 @@ use driftless_core::name::Kind;
 use driftless_core::schema::series::VersionSeries;
 use driftless_format::import::SemanticVersion;
 use driftless_model::decode;
+use driftless_model::meta::MetadataMut;
 use driftless_model::resources::app::{AppResource, AppResourceSpec};
 use serde_json::{Value, json};
 
@@ -54,7 +55,9 @@ pub(super) async fn send(
             let reached = format!("{REACHED}{channel}");
             let now = before.spec.channels.get(channel).map_or("none", String::as_str);
             match step {
-                ChannelAction::Reached(version) => app["metadata"]["annotations"][reached] = json!(version),
+                ChannelAction::Reached(version) => {
+                    MetadataMut::of(&mut app).annotations().insert(reached, json!(version));
+                }
                 ChannelAction::Stay(version) => staying.push(format!("{name} {channel} {now} ({version})")),
                 ChannelAction::Move(version) => {
                     annotations.insert(reached, version);

@@ -50,7 +50,7 @@ fn download(agent: &Agent, url: &str) -> Result<String, String> {
         return Err(format!("broke off: {error}"));
     }
     if magic != GZIP_MAGIC {
-        return Err("is no packed chart; is it a page for signing in?".to_owned());
+        return Err("is not a packaged chart; is it a login page?".to_owned());
     }
     match Digest::of_reader(magic.chain(body)).map_err(|error| format!("broke off: {error}"))? {
         (_, size) if size > CHART_BYTES_MAX => Err(format!("has more than {CHART_BYTES_MAX} bytes")),

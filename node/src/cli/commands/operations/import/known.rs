@@ -2,6 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use driftless_model::meta::MetadataField;
+use driftless_model::meta::MetadataMut;
+use driftless_model::meta::RawMetadata;
+use driftless_model::meta::ResourceField;
+use driftless_model::meta::ResourceMut;
 use serde_json::{Value, json};
 
 use crate::cli::client::context::CliSession;
@@ -29,7 +34,7 @@ impl ExistingResources {
         let mut known = Self::default();
         let path = resource.path(Some(&session.namespace), None);
         let take = |item: Value| {
-            let name = item["metadata"]["name"].as_str().unwrap_or_default().into();
+            let name = RawMetadata::of(&item).name().unwrap_or_default().into();
             let LiveResource { resource, hiera_fields: of_hiera } = LiveResource::of(item);
             known.0.insert(name, Value::Array(vec![resource, of_hiera]).to_string().into());
             None
@@ -51,22 +56,24 @@ impl ExistingResources {
 
 impl LiveResource {
     pub(super) fn of(mut item: Value) -> Self {
-        let mut metadata = item["metadata"].take();
+        let mut metadata = MetadataMut::of(&mut item);
         // An import never removes values that `apply` set, so the last-applied annotation is irrelevant here.
-        if let Some(annotations) = metadata["annotations"].as_object_mut() {
-            annotations.remove(LAST_APPLIED);
-        }
-        let mut managers = metadata["managedFields"].as_array_mut().into_iter().flatten();
+        metadata.remove_annotation(LAST_APPLIED);
+        let mut managers = metadata.remove(MetadataField::ManagedFields).unwrap_or_default();
+        let mut managers = managers.as_array_mut().into_iter().flatten();
         let of_hiera =
             managers.find(|entry| entry["manager"] == HIERA_MANAGER).map(|entry| entry["fieldsV1"].take());
-        let mut resource = json!({"metadata": {}});
-        for field in ["name", "namespace", "labels", "annotations"] {
-            resource["metadata"][field] = metadata[field].take();
+        let mut resource = json!({});
+        for field in
+            [MetadataField::Name, MetadataField::Namespace, MetadataField::Labels, MetadataField::Annotations]
+        {
+            MetadataMut::of(&mut resource).set(field, metadata.remove(field));
         }
-        resource["spec"] = item["spec"].take();
+        ResourceMut::new(&mut resource).set(ResourceField::Spec, ResourceMut::new(&mut item).spec().take());
         // Only a machine's status is written by clients and can be imported. Nodes compute the status of other kinds.
-        if item["status"].get("ready").is_some() {
-            resource["status"] = item["status"].take();
+        let status = ResourceMut::new(&mut item).status().take();
+        if status.get("ready").is_some() {
+            ResourceMut::new(&mut resource).set(ResourceField::Status, status);
         }
         Self { resource, hiera_fields: of_hiera.unwrap_or_default() }
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use driftless_core::name::Kind;
 use driftless_format::import::LIKE_LABEL;
 use driftless_model::decode;
+use driftless_model::meta::RawResource;
 use serde::Deserialize;
 
 use super::send::{ImportOutcome, ImportResult, ImportSender};
@@ -30,7 +31,7 @@ pub(super) async fn prune(
             .filter(|name| !has(resource.kind, name))
             .filter_map(|name| Some((name, known.get(name)?)))
         {
-            let spec: ImportedLayerSpec = decode(&live.resource["spec"]);
+            let spec: ImportedLayerSpec = decode(RawResource::new(&live.resource).spec());
             let like = spec.selector.match_labels.get(LIKE_LABEL).map(String::as_str);
             let site = name.split_once('.').map(|(site, _)| site).or(like);
             // The first release set no field manager, so its imports are recognised by name and reason.

@@ -6,6 +6,10 @@ use std::sync::Arc;
 use driftless_core::json::canonical::same_value;
 use driftless_core::replica::merge_patch;
 use driftless_format::import::{ImportExtras, ImportFormat, ImportOptions};
+use driftless_model::meta::MetadataMut;
+use driftless_model::meta::RawResource;
+use driftless_model::meta::ResourceField;
+use driftless_model::meta::ResourceMut;
 use driftless_model::request::{Parameter, RequestPath};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -213,7 +217,10 @@ impl<'a> ImportSender<'a> {
     fn patch(&self, live: &LiveResource, desired: &Value) -> Option<Value> {
         let mut desired = desired.clone();
         desired.as_object_mut()?.retain(|key, _| key != "apiVersion" && key != "kind");
-        if let Some(spec) = desired["spec"].as_object_mut().filter(|_| self.format == ImportFormat::HelmIndex)
+        if let Some(spec) = ResourceMut::new(&mut desired)
+            .spec()
+            .as_object_mut()
+            .filter(|_| self.format == ImportFormat::HelmIndex)
         {
             // `helm repo index` rewrites timestamps, but a release keeps its first one. Only `channels.rs` updates
             // channels.
@@ -252,10 +259,14 @@ fn replaced(live: &LiveResource, desired: &Value) -> Value {
         replaced[above][field] =
             entries.filter(is_ours).map(|(key, value)| (key.clone(), value.clone())).collect();
     }
-    for (field, value) in
-        replaced["spec"].as_object_mut().into_iter().flatten().filter(|(field, _)| *field != "values")
+    for (field, value) in ResourceMut::new(&mut replaced)
+        .spec()
+        .as_object_mut()
+        .into_iter()
+        .flatten()
+        .filter(|(field, _)| *field != "values")
     {
-        value.clone_from(&live.resource["spec"][field]);
+        value.clone_from(&RawResource::new(&live.resource).spec()[field]);
     }
     replaced
 }
@@ -269,11 +280,8 @@ pub(super) fn plan_patch(
 ) {
     let mut would_be = live.resource.clone();
     merge_patch(&mut would_be, patch);
-    would_be["kind"] = json!(resource.kind);
-    would_be["metadata"]
-        .as_object_mut()
-        .into_iter()
-        .for_each(|metadata| metadata.retain(|_, value| !value.is_null()));
+    ResourceMut::new(&mut would_be).set(ResourceField::Kind, resource.kind);
+    MetadataMut::of(&mut would_be).remove_nulls();
     planned.change(resource, &live.resource, would_be);
 }
 

@@ -82,13 +82,13 @@ type AttackFrames = fn(&EngineAttackFixture) -> Vec<Frame>;
 
 /// The attacks, each as a name, an expected outcome and a function that builds its frames.
 const ATTACKS: &[(&str, AttackOutcome, AttackFrames)] = &[
-    ("asks for another tenant's profiles", Ends("is not for"), |_| {
+    ("asks for another tenant's profiles", Ends("may not replicate"), |_| {
         vec![Frame::Interest {
             added: vec![(scope("profiles/other"), ScopeSummary::default())],
             removed: vec![],
         }]
     }),
-    ("asks for another site", Ends("is not for"), |_| {
+    ("asks for another site", Ends("may not replicate"), |_| {
         vec![Frame::Interest {
             added: vec![(scope("sites/acme/store-2"), ScopeSummary::default())],
             removed: vec![],

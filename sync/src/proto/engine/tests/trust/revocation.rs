@@ -38,7 +38,7 @@ fn a_node_with_a_withdrawn_enrolment_is_disconnected_with_the_reason() {
     revoke(&mut world, eu, HUB_US);
     assert!(!world.is_connected(us, eu) && !world.is_connected(newcomer, eu));
     assert!(world.is_connected(honest, eu), "the authority enrolled it");
-    assert!(world.reason(newcomer, eu).contains("whoever enrolled the node was revoked"));
+    assert!(world.reason(newcomer, eu).contains("the key that enrolled the node was revoked"));
     world.connect(newcomer, eu);
     assert!(!world.is_connected(newcomer, eu), "it does not come back");
     let refused = world.nodes[eu].engine.refused().rows();
