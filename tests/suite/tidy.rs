@@ -21,6 +21,7 @@ fn crates_import_downwards_only() {
         ("sync/src/sim", &["tokio", "quinn"]),
         ("node", &["driftless_bench", "driftless_tests"]),
         ("node/agent", &["driftless_api", "driftless_daemon", "axum", "hyper"]),
+        ("node/control", &["driftless_api", "driftless_daemon", "driftless_agent", "axum::", "hyper"]),
         ("bench", &["driftless_tests"]),
         ("tests", &["driftless_bench"]),
     ];

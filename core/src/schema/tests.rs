@@ -130,7 +130,7 @@ fn unknown_field_is_rejected_with_a_suggestion() {
     );
     assert_one(
         &profile(|s| s["lifecycle"] = json!("Publish")),
-        "none of Draft, Published, Archived; did you mean Published?",
+        "not one of Draft, Published, Archived; did you mean Published?",
     );
     assert!(validate("Profil", &json!({})).unwrap_err()[0].message.contains("did you mean Profile?"));
 }
@@ -151,7 +151,7 @@ fn the_wrong_type_is_named() {
     let terms = json!({"matchExpressions": [{"key": "a", "operator": "Inn", "values": ["b"]}]});
     assert_one(
         &profile(|s| s["selector"] = terms),
-        "spec.selector.matchExpressions[0].operator: \"Inn\" is none of",
+        "spec.selector.matchExpressions[0].operator: \"Inn\" is not one of",
     );
 }
 

@@ -29,3 +29,6 @@ pub(crate) mod tokens;
 pub(crate) mod trace;
 pub(crate) mod verify;
 pub(crate) mod why;
+
+/// The result of a handler that responds with JSON.
+pub(crate) type JsonResult = Result<axum::Json<serde_json::Value>, driftless_control::error::StatusError>;

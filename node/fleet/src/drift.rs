@@ -6,9 +6,8 @@ use std::sync::Arc;
 use driftless_core::json::canonical::same_value;
 use driftless_core::resolve::path::ValuePath;
 use driftless_core::schema::objects::field_at;
-use driftless_model::decode;
 use driftless_model::meta::RawResource;
-use driftless_model::resources::view::{LayerAppsView, ResourceView};
+use driftless_model::resources::app::LayerAppsView;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -106,8 +105,9 @@ impl Modes {
             rules.named(&path).map(Some).or(sets.map(|_| rules.own))
         });
         let by_app = self.0.iter().find_map(|(rules, profile)| {
-            let spec = decode::<ResourceView<LayerAppsView>>(profile).spec;
-            spec.apps.iter().any(|entry| entry.app == app).then_some(rules.own)
+            LayerAppsView::entries(RawResource::new(profile).spec())
+                .any(|entry| entry.app == app)
+                .then_some(rules.own)
         });
         by_field.or(by_app).unwrap_or_else(|| self.0.iter().find_map(|(rules, _)| rules.own))
     }

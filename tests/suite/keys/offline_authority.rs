@@ -28,7 +28,7 @@ fn keys_are_revoked_and_hubs_enrolled_while_the_authority_stays_offline() {
         assert!(said.contains(word), "{said}");
     }
     let taken = fleet.cli("hub-us", &["authority", "accept", &answer]).ok().stdout;
-    assert!(taken.starts_with("1 signed events taken"), "{taken}");
+    assert!(taken.starts_with("1 signed events imported"), "{taken}");
     until("both hubs hold the revocation", || {
         let revocations = fleet.json("hub-eu", &["get", "revocations"]);
         revocations["items"].as_array().unwrap().len() == 1
@@ -36,7 +36,7 @@ fn keys_are_revoked_and_hubs_enrolled_while_the_authority_stays_offline() {
     // Submitting the response again changes nothing, at either hub.
     for hub in ["hub-eu", "hub-us"] {
         let taken = fleet.cli(hub, &["authority", "accept", &answer]).ok().stdout;
-        assert!(taken.starts_with("0 signed events taken, 1 known"), "{taken}");
+        assert!(taken.starts_with("0 signed events imported, 1 already known"), "{taken}");
     }
     fleet.wait_for_field("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "4");
     let other = TestFleet::new();

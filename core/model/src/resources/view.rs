@@ -57,14 +57,6 @@ pub struct NamespacedNameView<'a> {
     pub name: &'a str,
 }
 
-/// The apps that the spec of a profile or an override lists.
-#[derive(Debug, Clone, PartialEq, Default, Deserialize)]
-#[serde(default)]
-pub struct LayerAppsView {
-    /// The entries, in the order of the spec.
-    pub apps: Vec<AppEntryView>,
-}
-
 /// The key of one entry in the `apps` of a profile or an override.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]

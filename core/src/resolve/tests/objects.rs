@@ -128,11 +128,15 @@ fn the_check_refuses_secret_data_and_keys_that_name_no_object() {
             "every edge would keep it",
         ),
         ("Secret/pos/db", json!({"dataFrom": {"a": "plain"}}), "expected {file: NAME}"),
-        ("ConfigMap/pos/db", json!({"kind": "Secret", "data": {"a": "YQ=="}}), "the key says \"ConfigMap\""),
+        (
+            "ConfigMap/pos/db",
+            json!({"kind": "Secret", "data": {"a": "YQ=="}}),
+            "the key specifies \"ConfigMap\"",
+        ),
         ("v1/Secret/pos/db", json!({}), "begin with Secret"),
         ("apps/v1/Deployment/pos/till", json!({}), "not be preceded by a version"),
         ("deployment/pos/till", json!({}), "capital letter"),
-        (TILL, json!({"apiVersion": "v1"}), "the key says \"apps\""),
+        (TILL, json!({"apiVersion": "v1"}), "the key specifies \"apps\""),
         (TILL, json!(2), "expected a map"),
     ] {
         assert!(check(key, object.clone()).contains(words), "{key} {object}: {}", check(key, object.clone()));

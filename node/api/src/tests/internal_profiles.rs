@@ -36,7 +36,7 @@ async fn metrics_and_status_do_not_count_internal_profiles() {
     assert!(metrics.contains("driftless_documents{kind=\"Profile\"} 1\n"), "{metrics}");
     // The API counts for the caller of a site, whereas the count of the whole fleet comes from the daemon.
     let site = Some(("acme".into(), "store-17".into()));
-    rig.caller = Some(Caller { name: "user/eve".into(), roles: vec![], site });
+    rig.caller = Some(Caller { name: "user/eve".into(), roles: vec!["viewer@acme".into()], site });
     assert_eq!(rig.get("/v1/status").await.json()["profiles"], 1);
 }
 

@@ -8,7 +8,7 @@ use driftless_identity::caller::{Right, namespace_of_role};
 use driftless_model::v1::access::CredentialList;
 use driftless_model::{decode, encode};
 
-use super::operations::JsonResult;
+use super::JsonResult;
 use crate::http::request;
 use crate::{Api, Caller};
 

@@ -30,7 +30,7 @@ use futures_util::StreamExt as _;
 use hyper::body::Body as _;
 use serde::Deserialize;
 
-use super::operations::JsonResult;
+use super::JsonResult;
 use crate::http::metric::{Metric, MetricKind};
 use crate::http::request::{self, query};
 use crate::{Api, Caller};

@@ -13,11 +13,10 @@ use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::JsonResult;
 use crate::http::gate::PresentedCredential;
 use crate::http::request;
 use crate::{Api, Caller, CredentialOrigin, NodeOperation};
-
-pub(crate) type JsonResult = Result<Json<Value>, StatusError>;
 
 /// `GET /v1/whoami`.
 pub(crate) async fn whoami(

@@ -18,7 +18,8 @@ use driftless_model::v1::tokens::{CreateTokenRequest, JoinTokenGrant, TokenList,
 use driftless_model::{decode, encode};
 use serde_json::Value;
 
-use super::operations::{JsonResult, check_authority, operate};
+use super::JsonResult;
+use super::operations::{check_authority, operate};
 use crate::http::gate::PresentedCredential;
 use crate::http::request;
 use crate::{Api, Caller, CredentialOperation, NodeOperation};

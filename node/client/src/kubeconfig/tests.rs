@@ -85,7 +85,7 @@ fn unsupported_fields_are_rejected_by_name() {
         (
             json!({"insecure-skip-tls-verify": true}),
             &nothing,
-            ["cluster \"hub\": insecure-skip-tls-verify", "prove"],
+            ["cluster \"hub\": insecure-skip-tls-verify", "verified"],
         ),
         (json!({"proxy-url": "ftp://a"}), &nothing, ["cluster \"hub\": proxy-url", "neither http://"]),
         (nothing.clone(), &json!({"as": "ada"}), ["user \"hub\": as", "themselves"]),

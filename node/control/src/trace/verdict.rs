@@ -305,7 +305,7 @@ mod tests {
         let (state, message, _) = judged(&[told("us-1", true, 10, Delivery::NotHere)], &[]);
         assert_eq!(
             (state, message.as_str()),
-            (PropagationState::Waiting, "us-1 does not hold it itself: eu-1 has sent it")
+            (PropagationState::Waiting, "us-1 has not received it itself: eu-1 has sent it")
         );
     }
 }

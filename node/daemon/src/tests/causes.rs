@@ -25,7 +25,7 @@ const CAUSES: [(&str, &str, &str, &str); 46] = [
     ("the site cut itself off", "NotConnected", "CutByOperator", "cut the link"),
     ("the edge broke the protocol", "NotConnected", "Closed", "protocol violation"),
     ("the edge is of another version", "NotConnected", "Closed", "no common protocol version"),
-    ("the edge asks for too much", "NotConnected", "Closed", "is not for acme/store-1.n1"),
+    ("the edge asks for too much", "NotConnected", "Closed", "acme/store-1.n1 may not replicate"),
     ("the hub has no room", "NotConnected", "Closed", "more than 1 sessions"),
     ("its hub lost the edge", "NotConnected", "Closed", "not connected to hub-us"),
     // Only an unreachable hub knows the state, or no hub does.
@@ -41,7 +41,7 @@ const CAUSES: [(&str, &str, &str, &str); 46] = [
     ("another site's override", "OutsideInterest", "NotForThisSite", "sites/acme/store-2"),
     ("another namespace", "OutsideInterest", "NotForThisSite", "profiles/other"),
     // The site has stored the change, but it is invalidated.
-    ("a checkpoint of a profile", "Durable", "VoidCheckpoint", "history of a Profile is kept"),
+    ("a checkpoint of a profile", "Durable", "VoidCheckpoint", "history of a Profile is never compacted"),
     ("written by a revoked hub", "Durable", "VoidRevoked", "revoked"),
     ("written by newer software", "Durable", "NeedsVersion", "schema version"),
     ("changed again", "Durable", "Superseded", "later change"),

@@ -123,7 +123,7 @@ fn a_bad_entry_is_reported_and_the_rest_is_imported() {
         "chart pos 1.0.0: it has no digest",
         "chart pos 1.0.1: the digest \"abc\" is not 64 hexadecimal digits",
         "chart pos 1.0.2: it has no urls",
-        "chart pos 1.0.3: its address \"a.tgz\" is relative; --repository URL",
+        "chart pos 1.0.3: its address \"a.tgz\" is relative; give its base with --repository URL",
         "chart pos 1.0.4: created is \"yesterday\"",
     ];
     for (problem, expected) in problems.iter().zip(expected) {
@@ -214,7 +214,7 @@ fn a_table_of_machines_is_read_in_any_column_order() {
     assert!(
         report.problems[1].to_string().starts_with("input:4: memory_mib is \"many\", not a whole number")
     );
-    assert!(report.problems[2].why.contains("would get the name"));
+    assert!(report.problems[2].why.contains("listed twice"));
     let missing = try_read(ImportFormat::MachineCsv, &ImportOptions::default(), text).unwrap_err();
     assert!(missing.to_string().starts_with("--site is needed"), "{missing}");
     let bad = try_read(ImportFormat::MachineCsv, &at_site("a.b"), text).unwrap_err();

@@ -92,7 +92,7 @@ fn windows_encodings_and_pasted_spaces_are_handled_or_reported() {
 fn keys_must_be_unique_strings() {
     assert_eq!(
         refused("a: 1\nb: 2\na: 3\n"),
-        "site.yaml:3:1: the key \"a\" stands twice in one mapping; remove one of them"
+        "site.yaml:3:1: the key \"a\" appears twice in one mapping; remove one of them"
     );
     assert!(refused("1: x\n").contains("this one is a number; write \"1\":"));
     assert!(refused("true: x\n").contains("write \"true\":"));

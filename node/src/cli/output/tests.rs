@@ -49,7 +49,7 @@ fn an_unknown_output_lists_the_known_ones() {
     assert!(refused("jsonpath={.a").contains("character 4"));
     assert!(refused("custom-columns=NAME").contains("HEADER:PATH"));
     let nameless = render_objects(&[json!({"kind": "Site"})], true, &OutputFormat::Name, false).unwrap_err();
-    assert_eq!(nameless.to_string(), "an object of the answer has no name");
+    assert_eq!(nameless.to_string(), "an object of the response has no name");
 }
 
 #[test]

@@ -108,11 +108,11 @@ fn site_cannot_read_another_sites_scope() {
     let edge = world.edge("store-1", STORE_1, 1);
     world.nodes[edge].engine.node.config.interest = interest(&["fleet", "sites/acme/store-2"]);
     world.connect(edge, hub);
-    assert_eq!(world.reason(hub, edge), "sites/acme/store-2 is not for acme/store-1.n1");
+    assert_eq!(world.reason(hub, edge), "acme/store-1.n1 may not replicate sites/acme/store-2");
     assert!(world.nodes[edge].replica.scopes().next().is_none());
     world.nodes[edge].engine.node.config.interest = Interest::All;
     world.connect(edge, hub);
-    assert_eq!(world.reason(hub, edge), "everything is not for acme/store-1.n1");
+    assert_eq!(world.reason(hub, edge), "acme/store-1.n1 may not replicate everything");
 }
 
 #[test]
@@ -489,7 +489,7 @@ fn a_silent_peer_is_disconnected() {
     world.advance_time(2_000);
     assert!(world.nodes[hub].engine.sessions.is_empty());
     let reason = world.nodes[hub].engine.peers()[0].reason.clone();
-    assert_eq!(reason.as_deref(), Some("no greeting within 10000 ms"));
+    assert_eq!(reason.as_deref(), Some("no handshake within 10000 ms"));
 }
 
 #[test]
@@ -526,7 +526,7 @@ fn out_of_order_frames_end_the_session() {
             };
             frame::encode(number, &Frame::Hello(hello))
         }),
-        ("frame 9 where", |_| frame::encode(9, &Frame::Restarted { scope: Scope::fleet() })),
+        ("received frame 9,", |_| frame::encode(9, &Frame::Restarted { scope: Scope::fleet() })),
         ("acknowledged frame 4000", |number| {
             frame::encode(number, &Frame::Ack { through: 4_000, incomplete: vec![] })
         }),

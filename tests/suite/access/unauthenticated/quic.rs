@@ -113,7 +113,7 @@ pub(super) fn greedy_interest(target: &AttackedHub) {
         target,
         as_edge(&target.edge),
         &hello((1, 1), target.edge.fleet, false),
-        "everything is not for",
+        "may not replicate everything",
     );
 }
 

@@ -43,7 +43,7 @@ fn secrets_and_invalid_values_are_reported_and_omitted() {
         (&format!("k: {}\nb: {}", nested("\"%{alias('b')}\""), nested("1")), "96 deep"),
         ("k: .inf", "JSON"),
         ("k: 9007199254740993", "2^53"),
-        ("k: \"%{lookup('k')}\"", "circle"),
+        ("k: \"%{lookup('k')}\"", "cycle"),
         (&format!("k: \"%{{lookup('l0')}}\"\n{laughs}l9: {}", "x".repeat(2_000)), "8 MiB"),
         ("k: \"%{facts.networking.ip}\"", "%{networking.ip} as empty"),
         ("k: \"%{lookup('ntp::servers')}\"", "a module may"),
@@ -92,7 +92,7 @@ fn colliding_node_and_file_names_stay_distinct() {
     ];
     let (summary, resources) = tree(&files).unwrap();
     assert!(
-        summary.report.refused == 1 && summary.report.problems[0].why.contains("web-1 a second time"),
+        summary.report.refused == 1 && summary.report.problems[0].why.contains("would get the name web-1"),
         "{summary:?}"
     );
     let role = |site: &str| {

@@ -109,8 +109,8 @@ fn names_and_labels_that_collide_are_reported_and_never_merged() {
     let expected = [
         ":8: a quote opens",
         ":9: the row has 3 cells",
-        ":2: the store \"A 1\" would be store-a-1",
-        "store-3 a second time",
+        ":2: the store \"A 1\" would get the name store-a-1",
+        "would get the name store-3",
         ":7: the number",
     ];
     assert!(
