@@ -11,7 +11,6 @@ use driftless_model::v1::authority::RevokeKeysRequest;
 use driftless_model::v1::peers::{ALL_PEERS, CutPeerRequest, HealPeerRequest};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use super::JsonResult;
 use crate::http::gate::PresentedCredential;
