@@ -65,6 +65,15 @@ fn each_command_is_blocked_by_the_limit_and_passes_with_max_sites() {
 }
 
 #[test]
+fn deleting_all_profiles_keeps_the_limit() {
+    let fleet = limited();
+    fleet.cli(HUB, &words("delete profiles --all")).refused(1, &["deletes 1 resources"]);
+    let deleted = fleet.cli(HUB, &words("delete profiles --all --yes --max-sites 30")).ok();
+    assert_eq!(deleted.stdout.lines().count(), 1, "{deleted:?}");
+    assert_eq!(fleet.cli(HUB, &["limit"]).ok().stdout, "12\n");
+}
+
+#[test]
 fn kubectl_and_api_clients_are_blocked_by_the_limit_and_pass_with_max_sites() {
     let fleet = limited();
     if let Err(error) = Command::new("kubectl").args(["version", "--client"]).output() {

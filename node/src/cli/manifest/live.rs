@@ -1,7 +1,9 @@
 //! Bulk reads: the current state of many resources, and the resources that match a selector.
 
+use driftless_core::name::Kind;
 use driftless_model::decode;
-use driftless_model::meta::{Resource, ResourceList};
+use driftless_model::meta::{RawMetadata, ResourceList};
+use driftless_model::resources::internal_profile::is_internal_profile;
 use driftless_model::v1::batch_get::{BatchGetItem, BatchGetRequest};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
@@ -42,13 +44,20 @@ pub(in crate::cli) async fn fetch_live(
 }
 
 /// Lists the resources of a kind in the session's namespace, optionally filtered by a label selector.
+///
+/// It omits the profiles that tables omit, so that `--all` means what `get` shows and leaves the site limit in place.
 pub(in crate::cli) async fn matching(
     session: &CliSession,
     resource: CliResourceType,
     selector: Option<&str>,
 ) -> Result<Vec<ResourceKey>, CliError> {
     let path = resource.path(Some(&session.namespace), None).with_some("labelSelector", selector);
-    let list: ResourceList<Resource> = decode(&session.list(&path, false).await?);
-    let names = list.items.into_iter().map(|item| item.metadata.name).filter(|name| !name.is_empty());
-    Ok(names.map(|name| (resource, session.namespace.clone(), name)).collect())
+    let list: ResourceList<Value> = decode(&session.list(&path, false).await?);
+    let is_profile = resource == CliResourceType::of_kind(Kind::Profile);
+    let key = |item: &Value| {
+        let name = RawMetadata::of(item).name().filter(|name| !name.is_empty())?;
+        let is_internal = is_profile && is_internal_profile(name, || Some(item));
+        (!is_internal).then(|| (resource, session.namespace.clone(), name.to_owned()))
+    };
+    Ok(list.items.iter().filter_map(key).collect())
 }
