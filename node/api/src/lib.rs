@@ -35,11 +35,11 @@ pub use access::{RoutePermission, RouteRule};
 pub use backend::{Backend, NodeOperation};
 pub use driftless_control::cluster_channel::{ClusterChannel, ClusterReports};
 pub use driftless_control::error::{ResourceName, StatusCause, StatusError};
-pub use driftless_control::impact::concerns_many;
 pub use driftless_control::read_model::presence::phase;
 pub use driftless_control::recent_changes::RECENT_MAX;
 pub use driftless_control::resource_version::is_same_log;
 pub use driftless_control::trace::{ChangeName, node_of};
+pub use driftless_control::write::site_limits::concerns_many;
 pub use driftless_control::{
     BackendFuture, Freshness, GROUP, GROUP_VERSION, ReplicaCommand, ReplicaQuery, SitePresence, Stopping,
 };

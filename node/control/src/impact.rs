@@ -20,8 +20,7 @@ use crate::error::StatusError;
 use crate::read_model::sites::{SitesFacts, every_fact};
 use crate::threads::blocking;
 use crate::write::enforcement;
-use crate::write::site_limits::SITES_NAMED_MAX;
-use crate::write::site_limits::{BlastRadiusLimits, MaxSites};
+use crate::write::site_limits::{BlastRadiusLimits, MaxSites, SITES_NAMED_MAX};
 
 pub use tally::{SiteEffect, Tally};
 
@@ -74,15 +73,6 @@ pub struct ImpactComparison {
     sites: BTreeMap<Document, Option<Value>>,
     /// The sites to compare.
     pub facts: SitesFacts,
-}
-
-/// Returns whether a change of this document can affect the configuration of more than one site.
-pub fn concerns_many(document: &Document) -> bool {
-    match document.kind() {
-        Kind::Profile | Kind::App | Kind::Release => true,
-        Kind::Override => document.owner().is_none(),
-        _ => false,
-    }
 }
 
 impl ImpactComparison {
@@ -268,4 +258,25 @@ enum SiteInputsPair<'a> {
     Both(&'a Inputs<'a>, &'a Inputs<'a>),
     Created,
     Deleted,
+}
+
+/// Returns warnings about sites that a change leaves without a valid configuration: one sentence for each
+/// cause.
+pub(crate) fn warnings_about(changed: &[ChangedSite<'_>]) -> Vec<String> {
+    let describe = |effect: SiteEffect, what: &str| {
+        let left: Vec<&ChangedSite<'_>> = changed.iter().filter(|site| site.effect == effect).collect();
+        let first: Vec<&str> = left.iter().take(SITES_NAMED_MAX).map(|site| site.site.name()).collect();
+        let more = match left.len() - first.len() {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        let why = left.first()?.why.as_ref().map_or_else(String::new, |why| format!(" ({why})"));
+        Some(format!("{what}: {}{more}{why}", first.join(", ")))
+    };
+    let fails = describe(SiteEffect::Fails, "sites that do not resolve with this keep what they run");
+    let none = describe(
+        SiteEffect::LosesProfiles,
+        "sites to which no profile applies with this keep what they run, unless they set allowEmpty",
+    );
+    fails.into_iter().chain(none).collect()
 }

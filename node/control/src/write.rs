@@ -44,6 +44,7 @@ mod older_sites;
 mod plan;
 mod request;
 pub mod site_limits;
+mod site_usage;
 pub mod warnings;
 
 use std::collections::BTreeMap;
@@ -63,7 +64,7 @@ use serde_json::Value;
 
 use crate::documents::views;
 use crate::error::{StatusCause, StatusError, named};
-use crate::impact::ImpactComparison;
+use crate::impact::{ImpactComparison, warnings_about};
 use crate::read_model::resolved_sites::{SiteUsage, site_usage};
 use crate::read_model::sites::every_fact_and;
 use crate::threads::blocking;
@@ -158,7 +159,7 @@ async fn write_without_resolving(
             return Ok(Continue(request));
         }
         let plan = admit(&own, held, request)?.with_limits(limits).with_warnings(&own, held)?;
-        if usage.is_some_and(|usage| !site_limits::allow_all_users(&plan, usage)) {
+        if usage.is_some_and(|usage| !site_usage::allow_all_users(&plan, usage)) {
             return Ok(Continue(plan.request));
         }
         plan.stage(&own, held).map(Break)
@@ -236,7 +237,7 @@ async fn admit_at_all_sites(
             comparison.check_bounds(&own)?;
         }
         let mut of_sites = match plan.limits.allowed(0) {
-            Some(_) => warnings::of_sites(&comparison.within(&own, plan.limits)?),
+            Some(_) => warnings_about(&comparison.within(&own, plan.limits)?),
             None => vec![],
         };
         of_sites.extend(comparison.has_idle_override().then(|| warnings::NO_SITE.to_owned()));

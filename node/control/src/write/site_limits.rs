@@ -1,20 +1,14 @@
 //! Blast radius limits: the client's and the namespace's limits on how many sites a change may affect.
 //!
-//! This is the last step of admission. Counting the changed sites exactly means resolving all of them, so the module
-//! also offers two upper bounds that suffice for most writes: the kind of the document, and the number of sites that use it.
+//! This is the last step of admission. Counting the changed sites exactly means resolving all of them, so most writes
+//! are admitted by an upper bound instead: the kind of the document, or the number of sites that use it (`site_usage`).
 
 use driftless_core::name::{Document, Kind};
 use driftless_fleet::hubs::site_limit::{self, LIMIT, PERMIT, PROFILE};
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_model::decode;
-use driftless_model::meta::RawResource;
-use serde::Deserialize;
 use serde_json::Value;
 
-use super::plan::WritePlan;
 use crate::error::StatusError;
-use crate::impact::concerns_many;
-use crate::read_model::resolved_sites::SiteUsage;
 
 /// Minimum number of sites that a percentage limit allows, so that a small fleet can be changed as a whole.
 const SITES_MIN: usize = 10;
@@ -161,29 +155,13 @@ impl BlastRadiusLimits {
     }
 }
 
-/// Returns whether a plan is within its limits even if every site that uses the document changes.
-pub(super) fn allow_all_users(plan: &WritePlan, usage: SiteUsage) -> bool {
-    plan.limits.allowed(usage.total).is_none_or(|allowed| usage.sites <= allowed)
-        && affects_only_users_at(plan, usage.position)
-}
-
-/// Returns whether a plan can affect only sites that used the document at a log position.
-fn affects_only_users_at(plan: &WritePlan, position: u64) -> bool {
-    let is_profile = plan.document().kind() == Kind::Profile;
-    let Some(before) = &plan.before else { return !is_profile };
-    let targeting = |profile: &Value| decode::<ProfileTargeting>(RawResource::new(profile).spec());
-    before.version <= position
-        && (!is_profile
-            || plan.resource().is_none_or(|after| targeting(after) == targeting(&before.resource)))
-}
-
-/// The fields of a profile's spec that decide which sites use it. They are only compared.
-#[derive(Default, PartialEq, Deserialize)]
-#[serde(default)]
-struct ProfileTargeting {
-    selector: Value,
-    lifecycle: Value,
-    revision: Value,
+/// Returns whether a change of this document can affect the configuration of more than one site.
+pub fn concerns_many(document: &Document) -> bool {
+    match document.kind() {
+        Kind::Profile | Kind::App | Kind::Release => true,
+        Kind::Override => document.owner().is_none(),
+        _ => false,
+    }
 }
 
 /// Returns the limit of a namespace, or why its text cannot be read.

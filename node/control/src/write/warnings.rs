@@ -16,9 +16,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::Control;
-use crate::impact::{ChangedSite, SiteEffect};
 use crate::read_model::masks;
-use crate::write::site_limits::SITES_NAMED_MAX;
 use driftless_model::kinds::ServedKind;
 
 /// Condition types that produce a warning when true.
@@ -52,27 +50,6 @@ pub(super) fn of_change(
         warnings.extend(masks::warning(control, held, document, resource)?);
     }
     Ok(warnings)
-}
-
-/// Returns warnings about sites that a change leaves without a valid configuration: one sentence for each
-/// cause.
-pub(crate) fn of_sites(changed: &[ChangedSite<'_>]) -> Vec<String> {
-    let describe = |effect: SiteEffect, what: &str| {
-        let left: Vec<&ChangedSite<'_>> = changed.iter().filter(|site| site.effect == effect).collect();
-        let first: Vec<&str> = left.iter().take(SITES_NAMED_MAX).map(|site| site.site.name()).collect();
-        let more = match left.len() - first.len() {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        let why = left.first()?.why.as_ref().map_or_else(String::new, |why| format!(" ({why})"));
-        Some(format!("{what}: {}{more}{why}", first.join(", ")))
-    };
-    let fails = describe(SiteEffect::Fails, "sites that do not resolve with this keep what they run");
-    let none = describe(
-        SiteEffect::LosesProfiles,
-        "sites to which no profile applies with this keep what they run, unless they set allowEmpty",
-    );
-    fails.into_iter().chain(none).collect()
 }
 
 /// Returns all warnings about an accepted resource, given its computed status. `of_sites` contains the warnings about
