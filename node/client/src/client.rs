@@ -287,7 +287,7 @@ impl NodeClient {
                     false => return Err(self.broken(error, "")),
                 }
             }
-            match sender.try_send_request(self.request(&request)).await {
+            match sender.try_send_request(self.request(&request)?).await {
                 Ok(response) => return Ok((response, sender)),
                 Err(error) => {
                     let unsent = error.message().is_some();
@@ -302,7 +302,7 @@ impl NodeClient {
         }
     }
 
-    fn request(&self, request: &ClientRequest<'_>) -> hyper::Request<OutgoingBody> {
+    fn request(&self, request: &ClientRequest<'_>) -> Result<hyper::Request<OutgoingBody>, ClientError> {
         let body = request.body.as_ref().map(|(media_type, bytes)| (*media_type, whole(bytes.clone())));
         self.request_with(request, body)
     }
@@ -311,7 +311,7 @@ impl NodeClient {
         &self,
         request: &ClientRequest<'_>,
         body: Option<(&'static str, OutgoingBody)>,
-    ) -> hyper::Request<OutgoingBody> {
+    ) -> Result<hyper::Request<OutgoingBody>, ClientError> {
         let accept = if request.as_table { TABLE } else { "application/json" };
         let mut builder = hyper::Request::builder()
             .method(request.method.clone())
@@ -329,7 +329,10 @@ impl NodeClient {
             }
             None => whole(Bytes::new()),
         };
-        builder.body(body).expect("paths are encoded, and headers checked, before they come here")
+        builder.body(body).map_err(|_| ClientError::Url {
+            url: format!("{}{}", self.server(), request.path),
+            why: "its path is too long or not percent-encoded, or the media type of the body is invalid",
+        })
     }
 
     /// Returns a client for the same node that presents no credentials.

@@ -59,7 +59,7 @@ pub enum ClientError {
         /// The parser's error.
         why: String,
     },
-    /// The node responded with an error status. Nothing was changed.
+    /// The node, or a proxy, responded with an error status. After a 5xx status a write may have been applied.
     #[error("{0}")]
     Refused(Box<ClientErrorStatus>),
 }

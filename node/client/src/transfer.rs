@@ -87,7 +87,7 @@ impl NodeClient {
         let mut sender = self.connect().await?;
         sender.ready().await.map_err(|error| self.broken(error, ""))?;
         let answer = async {
-            let response = sender.send_request(self.request_with(&request, body)).await;
+            let response = sender.send_request(self.request_with(&request, body)?).await;
             let (parts, body) =
                 response.map_err(|error| self.broken(error, WRITE_OUTCOME_UNKNOWN))?.into_parts();
             let bytes = self.collect(body, WRITE_OUTCOME_UNKNOWN).await?;

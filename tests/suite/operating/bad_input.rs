@@ -235,3 +235,18 @@ fn read_damaged(data_dir: &Path, log: &Path) -> (Option<serde_json::Value>, Opti
 fn position(fleet: &TestFleet) -> serde_json::Value {
     fleet.json("hub-eu", &["status"])["position"].clone()
 }
+
+#[test]
+fn client_library_rejects_an_unencoded_path_and_stays_usable() {
+    use driftless::client::{ClientError, ClientRequest, NodeClient, kubeconfig};
+
+    let fleet = TestFleet::new();
+    let config = kubeconfig::read_all(&[fleet.path("hub-eu/admin.kubeconfig")]).unwrap();
+    let (credentials, route) = kubeconfig::credentials(&config, None, None).unwrap();
+    let client = NodeClient::through(&credentials, route).unwrap();
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let refused = client.text(ClientRequest::get("/v1/why/store 17")).await;
+        assert!(matches!(refused, Err(ClientError::Url { .. })), "{refused:?}");
+        assert!(client.text(ClientRequest::get("/v1/status")).await.unwrap().contains("hub-eu"));
+    });
+}
