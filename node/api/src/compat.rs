@@ -36,3 +36,23 @@ impl crate::testing::TestBackend {
         self.merge_from(other);
     }
 }
+
+// Method calls would reach these through `Deref`, but paths such as `Api::trace` would not.
+#[doc(hidden)]
+impl crate::Api {
+    pub async fn read<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&crate::NodeReplica) -> T + Send + 'static,
+    ) -> Result<T, crate::StatusError> {
+        driftless_control::Control::read(self, query).await
+    }
+
+    pub async fn trace(
+        &self,
+        change: &crate::ChangeName,
+        namespace: Option<&str>,
+        site: Option<&str>,
+    ) -> Result<serde_json::Value, crate::StatusError> {
+        driftless_control::Control::trace(self, change, namespace, site).await
+    }
+}

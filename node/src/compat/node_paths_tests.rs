@@ -277,3 +277,9 @@ use driftless_store::{
     Change as _, Conflict as _, Counter as _, Error as _, Group as _, Home as _, Invitation as _, List as _,
     Revision as _, Set as _, Side as _, Store as _, Tasks as _, Watch as _, WatchStream as _, Watchers as _,
 };
+
+/// Compiles only while the methods that the control plane implements are also paths of `Api`.
+async fn _methods_by_path(api: &driftless_api::Api, change: &driftless_api::ChangeName) {
+    let _ = driftless_api::Api::read(api, |_| ()).await;
+    let _ = driftless_api::Api::trace(api, change, None, None).await;
+}
