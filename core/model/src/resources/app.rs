@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::UnknownFields;
-use crate::meta::Resource;
+use crate::meta::{RawResource, Resource};
 
 /// An `App`. Its status stays JSON, because it has the rollout steps that only the resolver reads.
 pub type AppResource = Resource<AppResourceSpec, Value>;
@@ -53,7 +53,7 @@ pub struct AppResourceSpec {
 impl AppResourceSpec {
     /// Reads the spec of an `App`, without decoding the rest.
     pub fn of(resource: &Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 }
 

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::UnknownFields;
+use crate::meta::RawResource;
 
 /// The spec of a `ContentQuota`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -19,6 +20,6 @@ pub struct ContentQuotaSpec {
 impl ContentQuotaSpec {
     /// Reads the spec of a `ContentQuota`, without decoding the rest.
     pub fn of(resource: &Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 }

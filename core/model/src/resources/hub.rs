@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::UnknownFields;
+use crate::meta::RawResource;
 
 /// The spec of a `Hub`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -23,6 +24,6 @@ pub struct HubSpec {
 impl HubSpec {
     /// Reads the spec of a `Hub`, without decoding the rest.
     pub fn of(resource: &Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 }

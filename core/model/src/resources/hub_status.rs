@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::UnknownFields;
+use crate::meta::RawResource;
 
 /// The description of a hub in the spec of its `HubStatus`. The same spec also holds the [`RevokedCredentialLists`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -37,7 +38,7 @@ pub struct HubStatusSpec {
 impl HubStatusSpec {
     /// Reads the spec of a `HubStatus`, without decoding the rest.
     pub fn of(resource: &Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 }
 
@@ -56,7 +57,7 @@ pub struct RevokedCredentialLists {
 impl RevokedCredentialLists {
     /// Reads the revoked credentials of a `HubStatus`, without decoding the rest.
     pub fn of(resource: &Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 
     /// Replaces both lists in a `HubStatus`, and leaves its other fields as they are.

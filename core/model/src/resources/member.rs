@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::UnknownFields;
+use crate::meta::RawResource;
 
 /// The spec of a `Member`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -23,7 +24,7 @@ pub struct MemberSpec {
 impl MemberSpec {
     /// Reads the spec of a `Member`, without decoding the rest.
     pub fn of(resource: &Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 }
 
@@ -38,6 +39,6 @@ pub struct EnrolledKeySpec {
 impl EnrolledKeySpec {
     /// Reads the key of a `Member` or `Hub`, without decoding the rest.
     pub fn of(resource: &Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 }

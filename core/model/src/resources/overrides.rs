@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::app::AppSelection;
 use super::selector::SiteSelector;
 use crate::UnknownFields;
-use crate::meta::Resource;
+use crate::meta::{RawResource, Resource};
 
 /// An `Override`, which has no status.
 pub type OverrideResource = Resource<OverrideResourceSpec, ()>;
@@ -75,7 +75,7 @@ pub struct OverrideExpiryView<'a> {
 impl<'a> OverrideExpiryView<'a> {
     /// Reads the expiry of an `Override`, without decoding its values.
     pub fn of(resource: &'a Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 }
 

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::app::AppSelection;
 use super::selector::SiteSelector;
 use crate::UnknownFields;
-use crate::meta::Resource;
+use crate::meta::{RawResource, Resource};
 
 /// A `Profile`. Its status stays JSON, because it mixes the rollout steps that only the resolver reads with counts that
 /// the serving node computes.
@@ -136,7 +136,7 @@ pub struct ProfileSpecView<'a> {
 impl<'a> ProfileSpecView<'a> {
     /// Reads the spec of a `Profile`, without decoding the rest.
     pub fn of(resource: &'a Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 
     /// Returns whether the profile enforces a path or closes a kind.

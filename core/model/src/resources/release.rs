@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::UnknownFields;
-use crate::meta::Resource;
+use crate::meta::{RawResource, Resource};
 
 /// A `Release` with its spec and status.
 pub type ReleaseResource = Resource<ReleaseResourceSpec, ReleaseResourceStatus>;
@@ -53,7 +53,7 @@ pub struct ReleaseResourceSpec {
 impl ReleaseResourceSpec {
     /// Reads the spec of a `Release`, without decoding the rest.
     pub fn of(resource: &Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 }
 
@@ -97,7 +97,7 @@ pub struct ReleaseResourceStatus {
 impl ReleaseResourceStatus {
     /// Reads the status of a `Release`, without decoding the rest.
     pub fn of(resource: &Value) -> Self {
-        crate::decode(&resource["status"])
+        crate::decode(RawResource::new(resource).status())
     }
 }
 
@@ -120,7 +120,7 @@ pub struct ReleaseIdentityView<'a> {
 impl<'a> ReleaseIdentityView<'a> {
     /// Reads the identity of a `Release`, without decoding its artifacts.
     pub fn of(resource: &'a Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 }
 

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::UnknownFields;
+use crate::meta::RawResource;
 
 /// The annotation that names the holder of the key: the name of a hub, or `NAMESPACE/SITE.NODE`.
 pub const NODE_ANNOTATION: &str = "driftless.dev/node";
@@ -28,7 +29,7 @@ pub struct RevocationSpec {
 impl RevocationSpec {
     /// Reads the spec of a `Revocation`, without decoding the rest.
     pub fn of(resource: &Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 }
 

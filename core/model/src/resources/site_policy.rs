@@ -4,6 +4,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::site::SiteHold;
+use crate::meta::RawResource;
 
 /// The fields of a site's spec that freeze or bound its configuration, read without its variables.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
@@ -22,7 +23,7 @@ pub struct SitePolicyView<'a> {
 impl<'a> SitePolicyView<'a> {
     /// Reads the policy of a `Site`, without decoding the rest.
     pub fn of(resource: &'a Value) -> Self {
-        crate::decode(&resource["spec"])
+        crate::decode(RawResource::new(resource).spec())
     }
 }
 

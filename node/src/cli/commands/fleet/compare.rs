@@ -51,7 +51,7 @@ impl ValuesArgs {
         if wanted.is_some() {
             // The JSON is filtered in step with the decoded rows, so that `-o json` prints the node's own fields.
             let mut matches = spread.values.iter().map(|row| row.value == wanted);
-            if let Some(rows) = json["values"].as_array_mut() {
+            if let Some(rows) = json.get_mut("values").and_then(Value::as_array_mut) {
                 rows.retain(|_| matches.next() == Some(true));
             }
             spread.values.retain(|row| row.value == wanted);
