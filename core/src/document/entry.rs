@@ -81,7 +81,8 @@ impl DocumentState {
         Ok(())
     }
 
-    /// Returns whether an event's operations apply to the current incarnation.
+    /// Returns whether an event's operations apply to the entry as it exists now, and not to an incarnation of its
+    /// name that was deleted.
     fn writes_current_incarnation(&self, event: &Event, role: &EventRole) -> bool {
         role.is_applied() && event.header().incarnation == self.incarnation
     }

@@ -31,7 +31,7 @@ pub struct NodeReportView<'a> {
 }
 
 impl<'a> NodeReportView<'a> {
-    /// Returns the hash of the last active configuration.
+    /// Returns the hash of the configuration that the node had activated when it wrote this report.
     pub fn active_hash(&self) -> Option<&'a str> {
         self.active.config_hash.filter(|hash| !hash.is_empty())
     }

@@ -81,7 +81,7 @@ fn immutable_field_changes(current: &Value, candidate: &Value) -> Vec<StatusCaus
     let after = RawResource::new(candidate).spec().as_object().unwrap_or(&empty);
     let may_change = |key: &&String| match key.as_str() {
         "yanked" | "deprecated" => true,
-        // Imports of the first release left these out.
+        // Releases that 0.1.0 imported lack these fields.
         "appVersion" | "kubeVersion" | "type" => !before.contains_key(*key),
         "artifacts" => without_chart_urls(before.get(*key)) == without_chart_urls(after.get(*key)),
         _ => false,

@@ -89,11 +89,11 @@ impl RegistryCommand {
         let is_plain = |text: &str, more: &str| {
             !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c))
         };
-        if !is_plain(&address, ".-:[]") || !is_label(&session.namespace) {
-            return Err(CliError::Usage(format!(
-                "{address:?} is not a valid HOST:PORT, or {:?} is not a valid namespace",
-                session.namespace
-            )));
+        if !is_plain(&address, ".-:[]") {
+            return Err(CliError::Usage(format!("{address:?} is not a valid HOST:PORT")));
+        }
+        if !is_label(&session.namespace) {
+            return Err(CliError::Usage(format!("{:?} is not a valid namespace", session.namespace)));
         }
         let registries =
             if args.client == RegistryClient::Podman { registries(&session).await? } else { BTreeSet::new() };

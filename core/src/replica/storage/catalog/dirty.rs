@@ -13,7 +13,7 @@ pub(in crate::replica) struct DirtySince {
     pub(in crate::replica) recorded: Option<u64>,
 }
 
-/// The dirty documents of one scope, by kind and name.
+/// The documents of one scope whose stored records lag behind the log, by kind and name.
 pub(in crate::replica) type DirtyInScope = BTreeMap<(Kind, String), DirtySince>;
 
 /// The documents whose stored records have yet to be written.

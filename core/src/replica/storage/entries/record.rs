@@ -113,7 +113,8 @@ impl IndexTerm {
     }
 }
 
-/// A dictionary that numbers a scope's chains, which saves 47 bytes per chain in each entry record.
+/// A dictionary encoding of a scope's chain ids (author and writer epoch), which saves 47 bytes per chain in each entry
+/// record.
 #[derive(Debug, Default)]
 pub(super) struct ChainNumbers {
     chains: BTreeMap<u64, ChainId>,
