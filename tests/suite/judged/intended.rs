@@ -1,4 +1,4 @@
-//! Compares conformance results with the table of intended differences in `docs/API.md`.
+//! Compares conformance results with the table of intended differences in `docs/reference/http-api.md`.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::CaseResponses;
 use super::cases::ConformanceCase;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/API.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/http-api.md");
 /// The heading above the table.
 const HEADING: &str = "## Differences from Kubernetes";
 
@@ -38,7 +38,7 @@ pub(super) fn unexpected(
         let row = case.differs.as_ref().map(|what| {
             let row = rows.iter().find(|row| row.what == *what);
             used.insert(what.clone());
-            row.unwrap_or_else(|| panic!("{}: docs/API.md has no row {what:?}", case.title))
+            row.unwrap_or_else(|| panic!("{}: docs/reference/http-api.md has no row {what:?}", case.title))
         });
         if let Some(text) = check_case(case, row, recorded.get(&case.title), &answers[&case.title]) {
             unexpected.push(Unexpected { title: case.title.clone(), text });
@@ -108,7 +108,7 @@ fn without_equal(one: &Value, other: &Value) -> Value {
 
 fn rows() -> Vec<IntendedDifference> {
     let text = std::fs::read_to_string(PAGE).unwrap();
-    let section = text.split(HEADING).nth(1).unwrap_or_else(|| panic!("docs/API.md has no {HEADING:?}"));
+    let section = text.split(HEADING).nth(1).unwrap_or_else(|| panic!("{PAGE} has no {HEADING:?}"));
     let section = section.split("\n## ").next().unwrap();
     let lines = section.lines().filter(|line| line.starts_with('|')).skip(2);
     let rows = lines.map(|line| {
