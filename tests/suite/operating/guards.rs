@@ -120,6 +120,18 @@ fn kubectl_and_api_clients_are_blocked_by_the_limit_and_pass_with_max_sites() {
 }
 
 #[test]
+fn dry_run_warns_about_the_previewed_selector_not_the_stored_one() {
+    let fleet = limited();
+    let warns = |manifest: &str| {
+        let previewed = fleet.cli_with(HUB, &words("apply -f - --dry-run --max-sites 30"), manifest).ok();
+        previewed.stderr.contains("matches no site")
+    };
+    assert!(!warns(&PROFILE.replace("store-base", "new")));
+    assert!(warns(&PROFILE.replace("store-base", "new").replace("class: store", "class: stroe")));
+    assert!(warns(&PROFILE.replace("class: store", "class: stroe")));
+}
+
+#[test]
 fn small_changes_pass_the_limit_and_a_wider_selector_does_not() {
     let fleet = limited();
     fleet.cli(HUB, &words("label site store-1 store-2 size=small")).ok();

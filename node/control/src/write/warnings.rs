@@ -4,19 +4,22 @@ use std::collections::BTreeMap;
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
-use driftless_core::resolve::unprotected;
+use driftless_core::resolve::{SelectorReach, unprotected};
 use driftless_core::store::StoreError;
 use driftless_fleet::inputs::pin;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::rollout::Rollout;
 use driftless_model::decode;
 use driftless_model::meta::RawResource;
+use driftless_model::resources::internal_profile::ProfileLifecycleView;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::Control;
+use crate::error::StatusError;
 use crate::read_model::masks;
+use crate::read_model::sites::every_fact;
 use driftless_model::kinds::ServedKind;
 
 /// Condition types that produce a warning when true.
@@ -79,6 +82,21 @@ pub fn of_resource(
     let all = of_sites.iter().cloned().chain(bad).chain(idle);
     let wanted = all.filter(|warning| ignored != Some(WarningCode::NothingMatched) || warning != NO_SITE);
     wanted.map(|warning| format!("{name}: {warning}")).collect()
+}
+
+/// Returns the warning about a previewed profile whose selector would match no site.
+///
+/// A dry run cannot take this from the profile's status, which counts the sites of the stored profile.
+pub async fn of_previewed_profile(control: &Control, profile: &View) -> Result<Option<String>, StatusError> {
+    let spec = RawResource::new(&profile.resource).spec();
+    let lifecycle = decode::<ProfileLifecycleView>(spec).lifecycle;
+    let is_published = lifecycle.is_none_or(|lifecycle| lifecycle == "Published");
+    if !is_published || decode::<WarningSpec>(spec).selector.match_all {
+        return Ok(None);
+    }
+    let sites = every_fact(control, profile.document.namespace()).await?;
+    let reach = SelectorReach::of_profile(spec);
+    Ok((!sites.values().any(|site| reach.includes(&site.subject()))).then(|| NO_SITE.to_owned()))
 }
 
 /// The part of a spec that warnings read.
