@@ -43,8 +43,8 @@ Examples:
   driftless demo --dir fleet
   driftless demo --regions 3 --sites 12 --load data/
 
-With --dir the data stays, and the same command resumes it. DIR/demo.json lists the nodes, DIR/NODE.log is what each \
-of them logs (RUST_LOG says how much).")]
+With --dir the data is kept, and the same command resumes the fleet. DIR/demo.json lists the nodes, and each logs \
+to DIR/NODE.log at the level that RUST_LOG sets.")]
 pub struct DemoCommand {
     /// Number of regions, each with one hub [default: 2]
     #[arg(long, value_name = "N")]
@@ -96,7 +96,7 @@ impl DemoCommand {
         stop: &mut StopSignals,
     ) -> Result<(), CliError> {
         let door = crate::cli::commands::fleet::ui::WebUiProxy::open(&fleet.nodes()[0].session()?, 0).await?;
-        crate::cli::output::print::out(&format!("Open the page: {}\n", door.url))?;
+        crate::cli::output::print::out(&format!("Web UI: {}\n", door.url))?;
         screen::show(fleet, plan, fleet.dir(), self.dir.is_some())?;
         tokio::select! {
             () = watch(fleet, stop) => Ok(()),
@@ -144,7 +144,7 @@ impl DemoCommand {
             // A resumed fleet already has the samples, and reloading them would undo later changes.
             (None, true) => {}
         }
-        crate::cli::output::note::note("waiting until every edge holds the policy…");
+        crate::cli::output::note::note("waiting until every edge is in sync…");
         if verify::same_within(&fleet.dir().join(NODE_LIST_FILE), CONVERGENCE_TIMEOUT).await? {
             Ok(())
         } else {
