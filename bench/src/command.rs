@@ -16,7 +16,7 @@ use crate::report::{Section, document, print_environment};
 use crate::rig::child;
 use crate::virtual_fleet::VirtualFleet;
 
-/// Benchmarks for Driftless; docs/BENCHMARKS.md explains the results
+/// Benchmarks for Driftless; docs/reference/performance.md explains the results
 #[derive(Debug, Parser)]
 #[command(name = "driftless-bench", version)]
 pub(crate) struct BenchCli {
@@ -74,18 +74,18 @@ pub(crate) enum BenchCommand {
     Reopen,
     /// Resident memory of edges, and of a hub per connected edge
     Memory,
-    /// Run every measurement in docs/BENCHMARKS.md, including soak and fleet; takes two hours
+    /// Run every measurement, including soak and fleet; takes two hours
     All,
     /// Soak test for unbounded growth: a busy site and its hub for a month of virtual time, on real stores
     Soak(Soak),
     /// Simulate a fleet from a scenario file in virtual time, with thousands of sites in one thread
     Fleet(VirtualFleet),
-    /// Generate docs/BENCHMARKS.md from the results of runs with --out docs/figures
+    /// Generate docs/reference/performance.md from the results of runs with --out docs/figures
     Report {
         /// Directory with the results
         #[arg(default_value = "docs/figures")]
         results: PathBuf,
-        /// Output directory for the document; plots go to its `figures` subdirectory
+        /// Root of the manual; the page goes to `reference` below it, results and plots to `figures`
         #[arg(long, value_name = "DIR", default_value = "docs")]
         to: PathBuf,
     },

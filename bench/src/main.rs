@@ -1,7 +1,6 @@
-//! Benchmarks for Driftless. `docs/BENCHMARKS.md` has the commands, the results and their explanation.
+//! Benchmarks for Driftless. `docs/reference/performance.md` has the results, and `bench/README.md` the methods.
 //!
-//! Every published number is measured in a run; none is hard-coded. A run that measures time also measures its
-//! baseline, on the same disk.
+//! A run that measures time also measures its baseline, on the same disk.
 
 #![allow(clippy::disallowed_methods, reason = "measuring means reading clocks")]
 

@@ -24,6 +24,8 @@ pub(crate) struct Environment {
     pub(super) kernel: String,
     pub(super) rustc: String,
     pub(super) profile: String,
+    /// The release, Cargo profile and allocator, such as `0.3.0 (dist, jemalloc)`.
+    pub(super) build: String,
     pub(super) filesystem: String,
     pub(super) load: String,
     pub(super) date: String,
@@ -44,6 +46,7 @@ impl Environment {
             kernel: first_line("/proc/sys/kernel/osrelease").unwrap_or_else(unknown),
             rustc: rustc.map(|text| text.trim().to_owned()).unwrap_or_else(unknown),
             profile: if cfg!(debug_assertions) { "dev" } else { "release" }.to_owned(),
+            build: build(),
             filesystem: filesystem(dir).unwrap_or_else(unknown),
             load: first_line("/proc/loadavg").unwrap_or_else(unknown),
             date: jiff::Timestamp::now().to_string(),
@@ -55,13 +58,28 @@ impl Environment {
 
 impl fmt::Display for Environment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { cpus, cpu, kernel, rustc, profile, filesystem, load, date, arguments, signature_us } =
+        let Self { cpus, cpu, kernel, rustc, build, filesystem, load, date, arguments, signature_us, .. } =
             self;
         writeln!(f, "driftless-bench {arguments}")?;
         writeln!(f, "  {date}; {cpus} CPUs ({cpu}); Linux {kernel}; stores on {filesystem}")?;
-        writeln!(f, "  {rustc}; profile {profile}; load {load}")?;
+        writeln!(f, "  {rustc}; build {build}; load {load}")?;
         write!(f, "  one Ed25519 check takes {signature_us:.0} µs")
     }
+}
+
+/// Describes this program's build. The compiler does not expose the name of the Cargo profile, so it is taken from the
+/// directory in which Cargo put the program.
+fn build() -> String {
+    let program = std::env::current_exe().unwrap_or_default();
+    let profile = if cfg!(debug_assertions) {
+        "dev"
+    } else if program.parent().is_some_and(|dir| dir.ends_with("dist")) {
+        "dist"
+    } else {
+        "release"
+    };
+    let allocator = if cfg!(feature = "jemalloc") { ", jemalloc" } else { "" };
+    format!("{} ({profile}{allocator})", env!("CARGO_PKG_VERSION"))
 }
 
 fn signature_us() -> f64 {

@@ -1,4 +1,4 @@
-//! The file `NAME.json` that a measurement writes, and from which `docs/BENCHMARKS.md` is generated.
+//! The file `NAME.json` that a measurement writes, and from which `docs/reference/performance.md` is generated.
 
 use driftless_model::UnknownFields;
 use serde::{Deserialize, Serialize};
