@@ -3,6 +3,16 @@
 use super::*;
 
 #[tokio::test]
+async fn unparsable_token_request_is_authorised_as_fleet_wide() {
+    let mut rig = ApiHarness::hub();
+    assert_eq!(rig.post("/v1/tokens", &json!({})).await.status, StatusCode::BAD_REQUEST);
+    rig.caller = Some(Caller { name: "user/ann".into(), roles: vec!["admin@acme".into()], site: None });
+    assert_eq!(rig.post("/v1/tokens", &json!({})).await.status, StatusCode::FORBIDDEN);
+    let own = json!({"role": "edge", "namespace": "acme"});
+    assert_eq!(rig.post("/v1/tokens", &own).await.status, StatusCode::CREATED);
+}
+
+#[tokio::test]
 async fn anonymous_caller_reaches_only_health_endpoints() {
     let mut rig = ApiHarness::hub();
     rig.caller = None;

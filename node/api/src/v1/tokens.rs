@@ -50,8 +50,14 @@ pub(crate) async fn create(
 ) -> Result<(StatusCode, Json<Value>), StatusError> {
     let request = request::json(&headers, body).await?;
     // Authorisation reads the body exactly as the node will when it issues the token.
-    let parsed =
-        CreateTokenRequest::parse(&request).map_err(|error| StatusError::bad_request(error.to_string()))?;
+    let parsed = match CreateTokenRequest::parse(&request) {
+        Ok(parsed) => parsed,
+        Err(error) => {
+            // A request that does not parse names no namespace, so it counts as fleet-wide.
+            check(&api, &caller, None)?;
+            return Err(StatusError::bad_request(error.to_string()));
+        }
+    };
     match requested_extent(&parsed) {
         TokenExtent::In(namespaces) => {
             namespaces.iter().try_for_each(|namespace| check(&api, &caller, Some(namespace)))?;
