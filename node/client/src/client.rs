@@ -96,13 +96,9 @@ impl NodeClient {
             _ => None,
         };
         let tls = https_client_config(&config.ca_pem, client).map_err(credentials)?;
-        let claims = config.token.as_ref().and_then(|token| AccessToken::parse(token).ok());
+        let claims = config.token.as_ref().and_then(|token| AccessToken::parse(token.trim()).ok());
         let is_for_hubs = claims.is_some_and(|token| token.at == Some(NodeKind::Hubs));
-        let token = config.token.as_ref().and_then(|token| {
-            let mut value = HeaderValue::from_str(&format!("Bearer {token}")).ok()?;
-            value.set_sensitive(true);
-            Some(value)
-        });
+        let token = config.token.as_ref().map(|token| bearer_header(token, &config.server)).transpose()?;
         Ok(Self {
             endpoint,
             route,
@@ -421,6 +417,18 @@ impl NodeClient {
     }
 }
 
+/// Builds the value of the `Authorization` header. The error omits the token, which is a secret.
+fn bearer_header(token: &str, server: &str) -> Result<HeaderValue, ClientError> {
+    // A token that was read from a file often ends with a newline.
+    let value = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
+    let mut value = value.map_err(|_| ClientError::Unreachable {
+        server: server.to_owned(),
+        why: "the token contains a line break or another control character, so it was not sent".to_owned(),
+    })?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
 fn whole(bytes: Bytes) -> OutgoingBody {
     Full::new(bytes).map_err(|never| match never {}).boxed_unsync()
 }
@@ -465,5 +473,14 @@ mod tests {
         {
             assert_eq!(answer(status, after), None, "{status} {after:?}");
         }
+    }
+
+    #[test]
+    fn token_is_trimmed_and_an_unusable_one_is_reported_without_its_text() {
+        let header = |token| bearer_header(token, "https://hub-eu");
+        assert_eq!(header(" secret\r\n").ok(), Some(HeaderValue::from_static("Bearer secret")));
+        let error = header("secret\nsecret").expect_err("a line break cannot be sent");
+        assert!(error.to_string().contains("control character"), "{error}");
+        assert!(!format!("{error} {error:?}").contains("secret"));
     }
 }

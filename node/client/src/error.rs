@@ -23,7 +23,8 @@ pub enum ClientError {
         /// The error from building the TLS configuration.
         source: TlsError,
     },
-    /// No node listens at the address, or its certificate is not trusted. Nothing was sent.
+    /// No node listens at the address, its certificate is not trusted, or the token cannot be sent to it. Nothing was
+    /// sent.
     #[error("cannot reach {server}: {why}")]
     Unreachable {
         /// The URL of the API.
