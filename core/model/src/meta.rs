@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::UnknownFields;
 
 pub use delete_options::{DeleteOptions, DeletePreconditions};
+pub(crate) use edit::as_object;
 pub use edit::{MetadataMut, ResourceMut};
 pub use fields::{LAST_APPLIED_ANNOTATION, MetadataField, ResourceField};
 pub use raw::{RawMetadata, RawResource};

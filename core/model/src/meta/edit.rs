@@ -132,7 +132,8 @@ impl<'a> MetadataMut<'a> {
     }
 }
 
-fn as_object(value: &mut Value) -> &mut Map<String, Value> {
+/// Borrows the fields of a value, which first becomes an empty JSON object unless it is one.
+pub(crate) fn as_object(value: &mut Value) -> &mut Map<String, Value> {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }

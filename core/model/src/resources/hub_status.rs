@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::UnknownFields;
-use crate::meta::RawResource;
+use crate::meta::{RawResource, ResourceMut, as_object};
 
 /// The description of a hub in the spec of its `HubStatus`. The same spec also holds the [`RevokedCredentialLists`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -62,13 +62,29 @@ impl RevokedCredentialLists {
 
     /// Replaces both lists in a `HubStatus`, and leaves its other fields as they are.
     ///
-    /// # Panics
-    /// If the resource or its spec is neither an object nor null.
+    /// A resource or spec that is not a JSON object first becomes an empty one.
     pub fn write_to(&self, resource: &mut Value) {
         if let Value::Object(lists) = crate::encode(self) {
-            for (field, list) in lists {
-                resource["spec"][field] = list;
-            }
+            as_object(ResourceMut::new(resource).spec()).extend(lists);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn writing_lists_keeps_other_fields_and_replaces_non_objects() {
+        let lists = RevokedCredentialLists { by_id: [("ab".to_owned(), 7)].into(), ..Default::default() };
+        for mut resource in [json!(null), json!(1), json!([]), json!({"spec": "text"})] {
+            lists.write_to(&mut resource);
+            assert_eq!(resource, json!({"spec": {"withdrawnTokens": {"ab": 7}, "people": {}}}));
+        }
+        let mut resource = json!({"spec": {"api": 1, "people": {"cd": 2}}});
+        lists.write_to(&mut resource);
+        assert_eq!(resource, json!({"spec": {"api": 1, "withdrawnTokens": {"ab": 7}, "people": {}}}));
     }
 }
