@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::SiteAttributes;
 use crate::schema::Selector;
@@ -194,6 +194,30 @@ impl RolloutMoves {
         numbers.max().unwrap_or(0).saturating_add(1)
     }
 
+    /// Extends a merge patch of the profile or app, so that it replaces these records with `all` in the registers of
+    /// `hub`. Registers of unchanged rollouts are not rewritten.
+    ///
+    /// # Panics
+    /// If the patch or its `status` is neither an object nor null.
+    pub fn replace_in_patch(&self, patch: &mut Value, all: &[RolloutMove], hub: &str) {
+        if all.is_empty() {
+            patch["status"]["moves"] = Value::Null;
+            return;
+        }
+        for name in self.all.iter().chain(all).map(|found| &found.rollout) {
+            let [before, after] = [self.all(), all]
+                .map(|all| all.iter().filter(|found| found.rollout == *name).collect::<Vec<_>>());
+            if before == after {
+                continue;
+            }
+            let registers = &mut patch["status"]["moves"][name];
+            if !after.is_empty() {
+                before.iter().flat_map(|found| &found.hubs).for_each(|seen| registers[seen] = Value::Null);
+                registers[hub] = json!(after);
+            }
+        }
+    }
+
     /// Returns whether a rollout may admit further sites.
     fn admits(&self, found: &RolloutMove) -> bool {
         found.state == RolloutMoveState::Run
@@ -213,6 +237,14 @@ impl RolloutMove {
     pub fn nears(&self, site: &SiteAttributes<'_>) -> bool {
         self.state <= RolloutMoveState::Pause
             && (self.includes(&self.waves, site) || self.includes(&self.ahead, site))
+    }
+
+    /// Extends a merge patch of the profile or app, so that earlier rollouts of this slot are no longer in effect.
+    ///
+    /// # Panics
+    /// If the patch or its `status` is neither an object nor null.
+    pub fn supersede_earlier_in_patch(&self, patch: &mut Value) {
+        patch["status"]["since"][&self.slot] = json!(self.number);
     }
 
     fn includes(&self, waves: &[ReachedWave], site: &SiteAttributes<'_>) -> bool {

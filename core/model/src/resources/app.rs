@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::UnknownFields;
-use crate::meta::{RawResource, Resource};
+use crate::meta::{RawResource, Resource, ResourceMut, as_object};
 
 /// An `App`. Its status stays JSON, because it has the rollout steps that only the resolver reads.
 pub type AppResource = Resource<AppResourceSpec, Value>;
@@ -54,6 +54,36 @@ impl AppResourceSpec {
     /// Reads the spec of an `App`, without decoding the rest.
     pub fn of(resource: &Value) -> Self {
         crate::decode(RawResource::new(resource).spec())
+    }
+}
+
+/// The channels of an `App` that stays JSON. Unlike [`AppResourceSpec`], it tells an invalid version from an empty one.
+#[derive(Debug, Clone, Copy)]
+pub struct RawAppChannels<'a>(&'a Value);
+
+impl<'a> RawAppChannels<'a> {
+    const FIELD: &'static str = "channels";
+
+    /// Borrows the channels of an `App`.
+    pub fn of(resource: &'a Value) -> Self {
+        Self(&RawResource::new(resource).spec()[Self::FIELD])
+    }
+
+    /// Returns whether the app has a channel, whatever its value is.
+    pub fn contains(self, channel: &str) -> bool {
+        self.0.get(channel).is_some()
+    }
+
+    /// Returns each channel with its version, omitting those whose version is not a string.
+    pub fn versions(self) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let channels = self.0.as_object().into_iter().flatten();
+        channels.filter_map(|(channel, version)| Some((channel.as_str(), version.as_str()?)))
+    }
+
+    /// Sets the version of one channel in an `App`, or in a merge patch of one.
+    pub fn set(resource: &mut Value, channel: &str, version: &str) {
+        let channels = as_object(ResourceMut::new(resource).spec()).entry(Self::FIELD).or_insert(Value::Null);
+        as_object(channels).insert(channel.to_owned(), version.into());
     }
 }
 

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::app::AppSelection;
 use super::selector::SiteSelector;
 use crate::UnknownFields;
-use crate::meta::{RawResource, Resource};
+use crate::meta::{RawResource, Resource, as_object};
 
 /// A `Profile`. Its status stays JSON, because it mixes the rollout steps that only the resolver reads with counts that
 /// the serving node computes.
@@ -148,6 +148,27 @@ impl<'a> ProfileSpecView<'a> {
     pub fn uses_claims(&self) -> bool {
         !self.selector.claims.is_empty()
             || self.variables.iter().any(|variable| variable.from.starts_with("claims."))
+    }
+}
+
+/// An editor of a profile's spec that stays JSON, because its revision is the hash of exactly the stored fields.
+#[derive(Debug)]
+pub struct ProfileSpecMut<'a>(&'a mut serde_json::Map<String, Value>);
+
+impl<'a> ProfileSpecMut<'a> {
+    /// Borrows a spec, or a merge patch of one. Unless it is a JSON object, it first becomes an empty one.
+    pub fn new(spec: &'a mut Value) -> Self {
+        Self(as_object(spec))
+    }
+
+    /// Pins the profile to a revision.
+    pub fn pin(self, revision: &str) {
+        self.0.insert("revision".to_owned(), revision.into());
+    }
+
+    /// Sets the lifecycle.
+    pub fn set_lifecycle(self, lifecycle: &ProfileLifecycle) {
+        self.0.insert("lifecycle".to_owned(), lifecycle.as_str().into());
     }
 }
 

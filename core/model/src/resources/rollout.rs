@@ -302,6 +302,41 @@ impl fmt::Display for RolloutSubject {
     }
 }
 
+/// The spec of a `Rollout` as undecoded JSON, for admission. Decoding would hide a field of the wrong type from the
+/// schema, which is checked later.
+#[derive(Debug, Clone, Copy)]
+pub struct RawRolloutSpec<'a>(&'a Value);
+
+impl<'a> RawRolloutSpec<'a> {
+    /// Borrows a spec.
+    pub fn new(spec: &'a Value) -> Self {
+        Self(spec)
+    }
+
+    /// Returns the name of the coordinating hub, whatever its JSON type; null if there is none.
+    pub fn coordinator(self) -> &'a Value {
+        &self.0["coordinator"]
+    }
+
+    /// Returns the first field that is immutable once the rollout has started, and that differs in `next`.
+    pub fn changed_immutable_field(self, next: &Value) -> Option<&'static str> {
+        ["subject", "selector"].into_iter().find(|field| self.0[field] != next[field])
+    }
+
+    /// Completes the spec that replaces this one: it records a replaced coordinator, and keeps `state` if omitted.
+    pub fn carry_over_to(self, next: &mut Value) {
+        let is_handed_over = self.coordinator() != RawRolloutSpec::new(next).coordinator();
+        let next = crate::meta::as_object(next);
+        if is_handed_over {
+            next.insert("previousCoordinator".to_owned(), self.coordinator().clone());
+        }
+        // Applying a manifest without `state` must not resume a stopped rollout.
+        if let Some(state) = self.0.get("state") {
+            next.entry("state").or_insert_with(|| state.clone());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -14,6 +14,7 @@ use driftless_core::resolve::path::ValuePath;
 use driftless_core::schema::names::check_dns_label;
 use driftless_core::schema::objects::ObjectKey;
 use driftless_identity::principal::SiteIdentity;
+use driftless_model::meta::{RawResource, ResourceField, ResourceMut};
 use driftless_model::resources::app::AppResourceSpec;
 use driftless_model::resources::release::ReleaseIdentityView;
 use driftless_model::v1::active::ActiveApp;
@@ -249,6 +250,14 @@ impl HubEventCounts {
     }
 }
 
+/// The fields of a profile's spec that say which objects its drift modes cover. Both are copied as they are.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct ClusterRuleSpec {
+    objects: Value,
+    apps: Value,
+}
+
 /// Reduces profiles to the annotations and fields that control cluster behaviour.
 fn rules(profiles: &[Arc<Value>]) -> Vec<Arc<Value>> {
     let has_modes = profiles.iter().any(|profile| setting(profile, MODES).is_some());
@@ -258,7 +267,8 @@ fn rules(profiles: &[Arc<Value>]) -> Vec<Arc<Value>> {
             keys.filter_map(|key| Some((key, setting(profile, key)?))).collect();
         let mut rule = json!({"metadata": {"annotations": annotations}});
         if has_modes {
-            rule["spec"] = json!({"objects": profile["spec"]["objects"], "apps": profile["spec"]["apps"]});
+            let spec: ClusterRuleSpec = decode(RawResource::new(profile).spec());
+            ResourceMut::new(&mut rule).set(ResourceField::Spec, encode(&spec));
         }
         (has_modes || !annotations.is_empty()).then(|| Arc::new(rule))
     };

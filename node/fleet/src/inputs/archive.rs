@@ -6,7 +6,7 @@
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::{REVISION_SHORT_DIGITS, revision};
 use driftless_model::meta::RawResource;
-use driftless_model::resources::profile::ProfileLifecycle;
+use driftless_model::resources::profile::{ProfileLifecycle, ProfileSpecMut};
 use serde_json::{Value, json};
 
 /// Returns the document name of a revision's archive, or `None` if the revision is too short or the name too long.
@@ -36,12 +36,12 @@ pub(crate) fn packed(spec: &Value) -> Value {
 pub(crate) fn unpacked(archive: &Value, wanted: &str) -> Option<Value> {
     let mut spec = RawResource::new(archive).spec().as_object()?.clone();
     spec.remove("lifecycle").filter(|lifecycle| lifecycle == ProfileLifecycle::Archived.as_str())?;
-    spec.insert("revision".to_owned(), json!(wanted));
     let mut spec = Value::Object(spec);
+    ProfileSpecMut::new(&mut spec).pin(wanted);
     let mut lifecycles =
         [ProfileLifecycle::Published, ProfileLifecycle::Draft, ProfileLifecycle::Archived].into_iter();
     while !revision(&spec).starts_with(wanted) {
-        spec["lifecycle"] = json!(lifecycles.next()?);
+        ProfileSpecMut::new(&mut spec).set_lifecycle(&lifecycles.next()?);
     }
     Some(spec)
 }

@@ -10,7 +10,8 @@ use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMove, RolloutMoveStat
 use driftless_core::resolve::{ObjectInput, revision};
 use driftless_model::meta::RawResource;
 use driftless_model::meta::ResourceMut;
-use driftless_model::resources::profile::ProfileSpecView;
+use driftless_model::resources::app::RawAppChannels;
+use driftless_model::resources::profile::{ProfileSpecMut, ProfileSpecView};
 use serde_json::{Value, json};
 
 use super::SiteFacts;
@@ -63,7 +64,7 @@ impl InputObject {
             }
             let mut own = Arc::clone(&view.resource);
             if ProfileSpecView::of(&own).revision != wanted {
-                ResourceMut::new(Arc::make_mut(&mut own)).spec()[REVISION_SLOT] = json!(wanted);
+                ProfileSpecMut::new(ResourceMut::new(Arc::make_mut(&mut own)).spec()).pin(wanted);
             }
             Ok(own)
         };
@@ -75,9 +76,12 @@ impl InputObject {
         for found in moves.counting() {
             let target = match (kind, found.state) {
                 (Kind::App, RolloutMoveState::Undo) => {
-                    let channels = &mut Arc::make_mut(&mut object.root)["spec"]["channels"];
-                    if let Some(version) = channels.get_mut(&found.slot) {
-                        *version = json!(moves.base(&found.slot));
+                    if RawAppChannels::of(&object.root).contains(&found.slot) {
+                        RawAppChannels::set(
+                            Arc::make_mut(&mut object.root),
+                            &found.slot,
+                            moves.base(&found.slot),
+                        );
                     }
                     continue;
                 }

@@ -14,7 +14,7 @@ use driftless_core::store::StoreError;
 use driftless_model::decode;
 use driftless_model::meta::RawResource;
 use driftless_model::meta::ResourceMut;
-use driftless_model::resources::profile::ProfileSpecView;
+use driftless_model::resources::profile::{ProfileSpecMut, ProfileSpecView};
 use serde_json::{Value, json};
 
 use super::{InputObject, archive};
@@ -165,7 +165,7 @@ pub(super) fn pinned(view: &View, history: &[HistoryEntry], pin: &str) -> Pinned
     let (spec, state) = match at_revision(&view.document, history, pin) {
         Some((mut spec, state)) => {
             // The old spec may contain another pin, which does not apply.
-            spec["revision"] = json!(pin);
+            ProfileSpecMut::new(&mut spec).pin(pin);
             (spec, Some(attributed(Arc::new(state), history)))
         }
         None => {

@@ -3,13 +3,14 @@
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, View};
-use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoveState, RolloutMoves};
+use driftless_core::resolve::moves::{RolloutMoveState, RolloutMoves};
 use driftless_core::schema::FieldError;
 use driftless_core::store::StoreError;
 use driftless_model::meta::RawResource;
 use driftless_model::meta::ResourceField;
 use driftless_model::meta::ResourceMut;
-use driftless_model::resources::rollout::{RolloutStatus, RolloutStatusPhase};
+use driftless_model::resources::profile::ProfileSpecMut;
+use driftless_model::resources::rollout::{RawRolloutSpec, RolloutStatus, RolloutStatusPhase};
 use serde_json::{Value, json};
 
 use super::record::{Rollout, active_rollout};
@@ -69,7 +70,7 @@ fn check_subject_write(
         match active_rollout(replica, before.document.namespace(), &moves, slot)? {
             // A manifest need not include the revision pin that the rollout has set.
             Some(_) if is_profile && wanted.written(slot).is_empty() => {
-                ResourceMut::new(resource).spec()[REVISION_SLOT] = json!(moves.written(slot));
+                ProfileSpecMut::new(ResourceMut::new(resource).spec()).pin(moves.written(slot));
             }
             Some(rollout) => {
                 let field =
@@ -94,20 +95,14 @@ fn check_subject_write(
 ///
 /// The spec has not passed the schema yet, so it is compared as JSON: decoding would hide a field of the wrong type.
 fn check_rollout_write(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
-    let before = rollout.view.spec();
+    let before = RawRolloutSpec::new(rollout.view.spec());
     if rollout.status().id.is_empty() {
         return None;
     }
-    if let Some(field) = ["subject", "selector"].into_iter().find(|field| before[field] != spec[field]) {
+    if let Some(field) = before.changed_immutable_field(spec) {
         return refusal(&format!("spec.{field}"), "cannot change after the start; create another rollout");
     }
-    if before["coordinator"] != spec["coordinator"] {
-        spec["previousCoordinator"] = before["coordinator"].clone();
-    }
-    // Applying a manifest without `state` must not resume a stopped rollout.
-    if let (None, Some(state)) = (spec.get("state"), before.get("state")) {
-        spec["state"] = state.clone();
-    }
+    before.carry_over_to(spec);
     let wanted = match RolloutSpec::read(spec) {
         Ok(wanted) => wanted,
         Err(why) => return refusal("spec", why),
@@ -134,8 +129,10 @@ fn check_coordinator(
     before: &Value,
     spec: &Value,
 ) -> Result<Option<FieldError>, StoreError> {
-    let hub = &spec["coordinator"];
-    if *hub == before["coordinator"] || hubs::enrolled(replica)?.iter().any(|(name, _)| hub == name) {
+    let hub = RawRolloutSpec::new(spec).coordinator();
+    if hub == RawRolloutSpec::new(before).coordinator()
+        || hubs::enrolled(replica)?.iter().any(|(name, _)| hub == name)
+    {
         return Ok(None);
     }
     Ok(refusal("spec.coordinator", format!("the fleet has no hub {hub}")))

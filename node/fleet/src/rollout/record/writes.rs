@@ -118,7 +118,7 @@ impl RolloutWriter<'_> {
                 let others: Vec<RolloutMove> =
                     rollout.moves.all().iter().filter(|other| other.slot != moved.slot).cloned().collect();
                 let mut patch = base_patch(rollout, &moved.to);
-                patch["status"]["since"][&moved.slot] = json!(moved.number);
+                moved.supersede_earlier_in_patch(&mut patch);
                 self.write_moves(rollout, &others, patch, "finished")?;
                 status.finished_at = rfc3339(self.now_ms);
             }
@@ -227,22 +227,7 @@ impl RolloutWriter<'_> {
         what: &str,
     ) -> Result<(), WriteError> {
         let Some(subject) = &rollout.subject else { return Ok(()) };
-        let before = rollout.moves.all();
-        for name in before.iter().chain(all).map(|found| &found.rollout) {
-            let [before, after] = [before, all]
-                .map(|all| all.iter().filter(|found| found.rollout == *name).collect::<Vec<_>>());
-            if before == after {
-                continue;
-            }
-            let registers = &mut patch["status"]["moves"][name];
-            if !after.is_empty() {
-                before.iter().flat_map(|found| &found.hubs).for_each(|hub| registers[hub] = Value::Null);
-                registers[self.hub] = json!(after);
-            }
-        }
-        if all.is_empty() {
-            patch["status"]["moves"] = Value::Null;
-        }
+        rollout.moves.replace_in_patch(&mut patch, all, self.hub);
         self.patch(&subject.document, patch, &format!("rollout {}: {what}", rollout.view.document.name()))
     }
 

@@ -9,7 +9,8 @@ use driftless_model::meta::MetadataMut;
 use driftless_model::meta::RawResource;
 use driftless_model::meta::Resource;
 use driftless_model::meta::ResourceMut;
-use driftless_model::resources::profile::ProfileSpecView;
+use driftless_model::resources::app::RawAppChannels;
+use driftless_model::resources::profile::{ProfileSpecMut, ProfileSpecView};
 use driftless_model::resources::rollout::{
     CountOrPercent, RolloutDisruptionBudget, RolloutFailurePolicy, RolloutOfflinePolicy, RolloutResource,
     RolloutResourceSpec, RolloutSubject, RolloutSubjectKind, RolloutWave, WaveApproval,
@@ -32,7 +33,7 @@ pub(super) const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
 pub struct Start {
     /// profile/NAME or app/NAME
     pub subject: String,
-    /// The version of an app, or the revision of a profile; the profile's newest unless given
+    /// The version of an app, or the revision of a profile [default: the profile's newest]
     #[arg(long, value_name = "VERSION|REVISION")]
     pub to: Option<String>,
     /// The channel of an app
@@ -217,20 +218,19 @@ pub(in crate::cli) fn keep_base(live: &Value, patch: &mut Value) -> Vec<Value> {
             .to_owned();
         if !to.starts_with(base) {
             if ProfileSpecView::of(&after).revision != base {
-                ResourceMut::new(patch).spec()[REVISION_SLOT] = json!(base);
+                ProfileSpecMut::new(ResourceMut::new(patch).spec()).pin(base);
             }
             let subject = RolloutSubject { to_revision: Some(short(&to).to_owned()), ..untargeted.clone() };
             subjects.extend(is_new(REVISION_SLOT, short(&to)).then_some(subject));
         }
     }
-    for (channel, to) in after["spec"]["channels"].as_object().into_iter().flatten() {
-        // A version that is not a string stays in the patch, which the node then rejects.
-        let Some(to) = to.as_str() else { continue };
+    // A version that is not a string stays in the patch, which the node then rejects.
+    for (channel, to) in RawAppChannels::of(&after).versions() {
         let base = moves.written(channel);
         if !base.is_empty() && to != base {
-            patch["spec"]["channels"][channel] = json!(base);
+            RawAppChannels::set(patch, channel, base);
             let subject = RolloutSubject {
-                channel: Some(channel.clone()),
+                channel: Some(channel.to_owned()),
                 to: Some(to.to_owned()),
                 ..untargeted.clone()
             };
