@@ -75,7 +75,7 @@ impl SiteConfig {
     }
 
     /// Returns the configuration with another value in one field.
-    pub(crate) fn with(&self, field: &str, new: &Value) -> Self {
+    fn with(&self, field: &str, new: &Value) -> Self {
         let mut value = Arc::clone(&self.json);
         if value[field] != *new {
             Arc::make_mut(&mut value)[field] = new.clone();
@@ -94,6 +94,16 @@ impl SiteConfig {
 
     pub(crate) fn apps(&self) -> &BTreeMap<String, SelectedRelease> {
         &self.outline.apps
+    }
+
+    /// Returns the users' values; null in a desired cluster state.
+    pub(crate) fn values(&self) -> &Value {
+        &self.json["values"]
+    }
+
+    /// Returns the Kubernetes objects by key; null if there are none.
+    pub(crate) fn objects(&self) -> &Value {
+        &self.json["objects"]
     }
 
     pub(crate) fn value(&self) -> &Arc<Value> {
@@ -116,6 +126,38 @@ impl SiteConfig {
     pub(crate) fn with_profiles_of(&self, other: &Self) -> Option<Self> {
         let differs = self.hash() == other.hash() && self.outline.profiles != other.outline.profiles;
         differs.then(|| other.with("appliedAt", &encode(&self.outline.applied_at)))
+    }
+}
+
+/// The fields that only a desired cluster state has.
+impl SiteConfig {
+    /// Returns the cluster-related annotations of the profiles.
+    pub(crate) fn rules(&self) -> &Value {
+        &self.json["rules"]
+    }
+
+    /// Returns this state with the rules of another.
+    pub(crate) fn with_rules_of(&self, other: &Self) -> Self {
+        self.with("rules", other.rules())
+    }
+
+    /// Returns this state with a note of whether the maintenance window is closed.
+    pub(crate) fn with_outside_window(&self, is_outside: bool) -> Self {
+        self.with("isOutsideWindow", &is_outside.into())
+    }
+
+    /// Returns this state with each of its apps as last applied to the cluster. That is the app of `last` if
+    /// `has_applied` accepts its name, and otherwise the fallback that `last` had.
+    pub(crate) fn with_fallback_apps(&self, last: &Self, has_applied: impl Fn(&str) -> bool) -> Self {
+        let (apps, fallbacks) = (&last.json["apps"], &last.json["before"]);
+        if last.hash() == self.hash() {
+            return self.with("before", fallbacks);
+        }
+        let before = self.apps().keys().filter_map(|name| {
+            let applied = if has_applied(name) { apps } else { fallbacks };
+            Some((name.clone(), applied.get(name)?.clone()))
+        });
+        self.with("before", &Value::Object(before.collect()))
     }
 }
 

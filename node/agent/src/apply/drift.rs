@@ -165,7 +165,7 @@ impl DriftTracker {
         .to_owned();
         // An incomplete observation cannot prove that a difference is gone.
         if self.report.state != "Unknown" {
-            self.update_items(&all, active.map_or(&Value::Null, |active| active.value()), now_ms);
+            self.update_items(&all, active, now_ms);
         }
     }
 
@@ -233,7 +233,7 @@ impl DriftTracker {
     }
 
     /// Replaces the report's current differences with `all`, and moves those that disappeared into its history.
-    fn update_items(&mut self, all: &[DriftItem], active: &Value, now_ms: u64) {
+    fn update_items(&mut self, all: &[DriftItem], active: Option<&SiteConfig>, now_ms: u64) {
         let renews = now_ms.abs_diff(self.renewed_ms) >= RENEW_MS;
         if renews {
             self.renewed_ms = now_ms;
@@ -306,12 +306,15 @@ impl DriftItem {
     }
 
     /// Returns whether `config` now contains the observed value, which means that an operator accepted the drift.
-    fn is_part_of(&self, config: &Value) -> bool {
+    fn is_part_of(&self, config: Option<&SiteConfig>) -> bool {
         let Ok(path) = driftless_core::resolve::path::ValuePath::parse(&self.path) else { return false };
         let observed = self.values.get("observed");
         let is_equal = match &*self.source {
-            CLUSTER => observed.is_some() && field_at(&config["objects"], path.keys()) == observed,
-            _ => config["values"].pointer(&path.to_pointer()) == observed,
+            CLUSTER => {
+                observed.is_some()
+                    && config.and_then(|config| field_at(config.objects(), path.keys())) == observed
+            }
+            _ => config.and_then(|config| config.values().pointer(&path.to_pointer())) == observed,
         };
         is_equal && !self.values.contains_key("truncated")
     }

@@ -12,7 +12,7 @@ use driftless_core::store::StoreError;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::site_reports::{CLUSTER, reports};
 use driftless_identity::principal::SiteIdentity;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::apply::ApplierLoop;
 use crate::apply::active::SiteConfig;
@@ -53,13 +53,12 @@ impl ApplierLoop {
         }
         let new = match (&self.goal_delay, &self.goal) {
             (None, _) => self.with_local_context(desired),
-            (Some(_), Some(goal)) => goal.with("rules", &desired.value()["rules"]),
+            (Some(_), Some(goal)) => goal.with_rules_of(&desired),
             (Some(_), None) => return Ok(()),
         };
         // Only the hash and the rules warrant a write: replication progress changes often, and the next resolution
         // recomputes it.
-        let is_stored =
-            |goal: &SiteConfig| goal.hash() == new.hash() && goal.value()["rules"] == new.value()["rules"];
+        let is_stored = |goal: &SiteConfig| goal.hash() == new.hash() && goal.rules() == new.rules();
         if !self.goal.as_ref().is_some_and(is_stored) {
             let record = new.value().to_string().into_bytes();
             if let Err(error) = write(&*self.backend, move |held| held.set_local(KEY, Some(record))).await? {
@@ -78,16 +77,9 @@ impl ApplierLoop {
     /// cluster.
     fn with_local_context(&self, desired: SiteConfig) -> SiteConfig {
         let is_open = self.wanted.is_window_open(self.backend.now_ms());
-        let desired = desired.with("isOutsideWindow", &json!(!is_open));
+        let desired = desired.with_outside_window(!is_open);
         let Some(last) = &self.goal else { return desired };
-        if last.hash() == desired.hash() {
-            return desired.with("before", &last.value()["before"]);
-        }
-        let before = desired.value()["apps"].as_object().into_iter().flatten().filter_map(|(name, _)| {
-            let field = if self.cluster.has_applied(last, name) { "apps" } else { "before" };
-            Some((name.clone(), last.value()[field].get(name)?.clone()))
-        });
-        desired.with("before", &Value::Object(before.collect()))
+        desired.with_fallback_apps(last, |name| self.cluster.has_applied(last, name))
     }
 
     /// Returns the cluster's health and drift, or `None` if the node manages no cluster.
