@@ -10,6 +10,7 @@ pub mod blame;
 pub mod bundle;
 pub mod can_i;
 pub mod changes;
+pub mod cluster;
 pub mod conflicts;
 pub mod content;
 pub mod digest;

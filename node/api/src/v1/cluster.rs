@@ -17,6 +17,8 @@ use driftless_control::error::StatusError;
 use driftless_control::error::named;
 use driftless_core::name::{Document, Kind};
 use driftless_fleet::site_reports::cluster::ClusterReport;
+use driftless_model::encode;
+use driftless_model::v1::cluster::DesiredClusterResponse;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -55,11 +57,9 @@ pub(crate) async fn goal(
         wait_for(async { drop(goals.wait_for(is_modified).await) }, wait, stop).await?;
     }
     let goal = goals.borrow().clone();
-    Ok(Json(if is_modified(&goal) {
-        json!({"etag": etag(&goal), "goal": goal})
-    } else {
-        json!({"etag": query.have})
-    }))
+    let response =
+        DesiredClusterResponse { etag: Some(etag(&goal)), goal: is_modified(&goal).then_some(goal) };
+    Ok(Json(encode(&response)))
 }
 
 /// Accepts a report from the `driftless cluster` process.

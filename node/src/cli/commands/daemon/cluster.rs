@@ -11,7 +11,9 @@ use driftless_cluster::{
 };
 use driftless_core::schema::names::check_dns_label;
 use driftless_format::yaml::INPUT_BYTES_MAX;
+use driftless_model::decode;
 use driftless_model::request::RequestPath;
+use driftless_model::v1::cluster::DesiredClusterResponse;
 use serde::Deserialize as _;
 use serde_json::json;
 use tokio::sync::watch;
@@ -35,7 +37,7 @@ const EDGE_UNREACHABLE_MAX: Duration = Duration::from_secs(60);
 /// Lock file in the data directory that prevents two `cluster` processes for one node.
 const LOCK_FILE: &str = "cluster.lock";
 
-/// Reconcile a site's Kubernetes cluster, running next to its edge
+/// Reconcile a site's Kubernetes cluster, next to its edge
 ///
 /// The process applies the apps and objects of the site's profiles, corrects drift, and prunes objects that they no
 /// longer list. It needs no hub. If the site has several nodes, only one is active at a time. Charts need helm.
@@ -135,8 +137,9 @@ impl EdgeConnection {
             let failure = match answer {
                 Ok(answer) => {
                     alone_since = None;
-                    etag = answer["etag"].as_str().map(str::to_owned);
-                    match answer.get("goal").map(Option::deserialize) {
+                    let response: DesiredClusterResponse = decode(&answer);
+                    etag = response.etag;
+                    match response.goal.map(Option::deserialize) {
                         Some(Ok(goal)) => drop(goals.send_replace(goal)),
                         Some(Err(error)) => return CliError::unexpected_response("goal", error.to_string()),
                         None => {}
