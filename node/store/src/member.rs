@@ -8,6 +8,7 @@ pub(crate) mod roster;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use driftless_core::authority::{Heads, RevocationList};
 use driftless_core::capability::Capability;
 use driftless_core::event::ChainId;
 use driftless_core::event::record::LogRecord;
@@ -151,11 +152,7 @@ impl StoreMember {
             // A long list takes several documents.
             for (number, list) in self.replica.written_by(&key).lists().iter().enumerate() {
                 let heads = self.replica.heads_that_stand(&key, list)?;
-                let mut resource = json!({"spec": list});
-                resource["spec"]["key"] = json!(key.to_string());
-                if !heads.is_empty() {
-                    resource["spec"]["heads"] = json!(heads);
-                }
+                let resource = json!({"spec": MemberRevocationSpec { key: key.to_string(), list, heads }});
                 let document = Document::new(Kind::Revocation, "", &format!("{}.{number}", key.short()))?;
                 let write =
                     DocumentWrite::new(document, ChangeRequest::Put(resource), &origin.by, origin.time_ms);
@@ -333,4 +330,14 @@ impl Commit for StoreMember {
         self.replica.flush_to_segments()?;
         self.replica.flush_store()
     }
+}
+
+/// The spec of the `Revocation` that removes a member. The replica defines the format of the events that stay valid.
+#[derive(serde::Serialize)]
+struct MemberRevocationSpec<'a> {
+    #[serde(flatten)]
+    list: &'a RevocationList,
+    key: String,
+    #[serde(skip_serializing_if = "Heads::is_empty")]
+    heads: Heads,
 }
