@@ -17,7 +17,7 @@ pub enum NameError {
     #[error("{0:?} is not a single DNS label of lower-case letters, digits and '-' (63 characters)")]
     Label(String),
     /// The name of a document of a site or an app must start with the name of its owner.
-    #[error("a {kind} is named <{owner}>.<name>, found {name:?}")]
+    #[error("{} is named <{owner}>.<name>, found {name:?}", .kind.with_article())]
     Owner {
         /// The kind whose rule is broken.
         kind: Kind,
@@ -33,7 +33,7 @@ pub enum NameError {
     )]
     Entry(String),
     /// Fleet-wide kinds have no namespace. All other kinds need one.
-    #[error("a {0} belongs to {what}", what = if .0.is_fleet_wide() { "the fleet and has no namespace" } else { "a namespace" })]
+    #[error("{kind} belongs to {what}", kind = .0.with_article(), what = if .0.is_fleet_wide() { "the fleet and has no namespace" } else { "a namespace" })]
     Namespace(Kind),
     /// The text does not name a scope.
     #[error("{0:?} is not a scope (fleet, profiles/<ns>, sites/<ns>/<site>, catalog/<ns>/<app>)")]

@@ -56,6 +56,12 @@ impl Kind {
         self.definition().name
     }
 
+    /// Returns the kind's name with its indefinite article, for messages: `a Site`, `an Override`.
+    pub fn with_article(self) -> String {
+        let article = if self.name().starts_with(['A', 'E', 'I', 'O']) { "an" } else { "a" };
+        format!("{article} {self}")
+    }
+
     /// Returns whether documents of this kind belong to the fleet and to no namespace.
     pub const fn is_fleet_wide(self) -> bool {
         matches!(self.definition().placement, Placement::Fleet)

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::ResolutionFailure;
 use super::path::{PATH_DEPTH_MAX, ValuePath, print_keys, push_pointer_key};
-use crate::schema::names::type_name;
+use crate::schema::names::type_with_article;
 use crate::schema::objects::{self, ObjectKey};
 use crate::schema::values::{DELETE, NULL, REPLACE};
 
@@ -313,12 +313,15 @@ where
                     .map_or(("name", None), |(field, name)| (field, Some(name))),
             };
             let Value::Object(map) = item else {
-                return Err(fault(format!("is a {}, not a map with the key {key_field:?}", type_name(item))));
+                return Err(fault(format!(
+                    "is {}, not a map with the key {key_field:?}",
+                    type_with_article(item)
+                )));
             };
             let key = map.get(key_field).ok_or_else(|| fault(format!("has no key {key_field:?}")))?;
             let has_protocol = matches!(naming, Naming::Kubernetes("ports")) && map.contains_key("protocol");
-            let name =
-                name.ok_or_else(|| fault(format!("has a {} as its key {key_field:?}", type_name(key))))?;
+            let name = name
+                .ok_or_else(|| fault(format!("has {} as its key {key_field:?}", type_with_article(key))))?;
             if !seen.insert(name.clone()) {
                 return Err(fault(format!("repeats the key {key_field}={name}")));
             }

@@ -92,8 +92,21 @@ pub fn check_label_value(value: &str) -> Result<(), String> {
     check_label_text(value).map_err(|reason| format!("label value {value:?} {reason}"))
 }
 
-/// Returns the JSON type of a value, for error messages.
-pub(crate) fn type_name(value: &Value) -> &'static str {
+/// Returns the JSON type of a value with its article, for error messages: `a map`, `an integer`, `null`.
+pub(crate) fn type_with_article(value: &Value) -> String {
+    with_article(type_name(value))
+}
+
+/// Prefixes the name of a JSON type with its indefinite article. `null` takes none.
+pub(crate) fn with_article(noun: &str) -> String {
+    match noun {
+        "null" => noun.to_owned(),
+        _ if noun.starts_with(['a', 'e', 'i', 'o']) => format!("an {noun}"),
+        _ => format!("a {noun}"),
+    }
+}
+
+fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",

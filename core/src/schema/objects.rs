@@ -7,7 +7,7 @@ use std::str::FromStr;
 use serde_json::{Map, Value};
 
 use super::errors::{Errors, join};
-use super::names::{check_dns_label, check_name, type_name};
+use super::names::{check_dns_label, check_name, type_with_article};
 use super::values::{DELETE, REPLACE};
 
 #[doc(hidden)]
@@ -158,7 +158,7 @@ pub(super) fn check_objects(spec: &Map<String, Value>, errors: &mut Errors) {
         match text.parse::<ObjectKey>() {
             Err(why) => errors.push(at, why),
             Ok(_) if !object.is_object() => {
-                errors.push(at, format!("expected a map, found a {}", type_name(object)))
+                errors.push(at, format!("expected a map, found {}", type_with_article(object)))
             }
             Ok(key) => {
                 check_identity(&key, object, &at, errors);

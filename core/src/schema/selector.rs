@@ -9,7 +9,7 @@ use std::fmt;
 use serde_json::{Map, Value};
 
 use super::FieldError;
-use super::names::type_name;
+use super::names::{type_with_article, with_article};
 
 #[doc(hidden)]
 pub use crate::compat::schema_selector::*;
@@ -108,13 +108,7 @@ impl<'a> Selector<'a> {
 
 impl SelectorTerm<'_> {
     fn holds(&self, facts: &BTreeMap<String, String>) -> bool {
-        let found = facts.get(self.key).map(String::as_str);
-        match self.operator {
-            Operator::In => found.is_some_and(|value| self.values.contains(&value)),
-            Operator::NotIn => !found.is_some_and(|value| self.values.contains(&value)),
-            Operator::Exists => found.is_some(),
-            Operator::DoesNotExist => found.is_none(),
-        }
+        self.operator.holds(&self.values, facts.get(self.key).map(String::as_str))
     }
 
     fn check(&self, facts: &BTreeMap<String, String>, noun: &str) -> Result<(), Unmatched> {
@@ -144,6 +138,17 @@ impl fmt::Display for SelectorTerm<'_> {
 impl Operator {
     /// Names of the operators in resources.
     pub const NAMES: [&'static str; 4] = ["In", "NotIn", "Exists", "DoesNotExist"];
+
+    /// Returns whether a key satisfies the operator with these `values`. `found` is the key's value, if it is set.
+    pub fn holds(self, values: &[impl AsRef<str>], found: Option<&str>) -> bool {
+        let is_listed = || found.is_some_and(|found| values.iter().any(|value| value.as_ref() == found));
+        match self {
+            Self::In => is_listed(),
+            Self::NotIn => !is_listed(),
+            Self::Exists => found.is_some(),
+            Self::DoesNotExist => found.is_none(),
+        }
+    }
 
     fn read(text: &str) -> Option<Self> {
         match text {
@@ -217,5 +222,5 @@ fn read_term<'a>(map: &'a Map<String, Value>, field: &str) -> Result<SelectorTer
 }
 
 fn wrong_type(field: &str, expected: &str, found: &Value) -> FieldError {
-    FieldError::new(field, format!("expected a {expected}, found a {}", type_name(found)))
+    FieldError::new(field, format!("expected {}, found {}", with_article(expected), type_with_article(found)))
 }

@@ -7,7 +7,7 @@
 use serde_json::{Map, Value};
 
 use super::errors::{Errors, join};
-use super::names::{check_label_key, check_label_value, type_name};
+use super::names::{check_label_key, check_label_value, type_with_article, with_article};
 use super::selector::Selector;
 use super::values::check_tree;
 use crate::resolve::path::ValuePath;
@@ -174,8 +174,8 @@ fn check_label(key: &str, value: &Value, at: &str, errors: &mut Errors) {
         Value::Bool(_) | Value::Number(_) => errors.push(
             at,
             format!(
-                "expected a string, found a {}; label values are strings: {}",
-                type_name(value),
+                "expected a string, found {}; label values are strings: {}",
+                type_with_article(value),
                 quoting(value, ",")
             ),
         ),
@@ -229,7 +229,7 @@ pub(super) fn check_path(text: &str) -> Result<(), String> {
 
 fn expect(holds: bool, expected: &str, found: &Value, at: &str, errors: &mut Errors) {
     if !holds {
-        errors.push(at, format!("expected {}, found {}", article(expected), article(type_name(found))));
+        errors.push(at, format!("expected {}, found {}", with_article(expected), type_with_article(found)));
     }
 }
 
@@ -241,7 +241,7 @@ fn expect_text(value: &Value, at: &str, errors: &mut Errors, rule: impl FnOnce(&
             }
         }
         Value::Bool(_) | Value::Number(_) => {
-            let found = article(type_name(value));
+            let found = type_with_article(value);
             errors.push(at, format!("expected a string, found {found}; {}", quoting(value, ":")));
         }
         _ => expect(false, "string", value, at, errors),
@@ -253,14 +253,6 @@ fn quoting(value: &Value, separator: &str) -> String {
     match value {
         Value::Bool(value) => format!("quote it{separator} \"{value}\""),
         _ => "quote it, with all its digits".to_owned(),
-    }
-}
-
-fn article(noun: &str) -> String {
-    match noun {
-        "null" => "null".into(),
-        "integer" => "an integer".into(),
-        noun => format!("a {noun}"),
     }
 }
 

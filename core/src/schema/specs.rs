@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::FieldError;
 use super::errors::Errors;
-use super::names::{owner_of, type_name};
+use super::names::{owner_of, type_with_article, with_article};
 use super::objects::{ClosedKind, check_objects};
 use super::selector::Selector;
 
@@ -428,5 +428,5 @@ fn texts<'a>(items: &'a [Value], field: &str) -> Result<Vec<&'a str>, FieldError
 }
 
 fn wrong(field: &str, expected: &str, found: &Value) -> FieldError {
-    FieldError::new(field, format!("expected a {expected}, found a {}", type_name(found)))
+    FieldError::new(field, format!("expected {}, found {}", with_article(expected), type_with_article(found)))
 }

@@ -490,3 +490,11 @@ fn untouched_fields_of_a_newer_version_are_tolerated() {
     assert_eq!(change(&before, &profile(2_000, json!(1), json!({}))), ["spec.priority"]);
     assert!(validate_change("Profile", "base", None, &before).is_err());
 }
+
+#[test]
+fn type_errors_use_the_right_article() {
+    for (found, expected) in [(json!(1), "an integer"), (json!(null), "null"), (json!([]), "a list")] {
+        let error = Selector::read(&found, "spec.selector").unwrap_err();
+        assert_eq!(error.message, format!("expected a map, found {expected}"));
+    }
+}

@@ -5,7 +5,7 @@
 use serde_json::{Map, Value};
 
 use super::errors::{Errors, join};
-use super::names::type_name;
+use super::names::type_with_article;
 use crate::json::canonical::INTEGER_MAX;
 use crate::resolve::path::push_key;
 
@@ -72,7 +72,7 @@ pub(super) fn json_bytes(value: &Value) -> usize {
 /// Checks a configuration tree. The caller must have checked the nesting.
 pub(super) fn check_tree(tree: &Value, at: &str, errors: &mut Errors) {
     let Value::Object(root) = tree else {
-        errors.push(at, format!("expected a map, found a {}", type_name(tree)));
+        errors.push(at, format!("expected a map, found {}", type_with_article(tree)));
         return;
     };
     for marker in [DELETE, NULL, REPLACE].into_iter().filter(|marker| root.contains_key(*marker)) {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::FieldError;
-use super::names::type_name;
+use super::names::type_with_article;
 use crate::resolve::path::{ValuePath, print_keys};
 
 /// One declaration of a variable, as a profile contains it.
@@ -72,9 +72,9 @@ impl<'a> Declaration<'a> {
         };
         if !fits {
             return Err(format!(
-                "expected a value of type {}, found a {}",
+                "expected a value of type {}, found {}",
                 self.kind.name(),
-                type_name(value)
+                type_with_article(value)
             ));
         }
         let number = value.as_f64();

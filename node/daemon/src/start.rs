@@ -91,7 +91,7 @@ pub enum DaemonError {
     #[error("{} holds a store and no identity: give a token with --join @FILE, or restore a snapshot that has keys", .0.display())]
     NoIdentity(PathBuf),
     /// The data directory belongs to a hub, but was given to an edge, or the other way round.
-    #[error("{} belongs to a {found}; start it with `driftless {found}`", dir.display())]
+    #[error("{} belongs to {} {found}; start it with `driftless {found}`", dir.display(), if *.found == "edge" { "an" } else { "a" })]
     OtherRole {
         /// Path of the directory.
         dir: PathBuf,

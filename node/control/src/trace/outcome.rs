@@ -35,7 +35,7 @@ pub(crate) fn outcome(
         return TraceVerdict::of(PropagationState::Durable, why);
     }
     if !is_configuration(subject.document().kind()) {
-        let message = format!("held; a {} changes no configuration", subject.document().kind());
+        let message = format!("held; {} changes no configuration", subject.document().kind().with_article());
         return TraceVerdict::new(PropagationState::Durable, "Held", message);
     }
     let inputs = desired.inputs(&site.facts);

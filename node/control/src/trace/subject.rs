@@ -211,10 +211,10 @@ pub fn void(authority: &Authority, event: &Event) -> TraceReason {
             "void: the hub that enrolled its author was revoked, and the revocation does not list that enrolment as valid",
         ),
         Effect::Void | Effect::Effective => {
-            let kind = header.document.kind();
+            let kind = header.document.kind().with_article();
             TraceReason::new(
                 "VoidCheckpoint",
-                format!("void: it is a checkpoint, and the history of a {kind} is never compacted"),
+                format!("void: it is a checkpoint, and the history of {kind} is never compacted"),
             )
         }
     }

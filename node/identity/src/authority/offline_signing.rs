@@ -81,7 +81,7 @@ pub enum SigningError {
         expected: FleetId,
     },
     /// The authority does not sign events of this kind offline.
-    #[error("this asks to write a {0}, which the authority signs on a hub only")]
+    #[error("this asks to write {}, which the authority signs on a hub only", .0.with_article())]
     Kind(Kind),
     /// An issuer certificate could not be made.
     #[error(transparent)]
