@@ -4,6 +4,7 @@
 //! match resources without the label, and `>` and `<` match only labels that are integers.
 
 use driftless_core::schema::names::{check_label_key, check_label_value};
+use driftless_core::schema::selector::Operator;
 use serde_json::Value;
 
 /// Maximum number of requirements in one selector.
@@ -31,10 +32,8 @@ struct LabelRequirement {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum LabelOperator {
-    In(Vec<String>),
-    NotIn(Vec<String>),
-    Exists,
-    DoesNotExist,
+    /// An operator that the selectors in resources have too, with its values.
+    Set(Operator, Vec<String>),
     GreaterThan(i64),
     LessThan(i64),
 }
@@ -56,7 +55,7 @@ impl ListLabelSelector {
     /// Returns the labels that the selector constrains to exactly one value.
     pub fn fixed(&self) -> std::collections::BTreeMap<String, String> {
         let fixed = |requirement: &LabelRequirement| match &requirement.test {
-            LabelOperator::In(values) if values.len() == 1 => {
+            LabelOperator::Set(Operator::In, values) if values.len() == 1 => {
                 Some((requirement.key.clone(), values[0].clone()))
             }
             _ => None,
@@ -80,7 +79,7 @@ impl ListLabelSelector {
 impl LabelRequirement {
     fn parse(part: &str) -> Result<Self, SelectorError> {
         if let Some(key) = part.strip_prefix('!') {
-            return Self::new(part, key, LabelOperator::DoesNotExist);
+            return Self::new(part, key, LabelOperator::Set(Operator::DoesNotExist, vec![]));
         }
         if let Some((left, values)) = part.strip_suffix(')').and_then(|rest| rest.split_once('(')) {
             let (key, operator) = left
@@ -89,18 +88,18 @@ impl LabelRequirement {
                 .ok_or_else(|| fault(part, "expected <key> in (<values>)"))?;
             let values = values.split(',').map(|value| value.trim().to_owned()).collect();
             let test = match operator {
-                "in" => LabelOperator::In(values),
-                "notin" => LabelOperator::NotIn(values),
+                "in" => LabelOperator::Set(Operator::In, values),
+                "notin" => LabelOperator::Set(Operator::NotIn, values),
                 _ => return Err(fault(part, "the operator is neither in nor notin")),
             };
             return Self::new(part, key, test);
         }
         // The order is "!=", "==", "=", because each contains the next.
         if let Some((key, value)) = part.split_once("!=") {
-            return Self::equality(part, key, value, LabelOperator::NotIn);
+            return Self::equality(part, key, value, Operator::NotIn);
         }
         if let Some((key, value)) = part.split_once("==").or_else(|| part.split_once('=')) {
-            return Self::equality(part, key, value, LabelOperator::In);
+            return Self::equality(part, key, value, Operator::In);
         }
         if let Some((key, bound)) = part.split_once('>') {
             return Self::new(part, key, LabelOperator::GreaterThan(integer(part, bound)?));
@@ -108,26 +107,18 @@ impl LabelRequirement {
         if let Some((key, bound)) = part.split_once('<') {
             return Self::new(part, key, LabelOperator::LessThan(integer(part, bound)?));
         }
-        Self::new(part, part, LabelOperator::Exists)
+        Self::new(part, part, LabelOperator::Set(Operator::Exists, vec![]))
     }
 
-    fn equality(
-        part: &str,
-        key: &str,
-        value: &str,
-        test: impl FnOnce(Vec<String>) -> LabelOperator,
-    ) -> Result<Self, SelectorError> {
-        Self::new(part, key, test(vec![value.trim().to_owned()]))
+    fn equality(part: &str, key: &str, value: &str, operator: Operator) -> Result<Self, SelectorError> {
+        Self::new(part, key, LabelOperator::Set(operator, vec![value.trim().to_owned()]))
     }
 
     fn new(part: &str, key: &str, test: LabelOperator) -> Result<Self, SelectorError> {
         let key = key.trim();
         let values = match &test {
-            LabelOperator::In(values) | LabelOperator::NotIn(values) => values.as_slice(),
-            LabelOperator::Exists
-            | LabelOperator::DoesNotExist
-            | LabelOperator::GreaterThan(_)
-            | LabelOperator::LessThan(_) => &[],
+            LabelOperator::Set(_, values) => values.as_slice(),
+            LabelOperator::GreaterThan(_) | LabelOperator::LessThan(_) => &[],
         };
         let checked =
             check_label_key(key).and_then(|()| values.iter().try_for_each(|value| check_label_value(value)));
@@ -139,10 +130,7 @@ impl LabelRequirement {
 impl LabelOperator {
     fn holds(&self, label: Option<&str>) -> bool {
         match self {
-            Self::In(values) => label.is_some_and(|label| values.iter().any(|value| value == label)),
-            Self::NotIn(values) => !label.is_some_and(|label| values.iter().any(|value| value == label)),
-            Self::Exists => label.is_some(),
-            Self::DoesNotExist => label.is_none(),
+            Self::Set(operator, values) => operator.holds(values, label),
             Self::GreaterThan(bound) => number(label).is_some_and(|number| number > *bound),
             Self::LessThan(bound) => number(label).is_some_and(|number| number < *bound),
         }
