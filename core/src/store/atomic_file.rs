@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Permission bits for a file that only its owner may access.
 pub const PRIVATE: u32 = 0o600;
@@ -16,11 +16,22 @@ pub const SHARED: u32 = 0o666;
 pub fn replace(path: &Path, mode: u32, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
-    let temporary = PathBuf::from(temporary);
-    let mut file = create_temporary(&temporary, mode)?;
+    replace_through(path, Path::new(&temporary), mode, write)
+}
+
+/// Replaces `path` as [`replace`] does, through the file `temporary` in the same directory.
+///
+/// An existing file of that name is lost. Use this in directories where `<path>.new` may be one of the user's files.
+pub fn replace_through(
+    path: &Path,
+    temporary: &Path,
+    mode: u32,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut file = create_temporary(temporary, mode)?;
     write(&mut file)?;
     file.sync_all()?;
-    fs::rename(&temporary, path)?;
+    fs::rename(temporary, path)?;
     sync_directory_of(path)
 }
 
@@ -38,7 +49,8 @@ pub fn remove_if_present(path: &Path) -> io::Result<()> {
     }
 }
 
-fn create_temporary(
+/// Creates an empty file with the permission bits `mode`, in place of any file of that name.
+pub fn create_temporary(
     path: &Path,
     #[cfg_attr(not(unix), expect(unused_variables))] mode: u32,
 ) -> io::Result<File> {

@@ -2,10 +2,9 @@
 
 use std::fs::File;
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use driftless_identity::files::{remove_if_present, sync_directory_of};
+use driftless_core::store::atomic_file::{create_temporary, sync_directory_of};
 
 use crate::cli::failure::CliError;
 
@@ -28,10 +27,7 @@ impl AtomicOutputFile {
                 path.display()
             )));
         }
-        // An interrupted command may have left a temporary file with different permissions.
-        remove_if_present(&temporary)
-            .map_err(|source| CliError::io("write", temporary.display().to_string(), source))?;
-        let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary);
+        let file = create_temporary(&temporary, mode);
         let file = file.map_err(|source| CliError::io("write", temporary.display().to_string(), source))?;
         Ok(Self { file, temporary, path: path.to_owned(), finished: false })
     }

@@ -14,6 +14,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use driftless_core::store::atomic_file::remove_if_present;
 use driftless_fleet::drift::ConfigDrift;
 use driftless_format::config::{plain, read_back, read_env_back, to_env, to_json};
 use driftless_format::limit::{self, FILE_BYTES_MAX};
@@ -118,11 +119,7 @@ pub fn rendered_hash(dir: &Path) -> Option<String> {
 pub fn clear(dir: &Path) -> Result<(), RenderError> {
     for name in FILES.iter().rev() {
         let path = dir.join(name);
-        match fs::remove_file(&path) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(source) => return Err(failed(&path, source)),
-        }
+        remove_if_present(&path).map_err(|source| failed(&path, source))?;
     }
     Ok(())
 }

@@ -1,9 +1,11 @@
 //! The running nodes of a demo: starts them in join order, writes their list, and stops them.
 
 use std::ffi::OsString;
+use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
+use driftless_core::store::atomic_file;
 use driftless_identity::{ADMIN_KUBECONFIG, NodeIdentity};
 use driftless_model::v1::status::FleetRole;
 use driftless_model::v1::tokens::{CreateTokenRequest, JoinTokenRequest};
@@ -125,7 +127,9 @@ impl DemoFleet {
         let text = format!("{:#}\n", json!(listed));
         let temporary = self.dir.join(format!(".{name}"));
         let target = self.dir.join(name);
-        let written = std::fs::write(&temporary, text).and_then(|()| std::fs::rename(&temporary, &target));
+        let written = atomic_file::replace_through(&target, &temporary, atomic_file::SHARED, |file| {
+            file.write_all(text.as_bytes())
+        });
         written.map_err(|source| CliError::io("write", target.display().to_string(), source))
     }
 

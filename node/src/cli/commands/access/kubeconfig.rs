@@ -1,10 +1,12 @@
 //! `kubeconfig` prints or writes the file with which kubectl reaches a node.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use driftless_api::Right;
 use driftless_client::kubeconfig::read_yaml;
+use driftless_core::store::atomic_file;
 use driftless_fleet::clock::now_ms;
 use driftless_format::yaml::to_yaml;
 use driftless_identity::{
@@ -19,7 +21,7 @@ use crate::cli::client::kubeconfig::in_use;
 use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
-/// Print the node's kubeconfig, create one for a user or service account, or merge it into a file
+/// Print a kubeconfig for the node, a user or a service account
 ///
 /// A kubeconfig contains a key that grants all permissions of its owner. The node's own kubeconfig is an
 /// administrator's.
@@ -203,8 +205,10 @@ fn replace(target: &Path, text: &str) -> Result<(), CliError> {
     std::fs::create_dir_all(directory).map_err(failed)?;
     let name = target.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let beside = directory.join(format!(".{name}.driftless"));
-    super::token::write_private(&beside, text)?;
-    std::fs::rename(&beside, target).map_err(failed)
+    atomic_file::replace_through(target, &beside, atomic_file::PRIVATE, |file| {
+        file.write_all(text.as_bytes())
+    })
+    .map_err(failed)
 }
 
 /// Returns the path that symbolic links lead to. It need not exist.
