@@ -109,9 +109,11 @@ fn impact_fields(resource: &Value) -> Value {
     let raw = RawResource::new(resource);
     let permit = permit(resource).map(|permit| (PERMIT.to_owned(), Value::String(permit.to_string())));
     let mut reduced = Value::Null;
-    ResourceMut::new(&mut reduced)
-        .set(ResourceField::Kind, raw.kind())
-        .set(ResourceField::Spec, raw.spec().clone());
+    ResourceMut::new(&mut reduced).set(ResourceField::Kind, raw.kind());
+    // A site needs no spec, but the schema rejects one that is null.
+    if let Some(spec) = raw.get(ResourceField::Spec) {
+        ResourceMut::new(&mut reduced).set(ResourceField::Spec, spec.clone());
+    }
     MetadataMut::of(&mut reduced)
         .set(MetadataField::Namespace, raw.metadata().namespace())
         .set(MetadataField::Name, raw.metadata().name())
@@ -195,6 +197,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn site_without_spec_stays_valid_in_a_preview() {
+        let site = json!({"kind": "Site", "metadata": {"name": "store-17", "namespace": "acme"}});
+        let mut reduced = impact_fields(&site);
+        ResourceMut::new(&mut reduced).set(ResourceField::ApiVersion, "driftless.dev/v1");
+        let checked = schema::validate_change("Site", "store-17", None, &reduced);
+        assert!(checked.is_ok(), "{checked:?}");
+    }
 
     #[test]
     fn preview_reports_number_of_affected_sites() {
