@@ -25,3 +25,12 @@ async fn trace_rejects_unknown_event_and_malformed_id() {
     let text = rig.get("/metrics").await.text;
     assert!(text.contains("driftless_changes_pending{stage=\"durable\"} 0"), "{text}");
 }
+
+#[tokio::test]
+async fn site_without_region_counts_once_in_progress() {
+    let rig = ApiHarness::hub();
+    rig.create("sites", &json!({"metadata": {"name": "store-17"}})).await;
+    let progress = rig.get("/v1/progress/sites/acme/store-17").await.json();
+    let progress: driftless_model::v1::progress::ChangeProgress = driftless_model::decode(&progress);
+    assert_eq!((progress.counts.interested, progress.regions.len()), (1, 0));
+}

@@ -272,7 +272,9 @@ async fn count(
                 let is_known = is_stored
                     || report.is_some_and(|report| report.connected)
                     || (report.is_some() && silent.is_empty());
-                for region in [String::new(), site.region()] {
+                // The empty name is the total, in which a site without a region must count only once.
+                let region = Some(site.region()).filter(|region| !region.is_empty());
+                for region in std::iter::once(String::new()).chain(region) {
                     let count = counts[at].entry(region).or_default();
                     count.interested += 1;
                     count.durable += usize::from(is_stored);
