@@ -81,7 +81,10 @@ fn revoke(
     by: &str,
 ) -> Result<RevokeKeysResponse, RevokeError> {
     let revocations = requested_revocations(replica, request, own)?;
-    revocations.iter().try_for_each(|revocation| keep_withdrawn(replica, revocation, own, by))?;
+    // This writes the hub's status, so it runs only once the request can no longer be refused.
+    let keep_all_withdrawn = |replica: &mut NodeReplica| {
+        revocations.iter().try_for_each(|revocation| keep_withdrawn(replica, revocation, own, by))
+    };
     if request.prepare {
         let writes = revocations.iter().map(|revocation| revocation.writes(replica, &request.reason, by));
         let writes: Vec<DocumentWrite> =
@@ -89,12 +92,14 @@ fn revoke(
         return if writes.len() > SIGNED_TOGETHER_MAX {
             Err(RevokeError::TooMuch(writes.len()))
         } else {
+            keep_all_withdrawn(replica)?;
             Ok(RevokeKeysResponse { request: Some(offline::draft(replica, &writes)?), ..Default::default() })
         };
     }
     if !revocations.is_empty() && !holds_authority(replica) {
         return Err(RevokeError::NoAuthority);
     }
+    keep_all_withdrawn(replica)?;
     let mut revoked = vec![];
     for revocation in &revocations {
         let stands: u64 = revocation.lists.iter().map(RevocationList::events).sum();

@@ -97,6 +97,38 @@ async fn token_revocation_survives_revocation_of_its_hub() {
     hub.stop().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_revocation_copies_no_token_revocations() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = hub(&dir.path().join("hub-1"), "hub-1", None).await;
+    let key = testing::author(OTHER_HUB).to_string();
+    write(&first, None, Kind::Hub, "hub-2", json!({"key": key, "region": "us"})).await;
+    let id = "ab".repeat(16);
+    let withdrawn = json!({"withdrawnTokens": {&id: clock::now_seconds() + 3_600}});
+    write(&first, Some(OTHER_HUB), Kind::HubStatus, "hub-2", withdrawn).await;
+    let join = token(&first, json!({"role": "hub", "region": "us"})).await;
+    let third = hub(&dir.path().join("hub-3"), "hub-3", Some(join)).await;
+    let lists_token = async |name: &str| {
+        let status = Document::new(Kind::HubStatus, FLEET_NAMESPACE, name).unwrap();
+        let view = third.runtime().owner.read_async(move |node| node.replica.get(&status)).await;
+        view.unwrap().unwrap().is_some_and(|view| view.resource.to_string().contains(&id))
+    };
+    let mut positions = third.runtime().positions();
+    let replicated = async {
+        while !lists_token("hub-2").await {
+            positions.changed().await.unwrap();
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), replicated).await.expect("the status arrives");
+
+    let refused = third.runtime().revoke(json!({"hub": "hub-2"}), "ann".into()).await.unwrap_err();
+
+    assert!(format!("{refused:?}").contains("authority"), "{refused:?}");
+    assert!(!lists_token("hub-3").await);
+    third.stop().await.unwrap();
+    first.stop().await.unwrap();
+}
+
 #[tokio::test]
 async fn compromised_hub_cannot_block_its_own_revocation() {
     let dir = tempfile::tempdir().unwrap();
