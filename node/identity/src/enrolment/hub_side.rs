@@ -267,11 +267,7 @@ pub fn verify_join(
     if let Some(RotationProof { key, proof }) = &request.succeeds {
         key::verify(&key.0, &request.transcript(exporter), &proof.0).map_err(|_| JoinRefused::Proof)?;
     }
-    if !key::is_public_key(&request.operator_key.0) || request.operator_key == request.node_key {
-        return Err(JoinRefused::Malformed {
-            detail: "the operator key must be a valid key that differs from the node key".to_owned(),
-        });
-    }
+    check_operator_key(request.operator_key, request.node_key)?;
     let Some(record) = record.filter(|record| record.id() == token.id()) else {
         return Err(JoinRefused::UnknownToken { hub: hub.display_name() });
     };
@@ -468,6 +464,16 @@ impl std::str::FromStr for PossessionProof {
         bytes[32..].copy_from_slice(&half(end)?);
         Ok(Self(bytes))
     }
+}
+
+/// Checks the key for which an edge requests its local operator's certificate.
+pub(super) fn check_operator_key(operator_key: Author, node_key: Author) -> Result<(), JoinRefused> {
+    if !key::is_public_key(&operator_key.0) || operator_key == node_key {
+        return Err(JoinRefused::Malformed {
+            detail: "the operator key must be a valid key that differs from the node key".to_owned(),
+        });
+    }
+    Ok(())
 }
 
 #[cfg(test)]

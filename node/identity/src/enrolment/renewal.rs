@@ -9,7 +9,7 @@
 use driftless_core::ids::Author;
 use serde::{Deserialize, Serialize};
 
-use super::hub_side::{JoinExporter, JoinRefused, JoinTarget, PossessionProof};
+use super::hub_side::{JoinExporter, JoinRefused, JoinTarget, PossessionProof, check_operator_key};
 use crate::certificate::peer::{PeerIdentity, PeerIdentityError};
 use crate::certificate::pem::{self, ParsePemError};
 use crate::key::{self, SIGNATURE_BYTES, hex_text};
@@ -92,6 +92,7 @@ pub fn grant_renewal(
     let Some(JoinTarget::Member { namespace, site, node }) = enrolled_as else {
         return Err(JoinRefused::NotEnrolled { hub: hub.display_name() });
     };
+    check_operator_key(request.operator_key, request.node_key)?;
     let (chain, operator) =
         hub.issue_member(namespace, site, node, request.node_key, request.operator_key, now)?;
     Ok(RenewalGrant {
@@ -182,6 +183,17 @@ mod tests {
         assert_eq!(renew(&request, &EXPORTER, None), Err(unknown.clone()));
         let hub = JoinTarget::Hub { name: "us-1".to_owned() };
         assert_eq!(renew(&request, &EXPORTER, Some(&hub)), Err(unknown));
+    }
+
+    #[test]
+    fn renewal_rejects_the_node_key_as_operator_key() {
+        let mut fleet = IdentityTestFleet::start(NOW);
+        let edge = fleet.enrol_edge("store-17", "a", NOW);
+        let mut request =
+            RenewalRequest { operator_key: edge.author(), ..RenewalRequest::new(&edge, &EXPORTER) };
+        request.proof = PossessionProof(edge.key.sign(&request.transcript(&EXPORTER)));
+        let refused = grant_renewal(&fleet.hub, &request, &EXPORTER, Some(&member("store-17")), &[], NOW);
+        assert!(matches!(refused, Err(JoinRefused::Malformed { .. })), "{refused:?}");
     }
 
     #[test]
