@@ -224,6 +224,16 @@ fn watches_pages_and_past_reads_show_a_large_write_as_one_change() {
 }
 
 #[test]
+fn write_together_stages_nothing_if_a_document_repeats() {
+    let (mut a, _, _) = fleet();
+    let one = document(Kind::Profile, "one");
+    let create = || DocumentWrite::new(one.clone(), ChangeRequest::Create(large(1, "one")), "ann", 1);
+    let position = a.commit().unwrap().position;
+    assert!(matches!(a.write_together(vec![create(), create()]), Err(WriteError::Invalid { .. })));
+    assert_eq!(a.commit().unwrap().position, position);
+}
+
+#[test]
 fn write_together_produces_one_record() {
     let (mut a, mut b, _) = fleet();
     let write = |name: &str, resource: Value| {
