@@ -47,6 +47,8 @@ pub fn write_block_reason(replica: &NodeReplica) -> Result<Option<&'static str>,
 /// being in sync with that peer.
 pub fn record_bundle(replica: &mut NodeReplica, maker: &PeerKind) -> Result<(), StoreError> {
     match replica.local(KEY)? {
+        // While the fleet has other hubs, only a hub's bundle ends the wait, so a site's must not replace it.
+        Some(marker) if marker == BY_HUB && has_other_hubs(replica)? => Ok(()),
         Some(_) => replica.set_local(KEY, Some(if maker.is_hub() { BY_HUB } else { BY_SITE }.to_vec())),
         None => Ok(()),
     }
@@ -85,4 +87,32 @@ fn has_other_hubs(replica: &NodeReplica) -> Result<bool, StoreError> {
     let hubs = replica.list(Kind::Hub, None, &BTreeMap::new())?;
     let mut keys = hubs.iter().filter_map(|hub| HubSpec::of(&hub.resource).key.parse::<Author>().ok());
     Ok(keys.any(|key| key != replica.author() && !replica.authority().is_revoked(&key)))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use driftless_core::store::{MemoryStore, Store};
+    use driftless_core::testing::{AUTHORITY, author, open, put};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn bundle_of_a_site_replaces_that_of_a_hub_only_if_no_other_hub_is_left() {
+        let mut replica: NodeReplica = open(Box::new(MemoryStore::new()) as Box<dyn Store>, AUTHORITY, 1);
+        let hub = PeerKind::Hub { name: "us-1".into(), region: "us".into() };
+        let site = PeerKind::Site { namespace: "acme".into(), site: "store-17".into(), node: "n1".into() };
+        let marker_after_both = |replica: &mut NodeReplica| {
+            mark_restored(replica).unwrap();
+            record_bundle(replica, &hub).unwrap();
+            record_bundle(replica, &site).unwrap();
+            replica.local(KEY).unwrap().unwrap()
+        };
+        assert_eq!(marker_after_both(&mut replica), BY_SITE);
+        let spec = json!({"key": author(2).to_string(), "region": "us"});
+        put(&mut replica, Kind::Hub, "", "us-1", json!({"spec": spec}));
+        replica.commit().unwrap();
+        assert_eq!(marker_after_both(&mut replica), BY_HUB);
+    }
 }
