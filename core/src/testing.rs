@@ -7,6 +7,7 @@
 mod data;
 mod encodings;
 pub mod random;
+mod reference_page;
 mod skip;
 mod tier;
 
@@ -22,6 +23,7 @@ use crate::store::{MemoryStore, Store};
 
 pub use self::data::shared_data;
 pub use self::encodings::{EncodingTable, EncodingUse};
+pub use self::reference_page::{assert_reference_page, assert_reference_sections, reference_page};
 pub use self::skip::skipped;
 pub use self::tier::{cases, is_second_tier};
 

@@ -17,8 +17,13 @@ mod commands;
 mod data_dir;
 mod demo;
 mod failure;
+mod help;
 pub(crate) mod manifest;
 pub mod output;
+#[cfg(test)]
+mod reference_pages;
+#[cfg(test)]
+mod tests;
 mod whole_file;
 
 #[doc(hidden)]
@@ -134,15 +139,16 @@ fn check_values(command: &clap::Command, matches: &clap::ArgMatches) -> Result<(
 /// Returns the clap definition of the command line. For global options, an empty environment variable counts as unset.
 fn command() -> clap::Command {
     let is_empty = |arg: &Arg| arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
-    with_dashed_values(Cli::command())
-        .mut_args(|arg| if is_empty(&arg) { arg.env(Resettable::Reset) } else { arg })
+    let command = with_dashed_values(Cli::command())
+        .mut_args(|arg| if is_empty(&arg) { arg.env(Resettable::Reset) } else { arg });
+    help::with_layout(command)
 }
 
 /// Prints the help or the argument error, and returns the exit code. A call without arguments prints the help.
 fn report_usage(error: &clap::Error) -> ExitCode {
     if std::env::args_os().len() < 2 {
         // A closed standard output leaves no way to report the failure, so the result is ignored.
-        let _ = Cli::command().print_help();
+        let _ = command().print_help();
         return ExitCode::SUCCESS;
     }
     let _ = error.print();
@@ -155,8 +161,9 @@ fn report_usage(error: &clap::Error) -> ExitCode {
 fn exit_code_of_misuse() -> u8 {
     // The arguments that do parse show which command the user meant.
     let meant = command().ignore_errors(true).try_get_matches();
-    let compares = meant.is_ok_and(|meant| {
-        meant.subcommand_name().is_some_and(|name| CliCommand::COMPARISONS.contains(&name))
+    let compares = meant.is_ok_and(|meant| match meant.subcommand() {
+        Some(("audit", audit)) => audit.subcommand_name() == Some("verify"),
+        other => other.is_some_and(|(name, _)| CliCommand::COMPARISONS.contains(&name)),
     });
     if compares { commands::COMPARISON_ERROR } else { 1 }
 }

@@ -22,7 +22,7 @@ kinds! {
         writers: NamedHub,
     } api {
         plural: "hubstatuses", singular: "hubstatus", short: &[], in_all: false, writable: false,
-        about: "HubStatus is a hub's report of itself.",
+        about: "HubStatus is the status that a hub reports.",
     }
 
     /// The revocation of a key.
@@ -32,7 +32,7 @@ kinds! {
         is_key_statement: true,
     } api {
         plural: "revocations", singular: "revocation", short: &[], in_all: false, writable: false,
-        about: "Revocation ends the authority of a key, and lists the events of the key that stand.",
+        about: "Revocation revokes a key, and lists the events signed by it that stay valid.",
     }
 
     /// A fleet-wide setting.
@@ -41,7 +41,7 @@ kinds! {
         writers: Authority,
     } api {
         plural: "settings", singular: "setting", short: &[], in_all: false, writable: false,
-        about: "Setting is a setting of the fleet.",
+        about: "Setting is a fleet-wide setting.",
     }
 
     /// A layer of configuration for the sites that a selector matches.
@@ -61,7 +61,7 @@ kinds! {
         is_resolution_input: true,
     } api {
         plural: "overrides", singular: "override", short: &["ovr"], in_all: true, writable: true,
-        about: "Override is an exception to profiles: of one site if its name is <site>.<name>, else of a selector.",
+        about: "Override is a layer above profiles: for one site if it is named SITE.NAME, otherwise for a selector.",
     }
 
     /// The progressive delivery of a profile revision or an app version.
@@ -85,7 +85,7 @@ kinds! {
         is_resolution_input: true,
     } api {
         plural: "sites", singular: "site", short: &["st"], in_all: true, writable: true,
-        about: "Site is a place of the fleet: a store, a tower, a plant.",
+        about: "Site is a location that runs edges, such as a retail store, a cell tower or a plant.",
     }
 
     /// The enrolled key of a site's node.
@@ -104,7 +104,7 @@ kinds! {
         writers: OwnSite,
     } api {
         plural: "sitestatuses", singular: "sitestatus", short: &[], in_all: false, writable: false,
-        about: "SiteStatus is a site's report of itself. The API shows it in the status of the Site.",
+        about: "SiteStatus is the status that a site reports. The API shows it in the status of the Site.",
     }
 
     /// A site's report of one of its computers.

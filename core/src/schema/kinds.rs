@@ -54,13 +54,17 @@ const KINDS: &[KindSchema] = &[
         name::Kind::Override,
         "profiles",
         check_name,
-        &resource(required("spec", Fields(OVERRIDE), "The exception.")),
+        &resource(required(
+            "spec",
+            Fields(OVERRIDE),
+            "The overriding configuration, and its reason and expiry.",
+        )),
     ),
     schema(
         name::Kind::Rollout,
         "profiles",
         check_name,
-        &resource(required("spec", Fields(ROLLOUT), "The subject, the sites and the pace.")),
+        &resource(required("spec", Fields(ROLLOUT), "What to roll out, to which sites, and in which waves.")),
     ),
     schema(
         name::Kind::Site,
@@ -130,21 +134,25 @@ const fn resource(spec: Field) -> [Field; 5] {
 }
 
 pub(super) const METADATA: &[Field] = &[
-    field("name", Checked(check_name), "The name; it alone decides the scope."),
-    field("namespace", Checked(check_dns_label), "The tenant; `default` unless given."),
+    field(
+        "name",
+        Checked(check_name),
+        "The name of the resource, which also determines its replication scope.",
+    ),
+    field("namespace", Checked(check_dns_label), "The tenant; `default` by default."),
     field("labels", Labels, "Labels that selectors match."),
-    field("annotations", Map(&Text), "Notes. Selectors do not read them."),
+    field("annotations", Map(&Text), "Metadata that selectors do not match."),
     field(
         "finalizers",
         List(&Checked(check_label_key)),
-        "Controllers that have to let go of the resource before a deletion is complete.",
+        "Finalizers that must be removed before a deletion completes.",
     ),
     field(
         "ownerReferences",
         List(&Fields(OWNER)),
-        "Resources that this one belongs to. Nodes keep them, and delete nothing for them.",
+        "The owners of this resource. Nodes store them, but do not garbage-collect dependents.",
     ),
-    field("generateName", Text, "The start of the name, if the server chose the rest."),
+    field("generateName", Text, "The prefix of a name that the server generates."),
     field("uid", Text, "Set by the server."),
     field("resourceVersion", Text, "Set by the server; a precondition when written."),
     field("generation", Open, "Set by the server."),
@@ -161,7 +169,7 @@ const OWNER: &[Field] = &[
     required("name", Checked(check_not_blank), "The name of the owner."),
     required("uid", Checked(check_not_blank), "The uid of the owner."),
     field("controller", Boolean, "Whether the owner manages the resource; one at most."),
-    field("blockOwnerDeletion", Boolean, "Whether the owner waits for this resource."),
+    field("blockOwnerDeletion", Boolean, "Whether deletion of the owner should wait for this resource."),
 ];
 
 const APP_ENTRIES: FieldShape = List(&Fields(&[
@@ -176,7 +184,7 @@ const PROFILE: &[Field] = &[
     field(
         "lifecycle",
         Word(&["Draft", "Published", "Archived"]),
-        "Only Published applies; the default. A pinned profile has that of the pinned revision.",
+        "Only a Published profile applies, which is the default. A pinned profile has the lifecycle of its pinned revision.",
     ),
     field(
         "revision",
@@ -194,7 +202,7 @@ const PROFILE: &[Field] = &[
     field(
         "enforced",
         Paths,
-        "Paths whose values no override may change. It may add others beside them, unless {$replace: …} wrote the map.",
+        "Paths whose values overrides cannot change. An override can still add keys to a map, unless it was set with {$replace: …}.",
     ),
     field("apps", APP_ENTRIES, "The apps to run. Layers merge them by app."),
     field(
@@ -205,7 +213,7 @@ const PROFILE: &[Field] = &[
     field(
         "closed",
         List(&Checked(|text| text.parse::<ClosedKind>().map(drop))),
-        "Kinds of which overrides add or change no object, as [GROUP/]KIND[/NAMESPACE].",
+        "Kinds whose objects overrides cannot add or change, as [GROUP/]KIND[/NAMESPACE].",
     ),
 ];
 
@@ -225,17 +233,17 @@ const VARIABLE: &[Field] = &[
 ];
 
 const OVERRIDE: &[Field] = &[
-    field("priority", Integer(0, 1000), "Among overrides of the same layer; 0 unless given."),
-    field("selector", Selector, "Which sites it applies to, for an override of many."),
-    field("values", Tree, "The values that differ."),
+    field("priority", Integer(0, 1000), "Among overrides of the same layer; 0 by default."),
+    field("selector", Selector, "The sites to which it applies, unless it is named for one site."),
+    field("values", Tree, "The values to override."),
     field("vars", Map(&Scalar), "Values of variables that a profile declares."),
-    field("apps", APP_ENTRIES, "Apps that differ."),
+    field("apps", APP_ENTRIES, "The apps to add, change or remove."),
     field("objects", Tree, "Patches and objects for the site's cluster, as in a profile."),
-    required("reason", Checked(check_not_blank), "Why this exception exists."),
-    field("owner", Text, "The person or team that answers for it."),
-    field("expiresAt", Checked(check_time), "When it ends, RFC 3339."),
-    field("permanent", Boolean, "true instead of expiresAt."),
-    field("expired", Text, "The expiresAt that has passed, written by nodes."),
+    required("reason", Checked(check_not_blank), "The reason for the override."),
+    field("owner", Text, "The person or team responsible for the override."),
+    field("expiresAt", Checked(check_time), "The expiry time, in RFC 3339."),
+    field("permanent", Boolean, "Whether the override never expires; set this or expiresAt."),
+    field("expired", Text, "The value of expiresAt, which nodes record here once it has passed."),
 ];
 
 const SITE: &[Field] = &[
@@ -243,7 +251,7 @@ const SITE: &[Field] = &[
     field(
         "fallbackRegions",
         List(&Checked(check_dns_label)),
-        "The regions to use if the site's own cannot be reached, in this order; any region unless given.",
+        "The regions to use if the site's own cannot be reached, in this order; any region by default.",
     ),
     field("vars", Map(&Scalar), "Values of variables that a profile declares."),
     field("hold", Fields(HOLD), "Freezes the active configuration."),
@@ -253,41 +261,41 @@ const SITE: &[Field] = &[
 
 const HOLD: &[Field] = &[
     field("until", Checked(check_time), "When the hold ends, RFC 3339."),
-    required("reason", Checked(check_not_blank), "Why."),
+    required("reason", Checked(check_not_blank), "The reason for the hold."),
 ];
 
 const LOCAL_OVERRIDE: &[Field] = &[
     required("allow", Boolean, "Whether a local override has effect."),
-    field("maxTTL", Checked(check_duration), "How long it may last."),
-    field("paths", Paths, "The paths it may change; none unless given."),
+    field("maxTTL", Checked(check_duration), "The maximum lifetime of the local override."),
+    field("paths", Paths, "The paths it may change; none by default."),
 ];
 
 const APP: &[Field] = &[
     field("source", Map(&Text), "Where artifacts come from, as oci: registry/repository."),
-    field("channels", Map(&Checked(check_not_blank)), "The version that each channel stands for."),
+    field("channels", Map(&Checked(check_not_blank)), "The version to which each channel points."),
     field(
         "follow",
         Map(&Checked(|text| text.parse::<VersionSeries>().map(drop))),
         "By channel, the versions to which `import` moves it, as in 2.x, 2.4.x or x. With -0 at the end, prereleases count.",
     ),
-    field("description", Text, "One sentence for people."),
-    field("waitForContent", Boolean, "true: a site takes a release up only when it holds all its content."),
+    field("description", Text, "A human-readable description."),
+    field(
+        "waitForContent",
+        Boolean,
+        "Whether a site activates a release only after it has downloaded all its content.",
+    ),
     field(
         "signedBy",
         Map(&Checked(check_public_key)),
-        "Public keys in PEM, by name. A site takes a release up only if one of them signed each of its images.",
+        "Public keys in PEM, by name. A site activates a release only if each of its images is signed by one of them.",
     ),
     field("releaseFrom", Fields(RELEASE_FROM), "Lets hubs make a release of each new tag of an image."),
-    field(
-        "namespace",
-        Checked(check_dns_label),
-        "Its namespace in a site's cluster; `default` unless given.",
-    ),
+    field("namespace", Checked(check_dns_label), "Its namespace in a site's cluster; `default` by default."),
     field("needs", List(&Checked(check_dns_label)), "The apps that have to be ready before it changes."),
     field(
         "valuesPath",
         Checked(check_values_path),
-        "The part of a site's values that its chart gets, or `.` for all; the app's name unless given.",
+        "The part of a site's values that its chart gets, or `.` for all; the app's name by default.",
     ),
 ];
 
@@ -296,7 +304,7 @@ const RELEASE_FROM: &[Field] = &[
     field(
         "tags",
         Checked(check_not_blank),
-        "Patterns of tags with commas between them, as in 1.*; all unless given.",
+        "Comma-separated tag patterns, such as 1.*; all tags by default.",
     ),
 ];
 
@@ -308,14 +316,22 @@ const RELEASE: &[Field] = &[
     field(
         "platforms",
         List(&Checked(check_platform)),
-        "The platforms that the fleet holds of its images, such as linux/arm64; all unless given.",
+        "The platforms of its images that the fleet stores, such as linux/arm64; all by default.",
     ),
-    field("yanked", Boolean, "Must not be run any more."),
-    field("deprecated", Boolean, "Should not be chosen any more."),
+    field("yanked", Boolean, "Whether the release is withdrawn. A site that selects it does not resolve."),
+    field(
+        "deprecated",
+        Boolean,
+        "Whether the release is deprecated. A site that selects it has the condition Deprecated.",
+    ),
     field("created", Checked(check_time), "When it was published, RFC 3339."),
     field("appVersion", Text, "The version of the program in a chart."),
     field("kubeVersion", Text, "The versions of Kubernetes that a chart supports."),
-    field("type", Word(&["application", "library"]), "The type of a chart. Helm installs no library."),
+    field(
+        "type",
+        Word(&["application", "library"]),
+        "The type of a chart. Library charts cannot be installed.",
+    ),
 ];
 
 const CONTENT_QUOTA: &[Field] = &[required(
@@ -334,20 +350,28 @@ const ARTIFACT: &[Field] = &[
 ];
 
 const ROLLOUT: &[Field] = &[
-    required("subject", Fields(SUBJECT), "The app or profile that moves."),
-    required("coordinator", Checked(check_name), "The hub that moves it."),
+    required("subject", Fields(SUBJECT), "The app or profile to roll out."),
+    required("coordinator", Checked(check_name), "The hub that coordinates the rollout."),
     field(
         "selector",
         Selector,
-        "The sites it may touch. If it leaves some out, only promoted: All finishes it.",
+        "The sites that the rollout may change. If it excludes some, the rollout finishes only with promoted: All.",
     ),
-    field("waves", List(&Fields(WAVE)), "In order. A further wave takes the sites that they leave out."),
-    field("budget", Map(&Portion), "maxFailed: how many of the admitted sites may fail; 0 unless given."),
-    field("disruptionBudgets", List(&Fields(DISRUPTION)), "How many sites of each group stay up."),
+    field(
+        "waves",
+        List(&Fields(WAVE)),
+        "The waves, in order. An implicit last wave covers the remaining sites.",
+    ),
+    field("budget", Map(&Portion), "maxFailed: how many of the admitted sites may fail; 0 by default."),
+    field(
+        "disruptionBudgets",
+        List(&Fields(DISRUPTION)),
+        "The number of sites in each group that must stay available.",
+    ),
     field(
         "progressDeadline",
         Checked(check_duration),
-        "A connected site fails if it reports no result for so long; 10m unless given.",
+        "The time after which a connected site without a result counts as failed; 10m by default.",
     ),
     field(
         "offlinePolicy",
@@ -357,23 +381,19 @@ const ROLLOUT: &[Field] = &[
     field(
         "onFailure",
         Word(&["Pause", "Rollback"]),
-        "The action when the budget is spent; Pause unless given.",
+        "The action when the failure budget is exceeded; Pause by default.",
     ),
-    field(
-        "state",
-        Word(&["Run", "Pause", "Abort", "Undo"]),
-        "The state that operators want; Run unless given.",
-    ),
+    field("state", Word(&["Run", "Pause", "Abort", "Undo"]), "The requested state; Run by default."),
     field("promoted", Text, "The last wave that needs no more soak time or approval. All finishes at once."),
     field(
         "allowUnderReplicated",
         Checked(check_not_blank),
-        "The reason to begin although fewer than two hubs hold the content of a release.",
+        "The reason to start although fewer than two hubs store the content of a release.",
     ),
     field(
         "takeoverAfter",
         Checked(check_duration),
-        "Another hub takes over after so long without the coordinator; never unless given.",
+        "The time without contact to the coordinator after which another hub takes over; never by default.",
     ),
     field(
         "previousCoordinator",
@@ -391,17 +411,25 @@ const SUBJECT: &[Field] = &[
     required("name", Checked(check_name), "Its name."),
     field("channel", Text, "The channel that moves, for an App."),
     field("to", Text, "The version to move to, for an App."),
-    field("toRevision", Text, "The revision to move to, for a Profile; its newest unless given."),
+    field("toRevision", Text, "The revision to move to, for a Profile; its newest by default."),
 ];
 
 const WAVE: &[Field] = &[
     required("name", Checked(check_dns_label), "The name of the wave."),
-    field("selector", Selector, "Its sites."),
-    field("matchRest", Boolean, "All sites that no earlier wave took, as without a selector."),
-    field("upTo", Portion, "How many of its sites run the target at its end; all unless given."),
-    field("maxConcurrent", Portion, "How many sites at a time."),
-    field("soak", Checked(check_duration), "How long to watch before the next wave."),
-    field("approval", Word(&["Manual", "Automatic"]), "Whether a person starts the next wave."),
+    field("selector", Selector, "The sites of the wave."),
+    field(
+        "matchRest",
+        Boolean,
+        "Whether the wave covers all remaining sites, as it does without a selector.",
+    ),
+    field(
+        "upTo",
+        Portion,
+        "The number or percentage of its sites that run the target when the wave ends; all by default.",
+    ),
+    field("maxConcurrent", Portion, "The maximum number of sites that change at a time."),
+    field("soak", Checked(check_duration), "How long the sites must stay healthy before the next wave."),
+    field("approval", Word(&["Manual", "Automatic"]), "Whether the next wave needs manual approval."),
 ];
 
 const DISRUPTION: &[Field] = &[
@@ -410,12 +438,16 @@ const DISRUPTION: &[Field] = &[
         List(&Checked(check_label_key)),
         "Sites with equal values of these labels are a group.",
     ),
-    field("minAvailable", Portion, "How many sites of each group stay up."),
-    field("maxUnavailable", Portion, "How many sites of each group may be down."),
+    field("minAvailable", Portion, "The number of sites in each group that must stay available."),
+    field("maxUnavailable", Portion, "The number of sites in each group that may be unavailable."),
 ];
 
 const DRIFT: &[Field] = &[
-    field("state", Word(&["Compliant", "NonCompliant", "Pending", "Unknown"]), "The verdict."),
+    field(
+        "state",
+        Word(&["Compliant", "NonCompliant", "Pending", "Unknown"]),
+        "The result of the comparison.",
+    ),
     field("mode", Word(&["Inform", "Enforce", "Ignore"]), "The reaction to a difference."),
     field("desired", Text, "The hash of the desired configuration."),
     field("observed", Text, "The hash of the observed configuration."),
@@ -429,7 +461,7 @@ const DRIFT: &[Field] = &[
     field("total", Integer(0, i64::MAX), "How many differences there are."),
     field("truncated", Boolean, "Whether items is incomplete."),
     field("restored", Integer(0, i64::MAX), "How often the edge restored the configuration."),
-    field("past", List(&Open), "The last differences that ended, each with its outcome."),
+    field("past", List(&Open), "Recently resolved differences, each with its outcome."),
     field("ignore", Paths, "Paths that are not compared."),
 ];
 

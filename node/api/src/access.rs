@@ -4,8 +4,8 @@
 //! rule before the handler runs. The handler then uses [`Caller`] to authorise the specific documents and namespaces
 //! that the query, the body or a referenced event concerns. Both checks use the caller's roles.
 //!
-//! `auth can-i` ([`review`]) evaluates the same rules, so its result matches that of the real request. `docs/ACCESS.md`
-//! shows the table, and a test checks every row against real nodes.
+//! `auth can-i` ([`review`]) evaluates the same rules, so its result matches that of the real request.
+//! `docs/reference/roles.md` shows the table, and a test checks every row against real nodes.
 
 use axum::Router;
 use axum::handler::Handler;

@@ -10,49 +10,29 @@ use crate::telemetry::LogFormat;
 /// Options that every command takes.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Global {
-    /// Data directory of the node to connect to
-    #[arg(long, global = true, value_name = "DIR", env = "DRIFTLESS_DATA_DIR", help_heading = "Which node")]
+    /// Data directory of the node to run or to connect to
+    #[arg(long, global = true, value_name = "DIR", env = "DRIFTLESS_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
     /// Kubeconfig with the node's address and credentials; separate several with a colon
-    #[arg(
-        long,
-        global = true,
-        value_name = "FILE",
-        env = "DRIFTLESS_KUBECONFIG",
-        help_heading = "Which node"
-    )]
+    #[arg(long, global = true, value_name = "FILE", env = "DRIFTLESS_KUBECONFIG")]
     pub kubeconfig: Option<PathBuf>,
     /// Kubeconfig context to use instead of the current one
-    #[arg(long, global = true, value_name = "NAME", env = "DRIFTLESS_CONTEXT", help_heading = "Which node")]
+    #[arg(long, global = true, value_name = "NAME", env = "DRIFTLESS_CONTEXT")]
     pub context: Option<String>,
     /// API address to use instead of the one in the kubeconfig
-    #[arg(
-        long,
-        short = 's',
-        global = true,
-        value_name = "URL",
-        env = "DRIFTLESS_SERVER",
-        help_heading = "Which node"
-    )]
+    #[arg(long, short = 's', global = true, value_name = "URL", env = "DRIFTLESS_SERVER")]
     pub server: Option<String>,
     /// Namespace to use instead of the context's
-    #[arg(
-        long,
-        short,
-        global = true,
-        value_name = "NAME",
-        env = "DRIFTLESS_NAMESPACE",
-        help_heading = "Which node"
-    )]
+    #[arg(long, short, global = true, value_name = "NAME", env = "DRIFTLESS_NAMESPACE")]
     pub namespace: Option<String>,
     /// The format of log lines on standard error (RUST_LOG filters them)
     #[arg(
         long,
         global = true,
+        value_name = "FORMAT",
         value_enum,
         default_value_t,
-        env = "DRIFTLESS_LOG_FORMAT",
-        help_heading = "Which node"
+        env = "DRIFTLESS_LOG_FORMAT"
     )]
     pub log_format: LogFormat,
 }

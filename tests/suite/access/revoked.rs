@@ -1,11 +1,12 @@
 //! Checks where revoked and replaced credentials are accepted (at hubs, at their own site and at another site) against
-//! the table in `docs/ACCESS.md`.
+//! the table in `docs/reference/roles.md`.
 
 use std::process::{Child, Command, Stdio};
 
 use driftless::api::{RoutePermission, rules};
 use driftless::cli::client::{ClientError, ClientRequest, NodeClient};
 use driftless::identity::{ClientConfig, read_kubeconfig};
+use driftless_core::testing::reference_page;
 use serde_json::Value;
 
 use crate::rig::{PROFILE, TestFleet, TestNode, failed_start, until};
@@ -15,7 +16,7 @@ const BYSTANDER: &str = "kiosk";
 /// Paths used to test a credential: one in the API and one in the registry.
 const PROBES: [&str; 2] = ["/apis/driftless.dev/v1/namespaces/default/profiles", "/v2/"];
 
-/// A credential under test, with its row in `docs/ACCESS.md` and a valid node of its own site.
+/// A credential under test, with its row in `docs/reference/roles.md` and a valid node of its own site.
 struct TestedCredential {
     row: &'static str,
     config: ClientConfig,
@@ -50,7 +51,7 @@ fn revoked_credentials_are_refused_at_hubs_at_their_site_and_at_other_sites() {
     fleet.node("copied").stop();
     fleet.node("copied").restart();
     for site in ["swapped", "closed", "copied"] {
-        credentials.extend(of_edge(&fleet, "the new node after any of these", site, site));
+        credentials.extend(of_edge(&fleet, "The new node after any of these", site, site));
     }
 
     let nodes = |one: &TestedCredential| [Some("hub-eu"), Some("hub-us"), one.own_site, Some(BYSTANDER)];
@@ -129,11 +130,11 @@ fn revoking_a_node_invalidates_remaining_uses_of_its_join_token() {
 fn issued_before(fleet: &TestFleet) -> Vec<TestedCredential> {
     let mut credentials = vec![];
     for (row, node, own_site) in [
-        ("a node after `revoke`", "robbed", "robbed.n2"),
-        ("another node of its site", "robbed.n2", "robbed.n2"),
-        ("the old node after `site replace`", "swapped", "swapped"),
-        ("a node after `site decommission`", "closed", "closed"),
-        ("the old key after `rekey --stolen`", "copied", "copied"),
+        ("A node after `revoke`", "robbed", "robbed.n2"),
+        ("Another node of its site", "robbed.n2", "robbed.n2"),
+        ("The old node after `site replace`", "swapped", "swapped"),
+        ("A node after `site decommission`", "closed", "closed"),
+        ("The old key after `rekey --stolen`", "copied", "copied"),
     ] {
         credentials.extend(of_edge(fleet, row, node, own_site));
     }
@@ -143,7 +144,7 @@ fn issued_before(fleet: &TestFleet) -> Vec<TestedCredential> {
         read_kubeconfig(fleet.file("made.kubeconfig", &text).as_ref(), None).unwrap()
     });
     let configs = made.into_iter().chain(own_credentials(fleet, "hub-ap"));
-    let row = "a hub after `revoke`, and all that it issued";
+    let row = "A hub after `revoke`, and all that it issued";
     credentials.extend(configs.map(|config| TestedCredential { row, config, own_site: None }));
     credentials
 }
@@ -168,12 +169,13 @@ fn own_credentials(fleet: &TestFleet, node: &str) -> [ClientConfig; 2] {
     ]
 }
 
-/// Returns whether, according to a row of `docs/ACCESS.md`, hubs, the own site and other sites accept a credential.
+/// Returns whether, according to a row of the table, hubs, the own site and other sites accept a credential.
 fn expected(row: &str) -> [bool; 3] {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/ACCESS.md")).unwrap();
+    let page = reference_page("roles.md");
     let cells = page.lines().find_map(|line| line.strip_prefix(&format!("| {row} | ")));
-    let cells = cells.unwrap_or_else(|| panic!("docs/ACCESS.md has no row {row:?}")).trim_end_matches(" |");
-    cells.split(" | ").map(|cell| cell == "accepted").collect::<Vec<_>>().try_into().unwrap()
+    let cells =
+        cells.unwrap_or_else(|| panic!("docs/reference/roles.md has no row {row:?}")).trim_end_matches(" |");
+    cells.split(" | ").map(|cell| cell == "Accepted").collect::<Vec<_>>().try_into().unwrap()
 }
 
 /// Returns a request for each route that needs a credential.

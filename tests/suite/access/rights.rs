@@ -1,18 +1,19 @@
-//! Checks the authorisation of every route, kind and role at a hub and an edge against `docs/ACCESS.md`.
+//! Checks the authorisation of every route, kind and role at a hub and an edge against `docs/reference/roles.md`.
 //!
 //! That document's tables are the expected results. The test derives each user's effective roles independently of the
 //! product's code.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use driftless::api::{Right, RoutePermission, SERVED, rules};
 use driftless::cli::client::{ClientError, ClientRequest, NodeClient};
 use driftless::identity::read_kubeconfig;
+use driftless_core::testing::{assert_reference_sections, reference_page};
 use serde_json::{Value, json};
 
 use crate::rig::{MACHINE, TestFleet, until};
 
+const PAGE: &str = "roles.md";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 const ROLES: [&str; 7] =
     ["viewer", "operator", "admin", "viewer@acme", "operator@acme", "admin@acme", "admin@umbrella"];
@@ -113,7 +114,7 @@ fn every_route_and_kind_is_authorised_as_documented() {
         }
         let sites_own = fleet.path("store-01").join("admin.kubeconfig");
         let (roles, is_away) = if node == "store-01" { (["admin"], false) } else { (["viewer@acme"], true) };
-        people.push(UserAtNode::of(&fleet, "the site's own", &roles, is_away, node, &sites_own));
+        people.push(UserAtNode::of(&fleet, "site administrator", &roles, is_away, node, &sites_own));
     }
     let routes = routes();
     let mut wrong: Vec<String> = vec![];
@@ -122,7 +123,7 @@ fn every_route_and_kind_is_authorised_as_documented() {
         let checks: Vec<_> = checks.collect();
         checks.into_iter().for_each(|check| wrong.extend(check.join().unwrap()));
     });
-    assert!(wrong.is_empty(), "{} differ from docs/ACCESS.md:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(wrong.is_empty(), "{} differ from docs/reference/roles.md:\n{}", wrong.len(), wrong.join("\n"));
 }
 
 fn check(person: &UserAtNode, routes: &[DocumentedRoute], events: &[String; 2]) -> Vec<String> {
@@ -134,11 +135,11 @@ fn check(person: &UserAtNode, routes: &[DocumentedRoute], events: &[String; 2]) 
         let is_of_edges = |route: &DocumentedRoute| ["/v1/config", "/v1/cluster"].contains(&&*route.path);
         for route in routes.iter().filter(|route| !is_of_edges(route) || person.node != "hub-eu") {
             let SampleRequest { path, body, namespace } = example(route, person.node, event);
-            let expected = match route.takes.as_str() {
+            let expected = match route.requires.as_str() {
                 "no credential" | "any credential" => true,
-                "viewer, or a site's own people" => person.has_role("viewer", None) || person.is_away,
+                "viewer, or a site administrator" => person.has_role("viewer", None) || person.is_away,
                 role if person.is_away && role != "viewer" => false,
-                role if route.of == "the fleet" => person.has_role(role, None),
+                role if route.scope == "the whole fleet" => person.has_role(role, None),
                 role => person.has_role(role, namespace),
             };
             if person.may(&route.method, &path, body.as_ref()).await != expected {
@@ -162,9 +163,9 @@ async fn check_kind(person: &UserAtNode, plural: &str, verb: &str) -> Option<Str
     let served = SERVED.iter().find(|served| served.plural == plural).unwrap();
     let at_edge = person.node == "store-01";
     let is_written = match written_at(served.kind.name()).as_str() {
-        "hubs" => !at_edge,
-        "the site" => at_edge,
-        "nowhere" => false,
+        "Hubs" => !at_edge,
+        "The site" => at_edge,
+        "Read-only" => false,
         // Hubs write all overrides except a site's local one.
         _ => !at_edge,
     };
@@ -212,72 +213,62 @@ async fn check_kind(person: &UserAtNode, plural: &str, verb: &str) -> Option<Str
 }
 
 #[test]
-fn access_document_lists_every_route_and_kind() {
-    let shown: BTreeSet<String> = routes()
-        .into_iter()
-        .map(|route| format!("{} {} | {} | {}", route.method, route.path, route.takes, route.of))
-        .collect();
-    let there: BTreeSet<String> = rules()
-        .iter()
-        .map(|rule| {
-            let role = |right| match right {
-                Right::Read => "viewer",
-                Right::Write => "operator",
-                Right::Administer => "admin",
-            };
-            let (takes, of) = match rule.needs {
-                RoutePermission::Nothing => ("no credential", "-"),
-                RoutePermission::Credential => ("any credential", "-"),
-                RoutePermission::Glance => ("viewer, or a site's own people", "the fleet"),
-                RoutePermission::Everywhere(right) => (role(right), "the fleet"),
-                RoutePermission::There(right) => (role(right), "what is named"),
-            };
-            format!("{} {} | {takes} | {of}", rule.method, rule.path)
-        })
-        .collect();
-    let missing: Vec<_> = there.difference(&shown).collect();
-    let gone: Vec<_> = shown.difference(&there).collect();
-    assert!(missing.is_empty() && gone.is_empty(), "docs/ACCESS.md lacks {missing:#?}\nand has {gone:#?}");
+fn reference_page_of_roles_lists_every_route_and_kind() {
+    let role = |right| match right {
+        Right::Read => "viewer",
+        Right::Write => "operator",
+        Right::Administer => "admin",
+    };
+    let mut table = "| Request | Requires | Scope |\n| --- | --- | --- |\n".to_owned();
+    for rule in rules() {
+        let (requires, scope) = match rule.needs {
+            RoutePermission::Nothing => ("no credential", "-"),
+            RoutePermission::Credential => ("any credential", "-"),
+            RoutePermission::Glance => ("viewer, or a site administrator", "the whole fleet"),
+            RoutePermission::Everywhere(right) => (role(right), "the whole fleet"),
+            RoutePermission::There(right) => (role(right), "the requested namespace"),
+        };
+        table.push_str(&format!("| `{} {}` | {requires} | {scope} |\n", rule.method, rule.path));
+    }
+    assert_reference_sections(PAGE, &[("routes", table)]);
+    assert_eq!(routes().len(), rules().len());
     SERVED.iter().for_each(|served| assert!(!written_at(served.kind.name()).is_empty(), "{}", served.plural));
 }
 
-/// A row of the route table in `docs/ACCESS.md`.
+/// A row of the route table in `docs/reference/roles.md`.
 struct DocumentedRoute {
     method: String,
     path: String,
-    takes: String,
-    of: String,
-}
-
-fn page() -> String {
-    std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/ACCESS.md")).unwrap()
+    requires: String,
+    scope: String,
 }
 
 fn routes() -> Vec<DocumentedRoute> {
-    let page = page();
-    let rows = page.lines().filter_map(|line| {
-        let [request, takes, of] =
+    let page = reference_page(PAGE);
+    let (_, table) = page.split_once("| Request | Requires | Scope |").unwrap();
+    let rows = table.lines().filter_map(|line| {
+        let [request, requires, scope] =
             line.strip_prefix("| `")?.strip_suffix(" |")?.split(" | ").collect::<Vec<_>>()[..]
         else {
             return None;
         };
         let (method, path) = request.strip_suffix('`')?.split_once(' ')?;
-        let [method, path, takes, of] = [method, path, takes, of].map(str::to_owned);
-        Some(DocumentedRoute { method, path, takes, of })
+        let [method, path, requires, scope] = [method, path, requires, scope].map(str::to_owned);
+        Some(DocumentedRoute { method, path, requires, scope })
     });
     rows.collect()
 }
 
-/// Returns where `docs/ACCESS.md` says that a kind is written.
+/// Returns where `docs/reference/roles.md` says that a kind is written.
 fn written_at(kind: &str) -> String {
-    let page = page();
-    let (_, table) = page.split_once("| kind | written at |").unwrap();
+    let page = reference_page(PAGE);
+    let (_, table) = page.split_once("| Kind | Written at |").unwrap();
     let row = table.lines().find(|line| {
         line.split(" | ")
             .next()
             .is_some_and(|cell| cell.trim_start_matches("| ").split(", ").any(|name| name == kind))
     });
-    let row = row.unwrap_or_else(|| panic!("docs/ACCESS.md does not say where a {kind} is written"));
+    let row = row.unwrap_or_else(|| panic!("docs/reference/roles.md does not say where a {kind} is written"));
     row.split(" | ").nth(1).unwrap().trim_end_matches(" |").to_owned()
 }
 
@@ -303,7 +294,7 @@ fn example(route: &DocumentedRoute, node: &str, event: &str) -> SampleRequest {
         if is_hub { ("profiles", "Profile", "there") } else { ("machines", "Machine", "store-01.till-1") };
     let mut path = route.path.clone();
     let id = "0".repeat(32);
-    let is_reading = route.takes == "viewer";
+    let is_reading = route.requires == "viewer";
     let values = [
         ("{plural}", plural),
         ("{kind}", if is_reading { "Profile" } else { kind }),

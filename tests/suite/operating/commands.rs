@@ -156,7 +156,18 @@ fn existing_resources_are_shown_beside_an_error_for_missing_ones() {
 #[test]
 fn no_arguments_prints_help() {
     let outcome = CommandResult::of_command(&mut TestHost::default().command(), "").ok();
-    assert!(outcome.stdout.contains("Usage: driftless"), "{outcome:?}");
+    for words in ["Getting started:\n  demo ", "Usage: driftless", "Global options:"] {
+        assert!(outcome.stdout.contains(words), "{outcome:?}");
+    }
+}
+
+#[test]
+fn invalid_arguments_exit_with_2_only_where_1_means_a_difference() {
+    for (line, code) in [("get", 1), ("audit", 1), ("diff", 2), ("verify", 2), ("audit verify", 2)] {
+        let mut command = TestHost::default().command();
+        CommandResult::of_command(command.args(line.split(' ')).arg("--wrong"), "")
+            .refused(code, &["--wrong"]);
+    }
 }
 
 #[test]

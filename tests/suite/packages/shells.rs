@@ -62,7 +62,11 @@ fn man_pages_format_without_warnings() {
     let dir = tempfile::tempdir().unwrap();
     CommandResult::of(dir.path(), &["completion"], "").refused(1, &["SHELL"]);
     CommandResult::of(dir.path(), &["completion", "--man", dir.path().to_str().unwrap()], "").ok();
-    assert!(dir.path().join("driftless-token-create.1").exists());
+    let page = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
+    assert!(page("driftless.1").contains(".SS Getting started\n.TP\n.BR driftless\\-demo (1)"));
+    for words in [".SH EXAMPLES", "DRIFTLESS_DATA_DIR"] {
+        assert!(page("driftless-token-create.1").contains(words), "{words}");
+    }
     if !has(&["groff"]) {
         return;
     }

@@ -1,4 +1,4 @@
-//! Route table with access rules, shared by the router, `auth can-i` and `docs/ACCESS.md`.
+//! Route table with access rules, shared by the router, `auth can-i` and `docs/reference/roles.md`.
 
 use axum::Json;
 use axum::http::Method;

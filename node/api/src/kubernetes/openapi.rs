@@ -119,7 +119,7 @@ fn schema(served: &ServedKind) -> OpenApiSchema {
         // Kinds that only daemons write are described, but not validated.
         None => {
             let spec = open(fields_schema(described::spec(served.kind)));
-            open(object([("spec", spec, "Facts that the node writes.")]))
+            open(object([("spec", spec, "Fields that nodes write.")]))
         }
     };
     let status = described::status(served.kind);

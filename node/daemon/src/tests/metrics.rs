@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use driftless_core::testing::skipped;
+use driftless_core::testing::{assert_reference_sections, skipped};
 use driftless_sync::proto::{PeerInfo, PeerKind};
 use tokio::sync::mpsc;
 
@@ -138,7 +138,7 @@ fn read(path: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_show_fleet_problems_and_cover_every_rule_and_panel() {
+async fn reference_page_rules_and_panels_match_the_metrics_of_a_fleet_with_problems() {
     let fleet = MetricsFleet::start().await;
     let lagging = fleet.shows(
         true,
@@ -216,22 +216,22 @@ fn has_plausible_values(hub: &Families, daemon: &Daemon) {
     assert!(pending > now - 600.0 && pending <= now);
 }
 
-/// Asserts that the table in the docs lists every metric family with its labels and help. A failure prints the expected
-/// table.
+/// Asserts that the reference lists every metric family with its type, labels and help.
 fn assert_docs_table_matches(all: &Families, hub: &Families, edge: &Families) {
     let row = |(name, family): (&String, &Family)| {
         let labels: BTreeSet<&str> = family.labels().filter(|label| *label != "le").collect();
         let labels: Vec<String> = labels.into_iter().map(|label| format!("`{label}`")).collect();
         let place = match (hub.0.contains_key(name), edge.0.contains_key(name)) {
-            (true, false) => "hubs",
-            (false, true) => "edges",
-            _ => "",
+            (true, false) => "Hubs",
+            (false, true) => "Edges",
+            _ => "All",
         };
-        format!("| `{name}` | {} | {place} | {} |\n", labels.join(", "), family.help)
+        format!("| `{name}` | {} | {} | {place} | {} |\n", family.kind, labels.join(", "), family.help)
     };
-    let table: String = all.0.iter().map(row).collect();
-    let docs = read("OPERATING.md");
-    assert!(docs.contains(&table), "docs/OPERATING.md needs this table:\n{table}");
+    let rows: String = all.0.iter().map(row).collect();
+    let table =
+        format!("| Metric | Type | Labels | Nodes | Description |\n| --- | --- | --- | --- | --- |\n{rows}");
+    assert_reference_sections("metrics.md", &[("metrics", table)]);
 }
 
 /// Returns the PromQL expressions of all alerts and dashboard panels, each with its location.

@@ -31,18 +31,22 @@ use crate::cli::output::table::align;
 use crate::cli::output::{OutputFormat, note, print, render_objects};
 use crate::cli::whole_file::AtomicOutputFile;
 
-/// Distribute charts, manifests and images to sites, and download them there
+/// Distribute charts, manifests and images to sites
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
   driftless catalog push till.yaml --app till --version 1.0
   driftless catalog list
   driftless catalog list till.1.0
-  driftless catalog pin till.1.0 --reason 'for the way back'
+  driftless catalog pin till.1.0 --reason 'rollback target'
   driftless catalog quota 20GB -n shop")]
 pub enum CatalogCommand {
     Push(push::Push),
     /// Download a blob from the node, which works even while it is disconnected
+    #[command(after_help = "\
+Examples:
+  driftless catalog fetch -o till.yaml \\
+    sha256:a64e98ff18a83009e15ef5bf714722bffd0a669d9c2700cf7ccd9ee625dc5733")]
     Fetch {
         /// sha256:…, as `catalog list RELEASE` shows it
         digest: Digest,
@@ -51,6 +55,10 @@ pub enum CatalogCommand {
         output: PathBuf,
     },
     /// List the releases with content and their download state at this node, or the blobs of one release
+    #[command(after_help = "\
+Examples:
+  driftless catalog list
+  driftless catalog list till.1.0")]
     List {
         /// A release, as in till.1.0
         release: Option<String>,
@@ -59,6 +67,9 @@ pub enum CatalogCommand {
         output: Option<String>,
     },
     /// Pin a release, so that the hubs and all sites of its app fetch it and never evict it
+    #[command(after_help = "\
+Examples:
+  driftless catalog pin till.1.0 --reason 'rollback target'")]
     Pin {
         /// The release, as in till.1.0
         release: String,
@@ -67,6 +78,9 @@ pub enum CatalogCommand {
         intent: Intent,
     },
     /// Unpin a release; its content then stays only while it is needed or space allows
+    #[command(after_help = "\
+Examples:
+  driftless catalog unpin till.1.0")]
     Unpin {
         /// The release, as in till.1.0
         release: String,

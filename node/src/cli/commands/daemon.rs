@@ -3,4 +3,4 @@
 pub(in crate::cli) mod cluster;
 pub(in crate::cli) mod edge;
 pub(in crate::cli) mod hub;
-pub(super) mod settings;
+pub(in crate::cli) mod settings;

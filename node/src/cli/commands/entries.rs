@@ -21,19 +21,23 @@ use crate::cli::output::{OutputFormat, pretty_json, print, render_objects};
 /// Maximum number of characters of a value in a table cell.
 const VALUE_CHARS_MAX: usize = 100;
 
-/// List, read, write and follow the entries and logs of a site's applications
+/// Read, write and follow the data of a site's applications
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
   driftless entries list store-17 shop/stock/
   driftless entries get store-17 shop/stock/milk
   driftless entries put store-17 shop/prices/milk '{\"cents\": 129}' --reason 'new price'
-  driftless entries follow store-17 shop           every commit of a space
-  driftless entries follow store-17 shop/sales     the events of one log
+  driftless entries follow store-17 shop           # every commit of a space
+  driftless entries follow store-17 shop/sales     # the events of one log
 
 A hub serves every site, and an edge its own. Keys have the form SPACE/TABLE/KEY or SPACE/KEY.")]
 pub enum EntriesCommand {
     /// List entries by key
+    #[command(after_help = "\
+Examples:
+  driftless entries list store-17
+  driftless entries list store-17 shop/stock/ -o wide")]
     List {
         /// The site.
         #[command(flatten)]
@@ -48,6 +52,10 @@ pub enum EntriesCommand {
         no_headers: bool,
     },
     /// Print the value of an entry as JSON
+    #[command(after_help = "\
+Examples:
+  driftless entries get store-17 shop/stock/milk
+  driftless entries get store-17 shop/stock/milk --automerge milk.automerge")]
     Get {
         /// The site.
         #[command(flatten)]
@@ -64,10 +72,19 @@ pub enum EntriesCommand {
     /// Print the commits of a space or the events of a log, and wait for more
     Follow(follow::Follow),
     /// Create or replace an entry
+    #[command(after_help = "\
+Examples:
+  driftless entries put store-17 shop/prices/milk '{\"cents\": 129}' --reason 'new price'")]
     Put(EntryWrite),
     /// Append an event to a log, whose key is SPACE/LOG
+    #[command(after_help = "\
+Examples:
+  driftless entries append store-17 shop/notes '\"closed on Monday\"'")]
     Append(EntryWrite),
     /// Delete an entry
+    #[command(after_help = "\
+Examples:
+  driftless entries delete store-17 shop/prices/milk")]
     Delete {
         /// The site.
         #[command(flatten)]

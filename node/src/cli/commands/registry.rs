@@ -27,7 +27,7 @@ use crate::cli::output::print;
 /// Default port of a node's HTTP API.
 const API_PORT: u16 = 7421;
 
-/// Configure containerd, k3s, Podman or Docker to pull from a node, or mirror other registries
+/// Configure clients of the built-in registry, or mirror images
 ///
 /// Every node serves a container registry on its API port. An edge serves the images that its releases reference. A hub
 /// also accepts pushes to HOST:PORT/NAMESPACE/NAME.
@@ -44,6 +44,11 @@ pub enum RegistryCommand {
     /// Run the script as root on each machine that pulls images. It installs the fleet's CA certificate and a
     /// credential, and disables fallback to other registries. Set the environment variable ROOT to write the files
     /// under another root directory.
+    #[command(after_help = "\
+Examples:
+  driftless registry settings k3s --site store-17 > settings.sh
+  driftless registry settings containerd --address edge.store-17.example:7421 --token @pull.token
+  driftless registry settings docker --token @ci.token > config.json")]
     Settings(RegistrySettingsArgs),
     Mirror(mirror::Mirror),
 }

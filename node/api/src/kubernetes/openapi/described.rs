@@ -30,24 +30,20 @@ pub(super) fn spec(kind: Kind) -> &'static [Field] {
 
 const CONDITIONS: FieldShape = List(&Fields(&[
     field("type", Text, "The type of the condition."),
-    field(
-        "status",
-        Word(&["True", "False", "Unknown"]),
-        "Whether the condition holds. Unknown: no node knows.",
-    ),
-    field("reason", Text, "One word."),
-    field("message", Text, "A sentence."),
+    field("status", Word(&["True", "False", "Unknown"]), "The status of the condition."),
+    field("reason", Text, "A machine-readable reason, in CamelCase."),
+    field("message", Text, "A human-readable explanation."),
 ]));
 
 const HASH: FieldShape = Fields(&[field("configHash", Text, "BLAKE3 of values and apps as RFC 8785 JSON.")]);
 
 const ACTIVE: FieldShape = Fields(&[
     field("configHash", Text, "BLAKE3 of values and apps as RFC 8785 JSON."),
-    field("appliedAt", Text, "When its applier succeeded, RFC 3339."),
+    field("appliedAt", Text, "When it was applied, in RFC 3339."),
     field(
         "profiles",
         List(&Open),
-        "Name and revision of the profiles that it came from; of more than 256 the highest.",
+        "Name and revision of the profiles that it came from, limited to the 256 highest.",
     ),
 ]);
 
@@ -62,8 +58,12 @@ const REPORTED: &[Field] = &[
         "The desired configuration, as the site computed it.",
     ),
     field("hook", Open, "The result of the --on-change command: outcome, exit code, output."),
-    field("claims", Map(&Text), "Facts that the site reports of itself, which selectors match."),
-    field("conditions", CONDITIONS, "Applied, CatchingUp, Held, Inventory, NoProfile, ResolutionFailed."),
+    field("claims", Map(&Text), "Facts that the site reports about itself, which selectors can match."),
+    field(
+        "conditions",
+        CONDITIONS,
+        "Applied, CatchingUp, Compliant, Healthy, Held, Inventory, NoProfile, ResolutionFailed.",
+    ),
     field("node", Text, "The node that reported."),
     field(
         "nodes",
@@ -75,7 +75,7 @@ const REPORTED: &[Field] = &[
 
 const SITE_STATUS: &[Field] = &[
     field("active", ACTIVE, "The active configuration, as the site reports it."),
-    field("desired", HASH, "The desired configuration, as the answering node computes it."),
+    field("desired", HASH, "The desired configuration, as the serving node computes it."),
     field("profiles", List(&Text), "The profiles that apply, lowest first."),
     field("overrides", List(&Text), "The overrides that apply, lowest first."),
     field(
@@ -86,7 +86,7 @@ const SITE_STATUS: &[Field] = &[
             field("ambiguous", COUNT, "Paths to which objects of equal priority write different values."),
             field("denied", COUNT, "Denied writes of overrides."),
         ]),
-        "How many of each.",
+        "Counts from resolving the site.",
     ),
     field(
         "presence",
@@ -94,15 +94,15 @@ const SITE_STATUS: &[Field] = &[
             field(
                 "phase",
                 Word(&["Fresh", "Stale", "Unreachable", "Lost", "Unknown", "CutByOperator"]),
-                "Fresh: a hub has a session with the site, or heard it in the last 5 s; Stale: in 10 s; Unreachable: in 24 hours.",
+                "Fresh while a hub has a session with the site. Without one, the site is Stale from 5 s after it was last seen, Unreachable from 10 s, and Lost from 24 hours.",
             ),
-            field("lastSeen", Text, "While the site is away: when a node of it was last heard, RFC 3339."),
+            field("lastSeen", Text, "When a node of a disconnected site was last seen, in RFC 3339."),
             field("hub", Text, "The hub that reports it."),
-            field("asOf", Text, "While the site is away: as of when that is known, RFC 3339."),
+            field("asOf", Text, "The time of the report that lastSeen is based on, in RFC 3339."),
         ]),
-        "When the site was heard.",
+        "Whether the site is connected, and when it was last seen.",
     ),
-    field("claims", Map(&Text), "Facts that the site reports of itself, which selectors match."),
+    field("claims", Map(&Text), "Facts that the site reports about itself, which selectors can match."),
     field("hook", Open, "The result of the --on-change command, as the site reports it."),
     field("node", Text, "The node of the site that reported."),
     field("versions", List(&Text), "The versions of Driftless that the site's nodes last reported."),
@@ -115,7 +115,7 @@ const SITE_STATUS: &[Field] = &[
     field(
         "conditions",
         CONDITIONS,
-        "Resolved, Synced, Applied; and where they hold Ambiguous, Denied, Deprecated, NoProfile, Held, Inventory, CatchingUp.",
+        "Always Resolved, Synced and Applied. Where they apply, also Ambiguous, CatchingUp, Cluster, Compliant, Denied, Deprecated, Healthy, Held, Inventory, Masked and NoProfile.",
     ),
 ];
 
@@ -130,8 +130,12 @@ const PROFILE_STATUS: &[Field] = &[
     ),
     field("denied", COUNT, "Sites where an override writes to a path that it enforces."),
     field("failed", COUNT, "Sites that do not resolve, or could not apply their desired configuration."),
-    field("stale", COUNT, "Sites without a session that were last heard over 5 seconds ago."),
-    field("conditions", CONDITIONS, "Matched, Applied, Ambiguous, Denied, Failed."),
+    field("stale", COUNT, "Sites whose phase is not Fresh."),
+    field(
+        "conditions",
+        CONDITIONS,
+        "Matched, Applied, Ambiguous, Denied, Failed and, where it applies, Masked.",
+    ),
 ];
 
 const MACHINE_STATUS: &[Field] =
@@ -159,7 +163,7 @@ const HUB_STATUS: &[Field] = &[
     field(
         "people",
         Map(&COUNT),
-        "People whose access ended there, by hashes of their names. Credentials issued up to the given \
+        "Users whose access was revoked there, by name hash. Credentials issued up to the given \
          time, in Unix seconds, are refused.",
     ),
 ];
@@ -175,20 +179,20 @@ const REVOCATION: &[Field] = &[
     field(
         "stands",
         Map(&Map(&List(&Text))),
-        "The events that stand: by boot and number of events, the scopes. Without this field, no event stands.",
+        "The events that stay valid, as scopes by writer epoch and number of events. Without this field, none does.",
     ),
     field(
         "part",
         Fields(PART),
-        "One part of a list that is too long for one resource. The parts count once a node holds all of them.",
+        "One part of a list that is too long for one resource. The list takes effect once a node has all parts.",
     ),
-    field("issuedStands", Boolean, "Whether certificates and tokens that the key signed stay good."),
+    field("issuedStands", Boolean, "Whether certificates and tokens that the key signed stay valid."),
 ];
 
 const PART: &[Field] = &[
     field("list", Text, "The hash of the whole list."),
     field("number", Integer(1, i64::MAX), "Which part this is."),
-    field("of", Integer(1, i64::MAX), "How many there are."),
+    field("of", Integer(1, i64::MAX), "The number of parts."),
 ];
 
 const fn field(name: &'static str, shape: FieldShape, doc: &'static str) -> Field {

@@ -43,7 +43,7 @@ impl Sample {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Family {
     pub(super) help: String,
-    kind: String,
+    pub(super) kind: String,
     samples: BTreeMap<String, Vec<Sample>>,
 }
 

@@ -19,8 +19,19 @@ Examples:
   driftless auth can-i post /v1/tokens")]
 pub enum Auth {
     /// Show the user name and roles of your credentials, and whether they may write at this node
+    #[command(after_help = "\
+Examples:
+  driftless auth whoami
+  driftless auth whoami --kubeconfig mia.kubeconfig -o json")]
     Whoami(Whoami),
-    /// Check whether an action is allowed; prints yes and exits with 0, or no and the reason and exits with 1
+    /// Check whether an action is allowed
+    ///
+    /// The command prints yes and exits with 0, or prints no with the reason and exits with 1.
+    #[command(after_help = "\
+Examples:
+  driftless auth can-i create profiles -n acme
+  driftless auth can-i delete override/store-17.local
+  driftless auth can-i post /v1/tokens --quiet")]
     CanI(CanI),
 }
 

@@ -16,7 +16,7 @@ use crate::cli::data_dir::data_dir;
 use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
-/// Keep the fleet's authority key offline, and sign requests with it
+/// Keep the fleet's authority key offline, and sign with it
 ///
 /// The authority key is needed only to enrol hubs and revoke keys.
 ///
@@ -26,14 +26,18 @@ use crate::cli::output::print;
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
-  driftless authority export authority.key --remove --data-dir hub   then restart the hub
-  driftless revoke --site store-17 --prepare request                 at any hub
-  driftless authority request request                                at the hub that a new one asked
-  driftless authority sign request answer --key authority.key        where the key is kept
-  driftless authority accept answer                                  at the hub that asked
+  driftless authority export authority.key --remove --data-dir hub   # then restart the hub
+  driftless revoke --site store-17 --prepare request                 # at any hub
+  driftless authority request request                                # where a new hub tried to join
+  driftless authority sign request response --key authority.key      # where the key is kept
+  driftless authority accept response                                # at any hub
   driftless authority import authority.key --data-dir hub")]
 pub enum Authority {
     /// Write the authority's key to a file that only its owner can read
+    #[command(after_help = "\
+Examples:
+  driftless authority export authority.key --data-dir hub
+  driftless authority export authority.key --remove --data-dir hub   # then restart the hub")]
     Export {
         /// The file to create; it must not exist
         file: PathBuf,
@@ -42,16 +46,25 @@ pub enum Authority {
         remove: bool,
     },
     /// Install the authority's key at a hub
+    #[command(after_help = "\
+Examples:
+  driftless authority import authority.key --data-dir hub   # then restart the hub")]
     Import {
         /// The key file, which is left in place
         file: PathBuf,
     },
     /// Write the pending signing requests to a file: hubs waiting to join, and former keys to revoke
+    #[command(after_help = "\
+Examples:
+  driftless authority request request")]
     Request {
         /// The file to write
         file: PathBuf,
     },
     /// Show a request and sign it; needs no hub and no network
+    #[command(after_help = "\
+Examples:
+  driftless authority sign request response --key authority.key")]
     Sign {
         /// The file with the request
         request: PathBuf,
@@ -65,6 +78,9 @@ pub enum Authority {
         yes: bool,
     },
     /// Submit a signed response to a hub
+    #[command(after_help = "\
+Examples:
+  driftless authority accept response")]
     Accept {
         /// The file with the signed response
         file: PathBuf,

@@ -21,10 +21,10 @@ use crate::cli::failure::CliError;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  driftless rekey --data-dir hub                                  the hub that holds the authority
-  driftless token create --role edge --site store-17 > token      for an edge, at a hub
+  driftless rekey --data-dir hub                                  # the hub with the authority key
+  driftless token create --role edge --site store-17 > token      # for an edge, at a hub
   driftless rekey --join @token --data-dir edge
-  driftless rekey --stolen --data-dir hub                         the old key was seen by others")]
+  driftless rekey --stolen --data-dir hub                         # the old key is compromised")]
 pub struct Rekey {
     /// A join token for the node's site, or for a hub
     #[arg(long, value_name = "@FILE")]

@@ -25,7 +25,7 @@ Examples:
   driftless revoke --site store-17 --node pos-1
   driftless revoke --hub hub-us-1
   driftless revoke --key 31f1cf94e4a3... --nothing-stands
-  driftless revoke --hub hub-us-1 --prepare request         where the authority is kept offline
+  driftless revoke --hub hub-us-1 --prepare request         # where the authority is kept offline
   driftless get revocations")]
 pub struct Revoke {
     /// The site whose nodes to revoke: all of them, or the one that --node names

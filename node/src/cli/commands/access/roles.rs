@@ -17,7 +17,7 @@ use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
 use crate::cli::output::{OutputFormat, print, render_objects};
 
-/// List and revoke the credentials of users and service accounts
+/// List and revoke credentials of users and service accounts
 ///
 /// Each hub lists the certificates and tokens that it issued, and those from other hubs that were used at it. An
 /// administrator of a namespace sees the credentials whose roles all belong to that namespace.
@@ -32,6 +32,10 @@ Examples:
   driftless access revoke ci -n acme")]
 pub enum Access {
     /// Show valid certificates and tokens: their owner, roles, expiry and last use
+    #[command(after_help = "\
+Examples:
+  driftless access list
+  driftless access list -n acme -o yaml")]
     List(AccessListArgs),
     /// Revoke all certificates and tokens of a user or service account
     ///
@@ -41,6 +45,10 @@ pub enum Access {
     /// With --namespace, only the credentials that give access to that namespace are revoked, including fleet-wide
     /// ones. Users of the same name in other namespaces keep their access. pull-SITE refers to the token that
     /// `registry settings` created for the site.
+    #[command(after_help = "\
+Examples:
+  driftless access revoke mia
+  driftless access revoke ci -n acme")]
     Revoke {
         /// The name, as `access list` shows it
         name: String,

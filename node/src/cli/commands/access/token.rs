@@ -24,7 +24,7 @@ use crate::cli::output::{OutputFormat, print, render_objects};
 const EDGE: &str = "edge";
 const HUB: &str = "hub";
 
-/// Create, list and revoke tokens at a hub
+/// Create, list and revoke join tokens and access tokens
 ///
 /// A join token lets a node join the fleet. An access token, created with --user, lets a service account call the API
 /// of any node by sending `Authorization: Bearer TOKEN` instead of a client certificate.
@@ -43,10 +43,26 @@ Examples:
   driftless token revoke @ci.token")]
 pub enum Token {
     /// Create a token and print only the token on standard output
+    #[command(after_help = "\
+Examples:
+  driftless token create --role edge --site store-17 --label class=store > token
+  driftless token create --role edge --sites sites.txt -o tokens/ --ttl 7d
+  driftless token create --role edge --new-sites 'store-*' --uses 20 --ttl 24h
+  driftless token create --role hub --region us > token
+  driftless token create --user ci --role operator@acme --ttl 30d > ci.token
+  driftless token create --user till --role operator@acme --at edges > till.token")]
     Create(Box<Create>),
     /// List the tokens that this hub issued, without their secrets
+    #[command(after_help = "\
+Examples:
+  driftless token list
+  driftless token list -o yaml")]
     List(TokenListArgs),
     /// Revoke a token; nodes that joined with it stay enrolled, and API calls with it are rejected
+    #[command(after_help = "\
+Examples:
+  driftless token revoke 0123456789abcdef0123456789abcdef
+  driftless token revoke @ci.token")]
     Revoke {
         /// The token's id, as `token list` shows it; for an access token of another hub, @FILE with the token
         #[arg(value_name = "ID|@FILE")]

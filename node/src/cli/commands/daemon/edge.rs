@@ -30,7 +30,7 @@ Examples:
   driftless edge --inventory-command 'kubectl get nodes -o json' --inventory-every 5m
   driftless edge --config /etc/driftless/edge.toml
 
-A setting comes from its flag, else from DRIFTLESS_…, else from the file, whose keys are the flags' names.")]
+Flags take precedence over DRIFTLESS_* variables, and those over the --config file, whose keys are the flag names.")]
 pub struct EdgeArgs {
     /// Site to join at the first start [default: the token's site]
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_SITE")]
@@ -38,7 +38,7 @@ pub struct EdgeArgs {
     /// Name of the node within its site, fixed at the first start [default: the host name]
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_NODE")]
     pub node: Option<String>,
-    /// A join token, as @FILE, at the first start
+    /// A join token, as @FILE; needed only at the first start
     #[arg(long, value_name = "@FILE", env = "DRIFTLESS_JOIN", hide_env_values = true)]
     pub join: Option<String>,
     /// HOST:PORT of a hub to use; may be repeated
@@ -49,7 +49,7 @@ pub struct EdgeArgs {
     /// HOST:PORT of another node of the site, to share one uplink with; may be repeated
     #[arg(long = "peer", value_name = "ADDR", env = "DRIFTLESS_PEER", value_delimiter = ',')]
     pub peers: Vec<String>,
-    /// The address to listen on for QUIC from nodes of the site; port 0 takes a free one [default: 0.0.0.0:0]
+    /// The address to listen on for QUIC from nodes of the site; port 0 selects a free port [default: 0.0.0.0:0]
     #[arg(long, value_name = "ADDR", env = "DRIFTLESS_LISTEN", value_parser = settings::address)]
     pub listen: Option<SocketAddr>,
     /// Render the active configuration as files in this directory
@@ -82,7 +82,7 @@ pub struct EdgeArgs {
     /// Grace period for the application to pass its check after a change [default: 30s]
     #[arg(long, value_name = "TIME", env = "DRIFTLESS_CHECK_GRACE")]
     pub check_grace: Option<String>,
-    /// Run this command to list the site's machines: it prints Machines, or a Kubernetes NodeList
+    /// Command that prints the site's machines, as Machines or a Kubernetes NodeList
     #[arg(long, value_name = "CMD", env = "DRIFTLESS_INVENTORY_COMMAND")]
     pub inventory_command: Option<String>,
     /// The interval between runs of the --inventory-command [default: 60s]
@@ -96,7 +96,7 @@ pub struct EdgeArgs {
 /// The settings file of an edge.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-struct EdgeSettingsFile {
+pub(in crate::cli) struct EdgeSettingsFile {
     data_dir: Option<PathBuf>,
     site: Option<String>,
     node: Option<String>,

@@ -30,15 +30,15 @@ Examples:
   driftless hub --data-dir two --listen 0.0.0.0:7520 --api 127.0.0.1:7521
   driftless hub --config /etc/driftless/hub.toml
 
-A setting comes from its flag, else from DRIFTLESS_…, else from the file, whose keys are the flags' names.")]
+Flags take precedence over DRIFTLESS_* variables, and those over the --config file, whose keys are the flag names.")]
 pub struct HubArgs {
     /// Name of the hub, fixed at the first start [default: the host name]
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_NAME")]
     pub name: Option<String>,
-    /// The region that the hub serves, at the first start [default: the join token's, or default]
+    /// Region that the hub serves, fixed at the first start [default: the join token's, or `default`]
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_REGION")]
     pub region: Option<String>,
-    /// The address to listen on for QUIC; port 0 takes a free one [default: 0.0.0.0:7420]
+    /// The address to listen on for QUIC; port 0 selects a free port [default: 0.0.0.0:7420]
     #[arg(long, value_name = "ADDR", env = "DRIFTLESS_LISTEN", value_parser = settings::address)]
     pub listen: Option<SocketAddr>,
     /// HOST:PORT at which other nodes dial the hub; may be repeated [default: the listening address]
@@ -58,7 +58,7 @@ pub struct HubArgs {
 /// The settings file of a hub.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-struct HubSettingsFile {
+pub(in crate::cli) struct HubSettingsFile {
     data_dir: Option<PathBuf>,
     name: Option<String>,
     region: Option<String>,

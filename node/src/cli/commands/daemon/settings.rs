@@ -24,7 +24,7 @@ const TOKEN_BYTES_MAX: u64 = 64 * 1_024;
 /// Settings that hubs and edges share.
 #[derive(Debug, Args)]
 pub struct Daemon {
-    /// The address to serve the API on; port 0 takes a free one [default: 127.0.0.1:7421]
+    /// The address to serve the API on; port 0 selects a free port [default: 127.0.0.1:7421]
     #[arg(long, value_name = "ADDR", env = "DRIFTLESS_API", value_parser = address)]
     pub api: Option<SocketAddr>,
     /// Limit on the average bytes per second sent to each peer; policy changes are sent first [default: unlimited]

@@ -19,7 +19,9 @@ use crate::cli::output::{OutputFormat, print, render_objects};
 /// Maximum number of sites named in one line of output.
 const NAMED_MAX: usize = 3;
 
-/// Show the distribution of values at a path across sites, or the sites with one value
+/// Show which values the sites have at a path
+///
+/// With PATH=VALUE, the command lists the sites that have this value.
 ///
 /// A site counts as running a value once it has reported a configuration that contains it. The node knows only the
 /// configurations that are currently desired for some site; for a site that runs another one, use

@@ -23,7 +23,7 @@ use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
 use crate::cli::output::{OutputFormat, note, print, render_objects};
 
-/// Show where sites have drifted from their configuration, or accept the drift
+/// Show or accept the configuration drift of sites
 ///
 /// An edge compares its rendered files and the output of its --check command with the configuration that it applied. A
 /// site that is offline or observes nothing is Unknown, and never counts as compliant.
@@ -35,6 +35,10 @@ Examples:
   driftless drift accept store-17 pos.replicas --for 72h --reason 'INC-42 second till'")]
 pub enum Drift {
     /// List the sites that have drift, had it restored, or are Unknown
+    #[command(after_help = "\
+Examples:
+  driftless drift list
+  driftless drift list -l class=store")]
     List {
         /// Only sites with these labels, as in class=store
         #[arg(long, short = 'l', value_name = "SELECTOR")]
@@ -44,6 +48,9 @@ pub enum Drift {
         output: Option<String>,
     },
     /// Show a site's current and recently resolved differences
+    #[command(after_help = "\
+Examples:
+  driftless drift show store-17")]
     Show {
         /// The site
         site: String,
@@ -52,6 +59,10 @@ pub enum Drift {
         output: Option<String>,
     },
     /// Accept the observed values by creating an override for the site
+    #[command(after_help = "\
+Examples:
+  driftless drift accept store-17 pos.replicas --for 72h --reason 'INC-42 second till'
+  driftless drift accept store-17 --permanent --reason 'new baseline'")]
     Accept(Accept),
 }
 

@@ -14,7 +14,7 @@ use crate::cli::output::print;
 /// The word that removes a limit.
 const NONE: &str = "none";
 
-/// Show or set the maximum number of sites that one change may affect in the namespace
+/// Show or set how many sites one change may affect
 ///
 /// Hubs enforce this limit for every client, including kubectl, imports and service accounts. A change can exceed it
 /// with --max-sites NUMBER or the annotation driftless.dev/max-sites, and the history records that number. A namespace

@@ -44,10 +44,24 @@ Examples:
   driftless override delete store-17.tills --reason 'till is gone'")]
 pub enum Overrides {
     /// Set values in an override, creating it if needed and keeping its other values
+    #[command(after_help = "\
+Examples:
+  driftless override set store-17.tills pos.replicas=4 --for 72h --reason 'INC-42 second till'
+  driftless override set store-17.local pos.replicas=3 --for 8h --reason queue   # at the site
+  driftless override set summer pos.replicas=5 -l class=store,country=nl --for 90d --reason season
+  driftless override set store-17.tills pos.channel=beta pos.replicas-
+  driftless override set store-17.tills --object apps/Deployment/pos/till spec.replicas=3")]
     Set(Box<Set>),
     /// List all overrides, or those that apply to a site
+    #[command(after_help = "\
+Examples:
+  driftless override list
+  driftless override list store-17")]
     List(OverrideListArgs),
     /// Delete overrides
+    #[command(after_help = "\
+Examples:
+  driftless override delete store-17.tills --reason 'second till removed'")]
     Delete(OverrideDeleteArgs),
 }
 

@@ -11,7 +11,9 @@ use crate::cli::client::resource_names::parse_of_kind;
 use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
-/// Print a site's configuration as Helm values, a Kubernetes ConfigMap, YAML, JSON or KEY=value lines
+/// Print a site's configuration in a format for other tools
+///
+/// The formats are Helm values, a Kubernetes ConfigMap, YAML, JSON and KEY=value lines.
 ///
 /// Every node prints equal bytes for equal configurations. The command prints nothing for a site that does not
 /// resolve, or that no profile selects. Such a site keeps its active configuration.
@@ -37,13 +39,13 @@ pub struct RenderArgs {
     /// Print only the values below this path, as an application's chart expects them
     #[arg(long)]
     pub path: Option<String>,
-    /// The ConfigMap's name; SITE-config unless given
+    /// The ConfigMap's name [default: SITE-config]
     #[arg(long)]
     pub name: Option<String>,
-    /// The ConfigMap's namespace in its cluster; none unless given
+    /// The ConfigMap's namespace in its cluster [default: none]
     #[arg(long, value_name = "NAME")]
     pub map_namespace: Option<String>,
-    /// The ConfigMap's key, config.yaml unless given; the endings .json and .env select those formats
+    /// The ConfigMap's key; the extensions .json and .env select those formats [default: config.yaml]
     #[arg(long)]
     pub key: Option<String>,
 }

@@ -11,7 +11,7 @@ use crate::cli::failure::CliError;
 use crate::cli::manifest::read;
 use crate::cli::output::{OutputFormat, print, render_objects};
 
-/// Show a site's desired configuration: its values and applications
+/// Show a site's desired configuration: its values and apps
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -21,8 +21,8 @@ Examples:
   driftless resolve site/store-17 --with new-profile.yaml
   driftless resolve site/store-17 --at 2026-11-25T14:00:00Z
 
---at shows the past state from the events that this node holds, by the clocks of their authors. The command fails if a \
-checkpoint has replaced events that it needs.")]
+--at reconstructs the past state from the events that this node stores, using their authors' timestamps. It fails \
+if compaction has pruned events that it needs.")]
 pub struct Resolve {
     /// site/NAME
     pub site: String,

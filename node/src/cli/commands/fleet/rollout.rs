@@ -25,7 +25,7 @@ use crate::cli::failure::CliError;
 use crate::cli::output::table::align;
 use crate::cli::output::{note, print};
 
-/// Roll out a change to sites in waves, watch it, and roll it back
+/// Roll out a change in waves, watch it, and roll it back
 ///
 /// A rollout moves a profile to another revision, or an app's channel to another version. `apply --rollout` makes the
 /// change and starts the rollout in one step.
@@ -39,12 +39,27 @@ Examples:
   driftless rollout undo profile/base --reason 'tills are slow'")]
 pub enum Rollouts {
     /// Roll out the edits of a pinned profile, an earlier revision, or a version of an app
+    #[command(after_help = "\
+Examples:
+  driftless rollout start profile/base --waves canary=true,10%,100% --soak 1h --on-failure undo
+  driftless rollout start app/pos --channel stable --to 2.4.0 --group-by store --min-available 2")]
     Start(Box<start::Start>),
     /// Watch the progress until the rollout finishes or stops; exits with 1 unless it finishes
+    #[command(after_help = "\
+Examples:
+  driftless rollout status profile/base --timeout 1h
+  driftless rollout status app/pos --watch=false")]
     Status(status::RolloutStatusArgs),
     /// Stop admitting further sites; sites keep their current configuration
+    #[command(after_help = "\
+Examples:
+  driftless rollout pause profile/base --reason 'investigating errors'")]
     Pause(RolloutControlArgs),
     /// Resume a paused rollout
+    #[command(after_help = "\
+Examples:
+  driftless rollout resume profile/base
+  driftless rollout resume profile/base --max-failed 5%")]
     Resume {
         /// The rollout.
         #[command(flatten)]
@@ -54,6 +69,10 @@ pub enum Rollouts {
         max_failed: Option<CountOrPercent>,
     },
     /// Skip the rest of the current wave's soak time, and approve the next wave
+    #[command(after_help = "\
+Examples:
+  driftless rollout promote profile/base
+  driftless rollout promote profile/base --full")]
     Promote {
         /// The rollout.
         #[command(flatten)]
@@ -63,14 +82,27 @@ pub enum Rollouts {
         full: bool,
     },
     /// Abort the rollout; sites keep their current configuration
+    #[command(after_help = "\
+Examples:
+  driftless rollout abort profile/base --reason 'superseded'")]
     Abort(RolloutControlArgs),
     /// Roll the change back at all sites, even after the rollout has finished
+    #[command(after_help = "\
+Examples:
+  driftless rollout undo profile/base --reason 'tills are slow'")]
     Undo(RolloutControlArgs),
     /// Make the hub that this command connects to the rollout's coordinator
+    #[command(after_help = "\
+Examples:
+  driftless rollout takeover profile/base --data-dir hub-us --reason 'hub-eu is down'")]
     Takeover(RolloutControlArgs),
     /// List rollouts, oldest first
+    #[command(after_help = "\
+Examples:
+  driftless rollout history
+  driftless rollout history profile/base")]
     History {
-        /// profile/NAME or app/NAME; all of the namespace unless given
+        /// profile/NAME or app/NAME [default: all rollouts of the namespace]
         subject: Option<String>,
     },
 }

@@ -20,14 +20,18 @@ use crate::cli::output::print;
 #[command(after_help = "\
 Examples:
   driftless site replace store-17 > token
-  driftless edge --data-dir edge --join @token     on the new machine
+  driftless edge --data-dir edge --join @token     # on the new machine
   driftless site decommission store-17 --dry-run
   driftless site decommission store-17 --reason 'lease ended'
-  driftless history site/store-17                  says who decommissioned it, when and why")]
+  driftless history site/store-17                  # who decommissioned it, when and why")]
 pub enum SiteCommand {
-    /// Revoke the valid keys of a site's nodes, and mint a token for the new machine
+    /// Revoke the keys of a site's nodes, and create a join token for the new machine
     ///
-    /// Standard output has only the token.
+    /// Only the token is printed on standard output.
+    #[command(after_help = "\
+Examples:
+  driftless site replace store-17 > token
+  driftless site replace store-17 --uses 3 --ttl 7d > token")]
     Replace {
         /// The site
         name: String,
@@ -51,6 +55,10 @@ pub enum SiteCommand {
     /// machines then join with a new token.
     ///
     /// To stop configuring a site but keep its history, delete it instead.
+    #[command(after_help = "\
+Examples:
+  driftless site decommission store-17 --dry-run
+  driftless site decommission store-17 --reason 'lease ended'")]
     Decommission {
         /// The sites
         #[arg(required = true, value_name = "NAME")]

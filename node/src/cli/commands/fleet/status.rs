@@ -19,7 +19,10 @@ use crate::cli::output::{OutputFormat, print, render_objects};
 /// Age in milliseconds at which other hubs' reports about their sites are marked as stale.
 const STALE_MS: u64 = 5_000;
 
-/// Show the fleet at a glance: sites by freshness, peers, conflicts, and the progress of recent changes
+/// Show the state of the fleet at a glance
+///
+/// The output counts sites by phase, and shows peers, conflicts, the progress of recent changes and the node's
+/// conditions.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -18,7 +18,7 @@ use crate::cli::output::{OutputFormat, print, render_objects};
 /// Minimum number of hex digits for an argument to count as an event id rather than a kind.
 const EVENT_CHARS_MIN: usize = 8;
 
-/// Show how far a change has propagated to each hub and site, and what blocks it
+/// Show how far a change has propagated, and what blocks it
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -26,9 +26,9 @@ Examples:
   driftless trace profile/store-base --site store-17
   driftless trace 3f9c2b7a10de -o json
 
-Name an event by the start of its id, as `driftless history` shows it. KIND/NAME means the last effective change of \
-that resource. States, from far to near: Unknown, NotConnected, Waiting, InFlight, Durable (the site holds the change, \
-and does not run it), Applied. OutsideInterest means that the change is not for the site.")]
+Identify an event by a prefix of its id, as `driftless history` shows it. KIND/NAME means the last effective \
+change of that resource. A site's state advances through Unknown, NotConnected, Waiting, InFlight, Durable (stored \
+but not applied) and Applied. OutsideInterest means that the change does not concern the site.")]
 pub struct Trace {
     /// EVENT, KIND/NAME or KIND NAME
     #[arg(required = true, num_args = 1..=2)]

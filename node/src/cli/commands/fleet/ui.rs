@@ -21,7 +21,7 @@ use crate::cli::output::{note, print};
 /// Maximum number of concurrent browser connections; further ones wait.
 const CONNECTIONS_MAX: usize = 512;
 
-/// Open the node's web UI in a browser, signed in with your credentials
+/// Open the web UI in a browser, signed in with your credentials
 ///
 /// The command prints a local URL and serves it until Ctrl-C. The URL signs in one browser, for at most 8 hours. Set
 /// BROWSER to open it with another program.
@@ -34,7 +34,7 @@ pub struct Ui {
     /// Only print the address
     #[arg(long)]
     pub no_browser: bool,
-    /// The port on 127.0.0.1; a free one unless given
+    /// The port on 127.0.0.1 [default: a free port]
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     pub port: u16,
 }

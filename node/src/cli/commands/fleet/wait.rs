@@ -44,9 +44,9 @@ Examples:
   driftless wait profile/store-base --for=condition=Applied --percent 99 --timeout 5m
   driftless wait 3f9c2b7a10de --for=condition=Synced -l country=de
 
-For a site, Synced and Applied are conditions of that site. Every hub knows both while the site is connected
-to any hub. For other resources, Synced and Applied concern the last change. The command then
-asks every hub, and waits until the sites hold the change, or run what they should.")]
+For a site, Synced and Applied are its own conditions, which every hub knows while the site is connected to any \
+hub. For other resources they refer to the last change: the command queries every hub, and waits until the \
+affected sites have stored the change (Synced) or run their desired configuration (Applied).")]
 pub struct WaitArgs {
     /// KIND/NAME…, KIND NAME…, or KIND with --all or -l; EVENT to wait for a change
     #[arg(required = true)]

@@ -12,7 +12,9 @@ use crate::cli::client::resource_names::parse_of_kind;
 use crate::cli::failure::CliError;
 use crate::cli::output::{OutputFormat, print, render_objects};
 
-/// Show where a value comes from: its layer, object, revision and author, and the values that it overrides
+/// Show where a value of a site's configuration comes from
+///
+/// The output names the value's layer, resource, revision and author, and the values that it overrides.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -20,7 +22,7 @@ Examples:
   driftless why site/store-17 'labels[\"a.b/c\"]' -o json
   driftless why site/store-17 pos.replicas --at 2026-11-25T14:00:00Z
 
---at shows the past state from the events that this node holds, by the clocks of their authors.")]
+--at reconstructs the past state from the events that this node stores, using their authors' timestamps.")]
 pub struct Why {
     /// site/NAME
     pub site: String,
@@ -41,7 +43,7 @@ Examples:
   driftless why-not site/depot-3 profile/store-base
   driftless why-not site/depot-3 profile/store-base --at 2h
 
-The site comes first, as with `why`. The other order works too. Of two names without kinds, the first is the profile.")]
+The site and the profile may be given in either order. If neither name has a kind, the first is the profile.")]
 pub struct WhyNot {
     /// site/NAME
     pub site: String,

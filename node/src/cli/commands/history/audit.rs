@@ -16,7 +16,9 @@ use crate::cli::output::short::short;
 use crate::cli::output::table::align;
 use crate::cli::output::{OutputFormat, print, render_objects};
 
-/// Show who changed what, on which sites, when, and why; newest first
+/// Search the changes of all resources, newest first
+///
+/// The output shows who changed what, on which sites, when and why.
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -31,16 +33,16 @@ Examples:
   driftless audit refused
   driftless audit verify
 
-The node answers from the events that it holds, by the clocks of their authors. An edge holds only those of its own \
-site. SITES counts the sites that the change concerns now. Reports of sites are left out, unless --all or their kind \
-asks for them. EFFECT: Effective; Void (its author was not allowed to, or revoked); Denied (a profile enforces the \
-path)."
+The node searches the events that it stores, using their authors' timestamps; an edge stores only those that \
+concern its own site. Status reports of sites are omitted unless you pass --all or name their kind. SITES counts \
+the sites that the change currently concerns. EFFECT is Effective, Void (the author was not authorised, or was \
+revoked) or Denied (a profile enforces the path)."
 )]
 pub struct Audit {
     /// The subcommand, if any; without one, `audit` lists changes.
     #[command(subcommand)]
     pub question: Option<AuditSubcommand>,
-    /// KIND, KIND/NAME or KIND NAME; everything unless given
+    /// KIND, KIND/NAME or KIND NAME [default: all resources]
     #[arg(num_args = 0..=2)]
     pub names: Vec<String>,
     /// Only changes from then on: a time, a duration before now, or an event

@@ -30,8 +30,8 @@ Examples:
   driftless blame override store-17.replicas -o json
   driftless blame profile/store-base --at 2026-11-25T14:00:00Z
 
-The line of a mapping names the last change below it. A list has one author for all its elements. Times are those of \
-the authors' clocks.")]
+The line of a mapping shows the last change to any value in it, and a list has one author for all its elements. \
+Times come from the authors' clocks.")]
 pub struct Blame {
     /// KIND/NAME or KIND NAME
     #[arg(required = true, num_args = 1..=2)]

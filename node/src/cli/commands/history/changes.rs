@@ -28,8 +28,8 @@ Examples:
   driftless history profile/store-base -o yaml
   driftless history profile/store-base --automerge store-base.automerge
 
-The oldest change comes first, in the order in which this node took the events. Times are those of the authors' \
-clocks. `audit` looks at all resources, `blame` at each line of one. `revert` takes an event back.")]
+Changes are listed oldest first, in the order in which this node stored them, with their authors' timestamps. Use \
+`audit` to search all resources, `blame` to see who set each line, and `revert` to undo a change.")]
 pub struct HistoryArgs {
     /// KIND/NAME or KIND NAME
     #[arg(required = true, num_args = 1..=2)]

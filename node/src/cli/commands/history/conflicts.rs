@@ -31,10 +31,21 @@ Examples:
   driftless conflicts ack profile/store-base spec.values.pos.replicas --reason 'talked to Ada'")]
 pub enum Conflicts {
     /// Print one line for each value that lost
+    #[command(after_help = "\
+Examples:
+  driftless conflicts list
+  driftless conflicts list -A -o yaml")]
     List(ConflictListArgs),
     /// Show the conflicts of one resource, in full
+    #[command(after_help = "\
+Examples:
+  driftless conflicts show profile/store-base")]
     Show(Show),
     /// Acknowledge conflicts, confirming the winning values
+    #[command(after_help = "\
+Examples:
+  driftless conflicts ack profile/store-base
+  driftless conflicts ack profile/store-base spec.values.pos.replicas --reason 'agreed with Ada'")]
     Ack(Ack),
 }
 
@@ -68,7 +79,7 @@ pub struct Show {
 pub struct Ack {
     /// KIND/NAME
     pub name: String,
-    /// Paths, as `list` shows them; all conflicts of the resource unless given
+    /// Paths, as `list` shows them [default: all conflicts of the resource]
     pub paths: Vec<String>,
     /// The reason, for the history
     #[arg(long, value_name = "TEXT")]

@@ -17,7 +17,7 @@ use crate::cli::output::short::{dotted, short};
 use crate::cli::output::text_diff::unified;
 use crate::cli::output::{OutputFormat, print, render_objects};
 
-/// Undo a change, or all changes of one command, by writing new changes
+/// Undo a change, or a whole command, by writing new changes
 ///
 /// Every path that still has the event's value is set to the value that it would have without the event: the previous
 /// value, or one that another hub wrote concurrently. Paths that have been changed since are left alone and listed.
@@ -29,8 +29,8 @@ Examples:
   driftless revert 3f9c2b7a10de --force
   driftless revert 3f9c2b7a10de --all
 
-Name an event by the start of its id, as `driftless history` and `audit` show it. To revert the creation of a resource \
-deletes it. To revert a deletion creates the resource again.")]
+Identify an event by a prefix of its id, as `driftless history` and `audit` show it. Reverting the creation of a \
+resource deletes it, and reverting a deletion recreates it.")]
 pub struct Revert {
     /// The start of the event's id, at least eight hex digits
     pub event: String,

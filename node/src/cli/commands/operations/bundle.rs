@@ -16,7 +16,7 @@ use crate::cli::output::print;
 /// Permissions of a bundle, less the umask. A bundle contains only data that a peer could get over a link.
 const FILE_MODE: u32 = 0o640;
 
-/// Replicate changes to and from an air-gapped site, using files
+/// Replicate to and from an air-gapped site, using files
 ///
 /// A bundle contains the events that the other side lacks, as far as this node knows. It also records which events its
 /// creator has, so each bundle that you bring back makes the next one smaller.
@@ -33,6 +33,10 @@ Examples:
   driftless bundle inspect home.bundle")]
 pub enum Bundle {
     /// Write a bundle: at a hub for a site, at an edge for the hubs
+    #[command(after_help = "\
+Examples:
+  driftless bundle export --site store-17 -o store-17.bundle   # at a hub
+  driftless bundle export -o home.bundle                       # at the site")]
     Export {
         /// The site to make the bundle for, at a hub
         #[arg(long, value_name = "NAME")]
@@ -45,11 +49,17 @@ pub enum Bundle {
         full: bool,
     },
     /// Import a bundle; exits with 1 if events are still missing or the bundle is for another site
+    #[command(after_help = "\
+Examples:
+  driftless bundle import store-17.bundle")]
     Import {
         /// The file, or - for standard input
         file: String,
     },
     /// Show and verify the contents of a bundle, without contacting a node
+    #[command(after_help = "\
+Examples:
+  driftless bundle inspect home.bundle")]
     Inspect {
         /// The file, or - for standard input
         file: String,

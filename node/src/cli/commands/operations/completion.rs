@@ -12,9 +12,10 @@ use clap_complete::Shell;
 use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
-/// Print a script that completes commands in a shell, or write man pages
+/// Print a shell completion script, or write man pages
 ///
-/// Bash, zsh and fish also complete kinds and names. They ask the node that the command would talk to.
+/// Bash, zsh and fish also complete kinds and resource names, which they request from the node that the command would
+/// use.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

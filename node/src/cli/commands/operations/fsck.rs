@@ -33,7 +33,7 @@ Examples:
   driftless fsck --data-dir hub
   driftless fsck edge -o json")]
 pub struct Fsck {
-    /// The node's data directory; the one of --data-dir unless given
+    /// The node's data directory [default: that of --data-dir]
     #[arg(value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// json or yaml

@@ -31,8 +31,9 @@ pub(in crate::cli) use send::ImportJob;
 /// Upper bound for `--concurrency`; a node rejects more concurrent requests.
 const REQUESTS_MAX: usize = 128;
 
-/// Import files from other systems: Helm indexes, Hiera hierarchies, Kubernetes nodes, tables of machines and retail
-/// stores
+/// Import resources from the files of other systems
+///
+/// The command reads Helm indexes, Hiera hierarchies, Kubernetes nodes, and tables of machines or retail stores.
 ///
 /// Format and encoding are detected from the content. --dry-run shows how the columns and the first rows are converted.
 /// A repeated import writes only the differences, and moves no channel unless requested. Only a site's own edge can
@@ -47,7 +48,7 @@ Examples:
   driftless import nodes.json --site store-17 --data-dir edge
   driftless import control/hiera.yaml --data hieradata --nodes nodes.csv
 
-The exit code is 1 if a file or an entry is left out, or if a key of Hiera is not exact.")]
+The exit code is 1 if a file or an entry is skipped, or if a Hiera key cannot be converted exactly.")]
 pub struct ImportArgs {
     /// Files, optionally compressed with zstd; - for standard input
     #[arg(required_unless_present = "show_mapping", value_name = "FILE")]

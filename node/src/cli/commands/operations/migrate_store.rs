@@ -8,7 +8,7 @@ use crate::cli::data_dir::data_dir;
 use crate::cli::failure::CliError;
 use crate::cli::output::print;
 
-/// Convert the store of a stopped node to another storage engine
+/// Convert a stopped node's store to another storage engine
 ///
 /// The default engine is sled, which writes less for small status reports. redb needs about 60 % of the disk space and
 /// is still maintained, but after a crash it reads its whole file before the node starts. Both engines store the same

@@ -41,6 +41,10 @@ pub struct Peers {
 #[derive(Debug, Subcommand)]
 pub enum PeersAction {
     /// Block this node's sessions with a peer until the link is healed or the node restarts
+    #[command(after_help = "\
+Examples:
+  driftless peers cut us-1 --for 10m
+  driftless peers cut --all")]
     Cut {
         /// Peer name, as listed by `peers`
         #[arg(required_unless_present = "all", conflicts_with = "all")]
@@ -53,6 +57,10 @@ pub enum PeersAction {
         duration: Option<String>,
     },
     /// Allow sessions with a cut peer again
+    #[command(after_help = "\
+Examples:
+  driftless peers heal us-1
+  driftless peers heal")]
     Heal {
         /// Peer name [default: all cut peers]
         #[arg(conflicts_with = "all")]

@@ -33,6 +33,10 @@ Examples:
   driftless snapshot restore hub.snapshot --data-dir new-hub")]
 pub enum SnapshotCommand {
     /// Write a snapshot of the running node
+    #[command(after_help = "\
+Examples:
+  driftless snapshot save hub.snapshot
+  driftless snapshot save hub.snapshot --with-keys --data-dir hub")]
     Save {
         /// Output file, written atomically
         file: PathBuf,
@@ -44,6 +48,10 @@ pub enum SnapshotCommand {
         with_keys: bool,
     },
     /// Create a data directory from a snapshot; no node may be running in it
+    #[command(after_help = "\
+Examples:
+  driftless snapshot restore hub.snapshot --data-dir new-hub
+  driftless snapshot restore hub.snapshot --data-dir new-hub --alone")]
     Restore {
         /// Snapshot file, or - for standard input
         file: String,
@@ -52,6 +60,9 @@ pub enum SnapshotCommand {
         alone: bool,
     },
     /// Show a snapshot's contents and verify all checksums and signatures, offline
+    #[command(after_help = "\
+Examples:
+  driftless snapshot inspect hub.snapshot")]
     Inspect {
         /// Snapshot file, or - for standard input
         file: String,

@@ -7,7 +7,9 @@ use crate::cli::client::context::CliSession;
 use crate::cli::failure::CliError;
 use crate::cli::manifest::{read, send_manifests};
 
-/// Create resources from manifests; fails for resources that already exist
+/// Create resources from manifests
+///
+/// The command fails for resources that already exist.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -23,7 +23,7 @@ const CHANGES_SHOWN: usize = 5;
 /// Column at which the values of the header fields (name, labels and so on) start.
 const INDENT: usize = 14;
 
-/// Show resources in detail, with their recent changes and conflicts
+/// Show resources in detail, with recent changes and conflicts
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -31,8 +31,8 @@ Examples:
   driftless get profile/store-base -o yaml --at 2026-11-25T14:00:00Z
   driftless get --raw /v1/digest
 
---at shows the past state from the events that this node holds, by the clocks of their authors. It leaves out present \
-data, such as a site's status.")]
+--at reconstructs the past state from the events that this node stores, using their authors' timestamps. It omits \
+computed data, such as a site's status.")]
 pub struct Get {
     /// KIND, KIND,KIND, KIND NAME…, KIND/NAME…, or all
     #[arg(required_unless_present = "raw", conflicts_with = "raw")]

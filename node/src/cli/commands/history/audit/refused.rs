@@ -20,8 +20,8 @@ Examples:
   driftless audit refused
   driftless audit refused -o json
 
-LAST is the time of the last refusal, TIMES their number. PEER sent the event. AUTHOR signed it. A question mark \
-before AUTHOR means that the event only names this author, and the signature is not theirs.")]
+LAST is the time of the last refusal, and TIMES their number. PEER sent the event, and AUTHOR signed it. A \
+question mark before AUTHOR means that the event claims this author, but the signature does not verify.")]
 pub struct AuditRefused {
     /// json, yaml or jsonpath=TEMPLATE
     #[arg(long, short, value_name = "FORM")]

@@ -29,8 +29,8 @@ Examples:
   driftless audit verify --prefix sites/default/
   driftless audit verify -o json
 
-The node goes on serving meanwhile. The command changes nothing. A later scrub replaces damaged records by those of \
-peers. AUTHOR is the author that the record names, not the person who tampered with it.")]
+The check changes nothing, and the node keeps serving. A later scrub replaces damaged records with copies from \
+peers. AUTHOR is the author that the record names, not whoever tampered with it.")]
 pub struct AuditVerify {
     /// Only scopes that begin with this text: fleet, profiles/NAMESPACE, sites/NAMESPACE/SITE, catalog/NAMESPACE
     #[arg(long, value_name = "TEXT")]

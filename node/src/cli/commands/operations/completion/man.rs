@@ -5,6 +5,7 @@ use std::path::Path;
 use clap::{Arg, Command};
 
 use crate::cli::failure::CliError;
+use crate::cli::help::{CommandHelp, groups, subcommands};
 
 /// Writes `driftless.1`, `driftless-get.1` and so on into a directory, which it creates.
 pub(super) fn write(mut command: Command, dir: &Path) -> Result<(), CliError> {
@@ -21,25 +22,28 @@ pub(super) fn write(mut command: Command, dir: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
-    command.get_subcommands().filter(|inner| !inner.is_hide_set() && inner.get_name() != "help")
-}
-
 fn page(name: &str, command: &Command) -> String {
     let usage = command.clone().render_usage().to_string();
     let usage = usage.trim_start_matches("Usage:").lines().map(|line| escaped(line.trim()) + "\n.br\n");
-    let commands = subcommands(command).map(|inner| {
+    let entry = |inner: &Command| {
         let page = escaped(&format!("{name}-{}", inner.get_name()));
         format!(".TP\n.BR {page} (1)\n{}", text(inner.get_about()))
-    });
-    let examples = command.get_after_help().map(|help| help.to_string().replacen("Examples:\n", "", 1));
+    };
+    let group = |(title, commands): (&str, Vec<&Command>)| {
+        format!(".SS {title}\n{}", commands.into_iter().map(entry).collect::<String>())
+    };
+    let commands: String = match name.contains('-') {
+        true => subcommands(command).map(entry).collect(),
+        false => groups(command).map(group).collect(),
+    };
+    let help = CommandHelp::of(command);
     let sections = [
         ("NAME", format!("{name} \\- {}", text(command.get_about()))),
         ("SYNOPSIS", usage.collect()),
-        ("DESCRIPTION", text(command.get_long_about())),
-        ("COMMANDS", commands.collect()),
+        ("DESCRIPTION", text(Some(help.description))),
+        ("COMMANDS", commands),
         ("OPTIONS", command.get_arguments().filter(|arg| !arg.is_hide_set()).map(option).collect()),
-        ("EXAMPLES", text(examples)),
+        ("EXAMPLES", text(Some(help.examples))),
         ("SEE ALSO", text(name.contains('-').then_some("driftless(1)"))),
     ];
     let version = env!("CARGO_PKG_VERSION");
