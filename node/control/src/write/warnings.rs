@@ -96,7 +96,8 @@ pub async fn of_previewed_profile(control: &Control, profile: &View) -> Result<O
     }
     let sites = every_fact(control, profile.document.namespace()).await?;
     let reach = SelectorReach::of_profile(spec);
-    Ok((!sites.values().any(|site| reach.includes(&site.subject()))).then(|| NO_SITE.to_owned()))
+    let is_unmatched = !sites.values().any(|site| reach.includes(&site.subject()));
+    Ok(is_unmatched.then(|| format!("profile/{}: {NO_SITE}", profile.document.name())))
 }
 
 /// The part of a spec that warnings read.

@@ -296,15 +296,21 @@ async fn respond(
     body_warnings: Vec<String>,
     ignored: Option<warnings::WarningCode>,
 ) -> WriteResponse {
-    let WriteOutcome { view, created, mut warnings, .. } = outcome;
+    let WriteOutcome { view, created, warnings, .. } = outcome;
     let after = after_write(api, &view, is_dry_run).instrument(trace_span!("answer")).await?;
-    let mut status = after.status.as_deref();
-    if is_dry_run && view.document.kind() == Kind::Profile {
-        // The conditions describe the stored profile, not the previewed one.
-        status = None;
-        warnings.extend(warnings::of_previewed_profile(api, &view).await?);
+    let is_profile_preview = is_dry_run && view.document.kind() == Kind::Profile;
+    let ignored_in_status =
+        if is_profile_preview { Some(warnings::WarningCode::NothingMatched) } else { ignored };
+    let mut warning_texts = warnings::of_resource(
+        &view.document,
+        &view.resource,
+        after.status.as_deref(),
+        &warnings,
+        ignored_in_status,
+    );
+    if is_profile_preview && ignored.is_none() {
+        warning_texts.extend(warnings::of_previewed_profile(api, &view).await?);
     }
-    let mut warning_texts = warnings::of_resource(&view.document, &view.resource, status, &warnings, ignored);
     warning_texts.extend(body_warnings);
     let code = if created { StatusCode::CREATED } else { StatusCode::OK };
     let answer = (code, [(header::CONTENT_TYPE, JSON)], after.text).into_response();
