@@ -36,8 +36,9 @@ fn chosen(global: &Global, own: PathBuf, others: &Path) -> Result<Vec<PathBuf>, 
     if others.is_empty() {
         let dir = own.parent().unwrap_or(Path::new("."));
         return Err(CliError::Refused(format!(
-            "no node to talk to: {} does not exist. Start a node there (`driftless hub --data-dir {}`), or name one with \
-             --data-dir DIR, --kubeconfig FILE, DRIFTLESS_DATA_DIR, DRIFTLESS_KUBECONFIG or KUBECONFIG",
+            "no node to talk to: {} does not exist. Name a node with --data-dir DIR, --kubeconfig FILE, \
+             DRIFTLESS_DATA_DIR, DRIFTLESS_KUBECONFIG or KUBECONFIG. To create a new fleet there, run `driftless hub \
+             --data-dir {}`; to recover a lost node, see `driftless snapshot restore --help`",
             own.display(),
             dir.display(),
         )));

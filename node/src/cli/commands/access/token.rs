@@ -96,7 +96,7 @@ pub struct Create {
     /// The number of nodes that may join with the token
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub uses: u32,
-    /// Lifetime of the token, at most a year [default: 1h, or 30d with --user]
+    /// Lifetime of the token; for an access token at most a year [default: 1h, or 30d with --user]
     #[arg(long, value_name = "TIME")]
     pub ttl: Option<String>,
     /// With --user, restrict the token to hubs or to edges [default: valid at all nodes]
