@@ -114,10 +114,10 @@ test("three clicks take a change back", async () => {
   await link(`new ${MARKUP}`);
   await sees("hub-us-1");
   await looksRight("change");
-  await press("Take back");
+  await press("Revert");
   await sees("would run something else");
-  await press("Take back");
-  await sees("The change is taken back");
+  await press("Revert");
+  await sees("The change is reverted");
   assert.equal(greeting("store-02"), "Hello");
 });
 

@@ -97,7 +97,7 @@ export const change = (event) => [
           ` at ${trace.author}, ${when(trace.time)}.`,
         ),
         entry && differences(entry, 200),
-        session()?.mayWrite && row(button("Take back", () => takeBack(trace))),
+        session()?.mayWrite && row(button("Revert", () => takeBack(trace))),
       ),
       section(
         "Hubs",
@@ -169,10 +169,10 @@ async function takeBack({ event, kind, name, namespace }) {
   dialog(
     "Take this change back",
     [notes, content, field("Reason", "reason", { required: false })],
-    ["Take back"],
+    ["Revert"],
     async (fields) => {
       await ask(path, { method: "POST", query: { reason: limit(fields).reason } });
-      return "The change is taken back.";
+      return "The change is reverted.";
     },
   );
 }
