@@ -15,6 +15,7 @@ mod judged;
 mod keys;
 mod links;
 mod machines;
+mod manual;
 mod operating;
 mod packages;
 mod released_items;

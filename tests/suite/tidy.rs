@@ -77,11 +77,11 @@ fn dependencies_match_their_documentation() {
         }
     }
     named.retain(|name| !name.starts_with("driftless") && !name.starts_with('#'));
-    let text = read(&root().join("docs/DEPENDENCIES.md"));
+    let text = read(&root().join("docs/internals/dependencies.md"));
     let rows = text.lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next());
     let explained: BTreeSet<String> = rows
         .flat_map(|cell| cell.split(", "))
-        .filter(|name| !["crate", "---"].contains(name))
+        .filter(|name| !["Crate", "---"].contains(name))
         .map(str::to_owned)
         .collect();
     assert_eq!(named, explained);
@@ -159,27 +159,6 @@ fn no_code_matches_the_text_of_a_message() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-#[test]
-fn document_links_resolve() {
-    let mut documents = vec![root().join("README.md")];
-    collect(&root().join("docs"), "md", &mut documents);
-    let mut broken = vec![];
-    for document in &documents {
-        let text = read(document);
-        for target in links(&text) {
-            let path = target.split('#').next().unwrap();
-            if path.is_empty() || path.contains("://") {
-                continue;
-            }
-            if !document.parent().unwrap().join(path).exists() {
-                broken.push(format!("{}: {target}", relative(document).display()));
-            }
-        }
-    }
-    assert!(documents.len() > 2, "{documents:?}");
-    assert!(broken.is_empty(), "links that lead nowhere:\n{}", broken.join("\n"));
-}
-
 /// Returns whether a line of code mentions a crate as a whole word.
 fn imports(code: &str, word: &str) -> bool {
     code.match_indices(word).any(|(at, _)| {
@@ -195,11 +174,6 @@ fn in_string(code: &str, at: usize) -> bool {
     code[..at].matches('"').count() % 2 == 1
 }
 
-/// Returns the targets of all Markdown links, `[text](target)`.
-fn links(text: &str) -> impl Iterator<Item = &str> {
-    text.match_indices("](").filter_map(|(at, _)| text[at + 2..].split([')', '\n']).next())
-}
-
 /// Returns the name and source directory of every crate.
 fn crates() -> Vec<(String, PathBuf)> {
     let manifest = read(&root().join("Cargo.toml"));
@@ -209,7 +183,7 @@ fn crates() -> Vec<(String, PathBuf)> {
     crates.map(|(name, path)| (name.replace('-', "_"), root().join(path).join("src"))).collect()
 }
 
-fn sources() -> Vec<PathBuf> {
+pub(crate) fn sources() -> Vec<PathBuf> {
     let mut found = vec![];
     for folder in ["core", "sync", "node", "bench", "tests"] {
         collect(&root().join(folder), "rs", &mut found);
@@ -218,7 +192,7 @@ fn sources() -> Vec<PathBuf> {
     found
 }
 
-fn collect(below: &Path, extension: &str, found: &mut Vec<PathBuf>) {
+pub(crate) fn collect(below: &Path, extension: &str, found: &mut Vec<PathBuf>) {
     let mut entries: Vec<PathBuf> =
         std::fs::read_dir(below).unwrap().map(|entry| entry.unwrap().path()).collect();
     entries.sort();
