@@ -34,7 +34,7 @@
 //! merges them into a replica. A reader keeps at most one part and the version vectors of the file's scopes in memory,
 //! both bounded.
 //!
-//! For the rationale of this format, see `docs/PROTOCOL.md`.
+//! For the rationale of this format, see `docs/internals/protocol.md`.
 
 mod export;
 mod import;

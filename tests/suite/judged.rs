@@ -1,7 +1,7 @@
 //! Conformance tests: a hub must respond as a real Kubernetes API server does.
 //!
 //! `tests/judged/cases/` has the requests, and `tests/judged/recording.jsonl` has Kubernetes' responses. Intended
-//! differences are listed in a table in `docs/API.md`. Any other difference fails the test, as does a row that matches
+//! differences are listed in a table in `docs/reference/http-api.md`. Any other difference fails the test, as does a row that matches
 //! no difference.
 //!
 //! `tests/judged/open.txt` lists the titles of cases that are known not to conform yet. With `DRIFTLESS_RECORD` set,

@@ -73,7 +73,7 @@ impl EncodingTable {
             let _ = writeln!(
                 message,
                 "\n{name}: the encoding differs from character {same} on\nexpected: {before}\nfound:    {found}\n\
-                 {needs}\nSee docs/STORAGE.md, \"Changes of an encoding\". The line for {path}:\n{name} = {found}"
+                 {needs}\nSee docs/internals/storage.md#changing-an-encoding. The line for {path}:\n{name} = {found}"
             );
         }
         for name in expected.into_keys().filter(|name| sections.contains(section(name))) {

@@ -1,6 +1,6 @@
 // Requests to the node, the session, and the address of the page.
 
-/** An answer of the node; docs/API.md has the forms. @typedef {Record<string, any>} Answer */
+/** A response; see docs/reference/http-api.md. @typedef {Record<string, any>} Answer */
 /** @typedef {Record<string, string | number | undefined | null>} Query */
 /** @typedef {{method?: string, query?: Query, body?: unknown, type?: string, accept?: string, token?: string, signal?: AbortSignal}} Options */
 /** @typedef {{token: string, name: string, node: string, site: string | null, namespaces: string[], mayWrite: boolean, expires: string}} Session */

@@ -1,7 +1,7 @@
 //! Reads input of unknown length into memory, up to a limit.
 //!
 //! Input beyond a limit is an error of the kind [`io::ErrorKind::FileTooLarge`] whose message names the limit. It is
-//! never truncated. `docs/LIMITS.md` lists the limits.
+//! never truncated. `docs/reference/limits.md` lists the limits.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -1,4 +1,4 @@
-# What the centre says about its stores. docs/CLUSTERS.md has the commands.
+# Policy for a fleet of retail stores. docs/how-to/run-a-cluster.md has the commands.
 apiVersion: driftless.dev/v1
 kind: App
 metadata: {name: till}

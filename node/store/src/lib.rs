@@ -31,17 +31,17 @@
 //! }
 //! ```
 //!
-//! The supported API is what this crate root exports. The guide `docs/STORE.md` has the merge rules, limits, costs and
-//! failure modes.
+//! The supported API is what this crate root exports. `docs/reference/embedded-store.md` has the merge rules, costs
+//! and failure modes.
 
 /// Compiles the examples in the README as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]
 struct Readme;
 
-/// Compiles the examples in `docs/STORE.md` as doctests.
+/// Compiles the examples in `docs/reference/embedded-store.md` as doctests.
 #[cfg(all(doctest, feature = "quic"))]
-#[doc = include_str!("../../../docs/STORE.md")]
+#[doc = include_str!("../../../docs/reference/embedded-store.md")]
 struct Guide;
 
 mod error;

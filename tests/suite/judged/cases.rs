@@ -12,7 +12,7 @@
 //! - `{ns}` is the namespace. `{rv2}`, `{uid2}`, `{name2}` and `{continue2}` come from the response to the second step.
 //! - `["WATCH PATH", step, step]` opens a watch, runs these steps while it is open, and yields its events.
 //! - `each` repeats the case for several words, which replace `{each}`. A second word replaces `{a}`.
-//! - `differs` names a row in the table of intended differences in `docs/API.md`.
+//! - `differs` names a row in the table of intended differences in `docs/reference/http-api.md`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const RESOURCES: &str = "/apis/driftless.dev/v1/namespaces";
 #[derive(Debug, Clone)]
 pub(super) struct ConformanceCase {
     pub(super) title: String,
-    /// Row in `docs/API.md` that documents this case's intended difference from Kubernetes.
+    /// Row in `docs/reference/http-api.md` that documents this case's intended difference from Kubernetes.
     pub(super) differs: Option<String>,
     steps: Vec<Vec<Value>>,
 }

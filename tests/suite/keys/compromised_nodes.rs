@@ -1,5 +1,5 @@
 //! Recovery from a stolen edge, a malicious hub and a copied data directory. After the operator has followed
-//! `docs/SECURITY.md`, none of the three can read or write anything new.
+//! `docs/how-to/replace-nodes.md`, none of the three can read or write anything new.
 
 use std::process::Command;
 
@@ -73,10 +73,12 @@ fn compromised_node_cannot_read_or_write_after_documented_recovery() {
     });
 }
 
-/// Returns the recovery commands from `docs/SECURITY.md`, grouped by compromised node.
+/// Returns the recovery commands from `docs/how-to/replace-nodes.md`, grouped by compromised node.
 fn steps() -> [Vec<String>; 3] {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/SECURITY.md")).unwrap();
-    let (_, steps) = page.split_once("### Step by step").unwrap();
+    let page =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/replace-nodes.md"))
+            .unwrap();
+    let (_, steps) = page.split_once("## Respond to a compromise").unwrap();
     let (steps, _) = steps.split_once("\n## ").unwrap();
     let blocks = steps.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap());
     let blocks: Vec<Vec<String>> = blocks.map(|block| block.lines().map(str::to_owned).collect()).collect();

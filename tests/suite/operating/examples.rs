@@ -1,4 +1,4 @@
-//! Applies the examples of `docs/LAYERS.md` to a hub, unchanged.
+//! Applies the examples of `docs/concepts/layering.md` to a hub, unchanged.
 
 use driftless::cli::yaml::{YamlStrictness, each_document};
 use serde_json::Value;
@@ -41,10 +41,12 @@ enum ExampleResult {
     Refused(String),
 }
 
-/// Returns the examples in `docs/LAYERS.md`. Each is a pair of code blocks: manifests and their result.
+/// Returns the examples in `docs/concepts/layering.md`. Each is a pair of code blocks: manifests and their result.
 fn examples() -> Vec<LayersExample> {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/LAYERS.md")).unwrap();
-    let fenced = page.split("```").skip(1).step_by(2);
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/concepts/layering.md"))
+        .unwrap();
+    let (_, examples) = page.split_once("\n## Maps, scalars and lists").unwrap();
+    let fenced = examples.split("```").skip(1).step_by(2);
     let blocks: Vec<(&str, &str)> = fenced.map(|block| block.split_once('\n').unwrap()).collect();
     let example = |pair: &[(&str, &str)]| {
         let [("yaml", manifests), (form, outcome)] = pair else { panic!("{pair:?}") };
@@ -59,7 +61,7 @@ fn examples() -> Vec<LayersExample> {
 
 fn value(yaml: &str) -> Value {
     let mut found = vec![];
-    each_document("docs/LAYERS.md", yaml.as_bytes(), YamlStrictness::Strict, &mut |found_one| {
+    each_document("docs/concepts/layering.md", yaml.as_bytes(), YamlStrictness::Strict, &mut |found_one| {
         found.push(found_one.value)
     })
     .unwrap();

@@ -1,4 +1,4 @@
-//! Commands reject input that exceeds a limit in `docs/LIMITS.md` and name that limit, while running under a resource
+//! Commands reject input that exceeds a limit in `docs/reference/limits.md` and name that limit, while running under a resource
 //! limit far below the input's size.
 
 use std::io::{Read as _, Write as _};

@@ -12,7 +12,7 @@
 //! whatever the order of arrival.
 //!
 //! A fence's id is derived from its author, scope and time, so fences with equal values are interchangeable. See
-//! `docs/STORAGE.md` for the rationale and limits of this design.
+//! `docs/internals/storage.md` for the rationale and limits of this design.
 //!
 //! ```text
 //! fence = 4 | author [32] | 0 [16] | time varint | 0 | scope | version vector of its author: blob | signature [64]

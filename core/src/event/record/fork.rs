@@ -9,7 +9,7 @@
 //!
 //! Replicas that know a fork store the same part of that chain: the events before it. That holds whichever branch
 //! arrived first, whichever two events prove the fork, and however many branches exist. No branch wins: see
-//! `docs/SECURITY.md`.
+//! `docs/internals/security.md`.
 //!
 //! ```text
 //! fork = 3 | author [32] | epoch [16] | u64::MAX - forked seq varint | 0 | group blob | group blob

@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 //! Concurrent edits of one document on two partitioned hubs: the specified outcome for each pair of edit types, in
-//! every delivery order. `docs/MERGING.md` describes these outcomes for operators.
+//! every delivery order. `docs/concepts/consistency.md` describes these outcomes for operators.
 
 mod cases;
 

@@ -297,7 +297,7 @@ pub(crate) fn checkpoint_if_due(
     node: NodeId,
     document: &Document,
 ) -> Result<(), PropertyViolation> {
-    // No replica can prove a fork whose first event was pruned: see "Forks" in `docs/SECURITY.md`.
+    // No replica can prove a fork whose first event was pruned: see `docs/internals/security.md#forks`.
     if world.churn.plan.fork_every_ms > 0 {
         return Ok(());
     }
