@@ -29,6 +29,35 @@ groups:
           description: For half an hour, some connected site has not run what it should. The column APPLIED shows the reason.
           command: driftless get sites; driftless describe site/SITE
 
+      - alert: DriftlessSitesUnhealthy
+        expr: max by (job) (driftless_sites_unhealthy) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} sites are unhealthy"
+          description: The health check, the cluster or an app of these sites fails.
+          command: driftless status; driftless get sites -o wide
+
+  - name: driftless-rollouts
+    rules:
+      - alert: DriftlessRolloutStopped
+        # Every hub reports the same stop. It lasts until an operator acts, so the rule need not wait.
+        expr: max by (job, namespace, rollout, subject, phase, cause) (driftless_rollout_stopped_info) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The rollout {{ $labels.rollout }} of {{ $labels.subject }} is {{ $labels.phase }}"
+          description: "{{ $labels.cause }}"
+          command: "driftless rollout status {{ $labels.rollout }} -n {{ $labels.namespace }}"
+
+      - alert: DriftlessRolloutsIdle
+        expr: max by (job, phase) (driftless_rollouts{phase=~"Pending|Paused"}) > 0
+        for: 24h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} rollouts are {{ $labels.phase }}"
+          description: For a day, some rollout has been paused or unable to start. Its change is not on all its sites.
+          command: driftless status; driftless get rollouts -A
+
   - name: driftless-links
     rules:
       - alert: DriftlessNodeDown

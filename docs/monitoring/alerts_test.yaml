@@ -54,6 +54,59 @@ tests:
       - {alertname: DriftlessManySitesUnreachable, eval_time: 50m, exp_alerts: []}
       - {alertname: DriftlessSitesNotApplied, eval_time: 50m, exp_alerts: []}
 
+  - name: a rollout that undoes itself, until an operator replaces it
+    interval: 1m
+    input_series:
+      # Two hubs report the same stop, which alerts once.
+      - series: 'driftless_rollout_stopped_info{job="driftless", instance="eu", namespace="acme", rollout="base-x7", subject="profile/base", phase="Undone", cause="store-17: exit code 1"}'
+        values: _x5 1x10 stale
+      - series: 'driftless_rollout_stopped_info{job="driftless", instance="us", namespace="acme", rollout="base-x7", subject="profile/base", phase="Undone", cause="store-17: exit code 1"}'
+        values: _x5 1x10 stale
+      - {series: 'driftless_sites_unhealthy{job="driftless", instance="eu"}', values: 0x4 3x30}
+    alert_rule_test:
+      - {alertname: DriftlessRolloutStopped, eval_time: 4m, exp_alerts: []}
+      - alertname: DriftlessRolloutStopped
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels:
+              job: driftless
+              namespace: acme
+              rollout: base-x7
+              subject: profile/base
+              phase: Undone
+              cause: "store-17: exit code 1"
+              severity: warning
+            exp_annotations:
+              summary: The rollout base-x7 of profile/base is Undone
+              description: "store-17: exit code 1"
+              command: driftless rollout status base-x7 -n acme
+      - {alertname: DriftlessRolloutStopped, eval_time: 17m, exp_alerts: []}
+      - {alertname: DriftlessSitesUnhealthy, eval_time: 19m, exp_alerts: []}
+      - alertname: DriftlessSitesUnhealthy
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: driftless, severity: warning}
+            exp_annotations:
+              summary: 3 sites are unhealthy
+              description: The health check, the cluster or an app of these sites fails.
+              command: driftless status; driftless get sites -o wide
+
+  - name: a forgotten rollout, and one that is merely long
+    interval: 1m
+    input_series:
+      - {series: 'driftless_rollouts{job="driftless", instance="eu", phase="Paused"}', values: 1x1500}
+      - {series: 'driftless_rollouts{job="driftless", instance="eu", phase="Running"}', values: 1x1500}
+    alert_rule_test:
+      - {alertname: DriftlessRolloutsIdle, eval_time: 23h, exp_alerts: []}
+      - alertname: DriftlessRolloutsIdle
+        eval_time: 25h
+        exp_alerts:
+          - exp_labels: {job: driftless, phase: Paused, severity: warning}
+            exp_annotations:
+              summary: 1 rollouts are Paused
+              description: For a day, some rollout has been paused or unable to start. Its change is not on all its sites.
+              command: driftless status; driftless get rollouts -A
+
   - name: links
     interval: 1m
     input_series:

@@ -269,7 +269,7 @@ fn each_entry(
 }
 
 /// Returns the Levenshtein distance of two words. It compares only their beginnings, because names are short.
-fn edit_distance(a: &str, b: &str) -> usize {
+pub fn edit_distance(a: &str, b: &str) -> usize {
     const COMPARED_MAX: usize = 48;
     let a: Vec<char> = a.chars().take(COMPARED_MAX).collect();
     let b: Vec<char> = b.chars().take(COMPARED_MAX).collect();

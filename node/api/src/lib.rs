@@ -132,7 +132,8 @@ impl Api {
 
     /// Runs the rollout controller until the node stops. A hub runs it once; `by` is its name in histories.
     pub async fn coordinate_rollouts(self, by: String) {
-        self.0.control.clone().coordinate_rollouts(by).await;
+        let control = &self.0.control;
+        tokio::join!(control.clone().coordinate_rollouts(by), control.clone().log_stopped_rollouts());
     }
 
     fn backend(&self) -> &dyn Backend {

@@ -10,6 +10,7 @@
 //! | [`read_model`] | the resolved configuration and the computed status of each site and profile, updated incrementally |
 //! | [`feed`] | a watch cache for each kind, as in the Kubernetes API server |
 //! | [`rollouts`] | the rollout controller, a level-triggered reconcile loop around `driftless_fleet::rollout` |
+//! | [`stopped_rollouts`] | the rollouts that have stopped by themselves and need an operator |
 //! | [`impact`] | the sites whose configuration a planned change would affect |
 //! | [`trace`] | how far a change has propagated, and why it stopped |
 //! | [`as_of`], [`provenance`] | past states, and the event behind each value |
@@ -48,6 +49,7 @@ pub mod resource_version;
 pub mod rollouts;
 pub mod selection;
 pub mod selector;
+pub mod stopped_rollouts;
 pub mod threads;
 pub mod trace;
 pub mod write;

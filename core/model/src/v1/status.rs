@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::UnknownFields;
 use crate::request::{ApiRequest, RequestPath};
+use crate::resources::rollout::RolloutStatusPhase;
 
 /// `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -65,6 +66,12 @@ pub struct NodeStatus {
     /// The unfinished rollouts; `None` from releases without rollouts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rollouts: Option<Vec<OpenRolloutSummary>>,
+    /// The rollouts that have stopped by themselves and need an operator, newest first; `None` from earlier releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopped_rollouts: Option<Vec<StoppedRolloutSummary>>,
+    /// The sites whose check, cluster or app fails; `None` from earlier releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unhealthy_sites: Option<UnhealthySiteSummary>,
     /// The progress of the newest changes; `None` at an edge.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub changes: Option<Vec<RecentChangeSummary>>,
@@ -271,6 +278,57 @@ pub struct OpenRolloutSummary {
     pub phase: String,
     /// The name of the current wave; `None` before the first.
     pub wave: Option<String>,
+    /// Fields of later releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+/// A rollout that has paused on a failure, is blocked or has undone itself, and that no operator has dealt with.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct StoppedRolloutSummary {
+    /// The namespace of the rollout.
+    pub namespace: String,
+    /// The name of the rollout.
+    pub name: String,
+    /// The profile or app, such as `profile/base`.
+    pub subject: String,
+    /// The phase: `Paused`, `Blocked` or `Undone`.
+    pub phase: RolloutStatusPhase,
+    /// The time of the stop, in RFC 3339.
+    pub since: String,
+    /// The cause, in full.
+    pub message: String,
+    /// Fields of later releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+/// The sites whose condition `Healthy` is false.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct UnhealthySiteSummary {
+    /// The number of such sites.
+    pub total: u64,
+    /// The first few of them.
+    pub sites: Vec<UnhealthySite>,
+    /// Fields of later releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+/// A site, with the reason and the message of its false condition `Healthy`.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct UnhealthySite {
+    /// The namespace of the site.
+    pub namespace: String,
+    /// The name of the site.
+    pub name: String,
+    /// The cause as one word in camel case.
+    pub reason: String,
+    /// The cause as a sentence.
+    pub message: String,
     /// Fields of later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,

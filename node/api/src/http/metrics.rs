@@ -3,6 +3,7 @@
 
 mod latency;
 pub(crate) mod sites;
+mod stopped_rollouts;
 mod text;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -55,6 +56,7 @@ pub(crate) async fn metrics(
     families.extend(api.backend().metrics().await);
     if api.local().site.is_none() {
         families.extend(api.progress_metrics().await?);
+        families.extend(stopped_rollouts::metrics(&api).await?);
     }
     let format = ExpositionFormat::preferred(&headers);
     let mut text = Exposition::new(format);

@@ -1,7 +1,8 @@
 //! Read-only Kubernetes `Event` objects, for `kubectl describe` and `kubectl get events`.
 //!
 //! They are not stored. The serving node derives them from its resources: who made the changes that are still in
-//! effect, which values conflict, and which sites fail. For every change, use `GET /v1/history`.
+//! effect, which values conflict, which sites fail, and which rollouts have stopped. For every change, use
+//! `GET /v1/history`.
 
 mod derived;
 
@@ -20,7 +21,7 @@ use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
 
-use self::derived::{EventReporter, of_document, of_site};
+use self::derived::{EventReporter, of_document, of_site, of_stop};
 use crate::http::request::{self, ListQuery, is_true};
 use crate::http::server::RequestStop;
 use crate::v1::changes::waiter;
@@ -31,6 +32,7 @@ use driftless_control::error::{ResourceName, StatusError};
 use driftless_control::read_model::resolved_sites::every_site;
 use driftless_control::read_model::sites::some_sites;
 use driftless_control::selector::{FieldSelector, ListLabelSelector, SelectorError};
+use driftless_control::stopped_rollouts;
 use driftless_model::encode;
 use driftless_model::meta::ListMeta;
 use driftless_model::resources::event::KubernetesEvent;
@@ -39,6 +41,8 @@ use driftless_model::resources::watch_event::{ResourceWatchEvent, ResourceWatchE
 
 /// Maximum number of events per response. The newest are kept.
 const EVENTS_MAX: usize = 500;
+/// Maximum number of those events that report stopped rollouts.
+const STOPS_MAX: usize = 250;
 /// Maximum number of most recently changed resources that a list covers. Up to as many with conflicts are added.
 const RESOURCES_MAX: usize = 250;
 /// Maximum duration of a watch, after which clients reconnect.
@@ -177,13 +181,30 @@ impl EventSelection {
             }
         }
         events.extend(self.failures(api, &documents, &source).await?);
-        events.retain(|event| {
-            let event = encode(event);
-            self.labels.matches(&event) && self.fields.matches(&event)
-        });
+        events.retain(|event| self.matches(event));
         events.sort_by(|a, b| a.last_timestamp.cmp(&b.last_timestamp));
-        events.drain(..events.len().saturating_sub(EVENTS_MAX));
+        // The events of failing sites are always newer, and must not displace that of the rollout that they stopped.
+        let stops = self.stops(api, &source).await?;
+        events.drain(..events.len().saturating_sub(EVENTS_MAX - stops.len()));
+        events.extend(stops);
+        events.sort_by(|a, b| a.last_timestamp.cmp(&b.last_timestamp));
         Ok((position, events))
+    }
+
+    fn matches(&self, event: &KubernetesEvent) -> bool {
+        let event = encode(event);
+        self.labels.matches(&event) && self.fields.matches(&event)
+    }
+
+    /// Returns the newest matching events of stopped rollouts: one for each `Rollout`, and one for its subject.
+    async fn stops(&self, api: &Api, source: &EventReporter) -> Result<Vec<KubernetesEvent>, StatusError> {
+        let may_read = |document: &Document| self.caller.may_read_document(api.local(), document).is_ok();
+        let stops = stopped_rollouts::unresolved(api, self.namespace.as_deref()).await?;
+        let events = stops.iter().filter(|stop| may_read(&stop.rollout.document)).flat_map(|stop| {
+            let involved = stop.subject.iter().filter(|subject| may_read(&subject.document));
+            involved.chain([&stop.rollout]).map(move |involved| of_stop(stop, involved, source))
+        });
+        Ok(events.filter(|event| self.matches(event)).take(STOPS_MAX).collect())
     }
 
     /// Returns the resource that the field selector names, or else the most recently changed resources and those with

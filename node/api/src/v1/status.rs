@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::{Extension, State};
 use axum::response::Response;
 use driftless_control::error::StatusError;
+use driftless_control::stopped_rollouts::{self, RolloutStop};
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_fleet::document_counts::listed_count;
 use driftless_identity::caller::Right;
@@ -38,6 +39,9 @@ pub(crate) async fn status(
     status.apps = Some(states.apps);
     status.content = Some(NodeContentSummary { sites: states.content, ..content::summary(&api).await? });
     status.rollouts = Some(rollouts::open(&api).await?.iter().map(decode).collect());
+    let stops = stopped_rollouts::unresolved(&api, None).await?;
+    status.stopped_rollouts = Some(stops.iter().map(RolloutStop::summary).collect());
+    status.unhealthy_sites = Some(states.unhealthy);
     // Only hubs know of other sites.
     if api.local().site.is_none() {
         status.changes = Some(api.progress(CHANGES_SHOWN).await?.iter().map(decode).collect());
@@ -63,6 +67,8 @@ async fn of_namespace(
     let states = sites::states(api, Some((namespace, site))).await?;
     let mut rollouts: Vec<OpenRolloutSummary> = rollouts::open(api).await?.iter().map(decode).collect();
     rollouts.retain(|rollout| rollout.namespace == *namespace);
+    let mut stops = stopped_rollouts::unresolved(api, Some(namespace)).await?;
+    stops.retain(|stop| caller.may_read_document(api.local(), &stop.rollout.document).is_ok());
     let changes = match api.local().site {
         None => Some(api.readable_progress(caller, CHANGES_SHOWN).await?.iter().map(decode).collect()),
         Some(_) => None,
@@ -87,6 +93,8 @@ async fn of_namespace(
         apps: Some(states.apps),
         content: Some(NodeContentSummary { sites: states.content, ..Default::default() }),
         rollouts: Some(rollouts),
+        stopped_rollouts: Some(stops.iter().map(RolloutStop::summary).collect()),
+        unhealthy_sites: Some(states.unhealthy),
         changes,
         ..Default::default()
     })

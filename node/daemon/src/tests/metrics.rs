@@ -21,7 +21,8 @@ const OPEN_METRICS: &str = "application/openmetrics-text;version=1.0.0;q=0.5,tex
 /// Labels that Prometheus adds, and the label of a bucket.
 const ADDED: [&str; 3] = ["job", "instance", "le"];
 
-/// Test fleet of two hubs (one stopped), an edge whose hook fails, and two more sites without nodes.
+/// Test fleet of two hubs (one stopped), an edge whose hook fails, two more sites without nodes, and a rollout that
+/// has paused on a failure.
 struct MetricsFleet {
     dir: tempfile::TempDir,
     hub: Daemon,
@@ -70,6 +71,7 @@ impl MetricsFleet {
         wait_until(&first, move |node| node.replica.authority().is_enrolled(&key)).await;
         second.stop().await.unwrap();
         write(&first, Kind::Profile, "late", json!({"priority": 1, "selector": {"matchAll": true}})).await;
+        pause_a_rollout(&first).await;
         Self { dir, hub: first, edge, gone: key }
     }
 
@@ -119,10 +121,26 @@ impl MetricsFleet {
     }
 }
 
+/// Writes an app and its rollout as the second hub would have left them after a failure.
+async fn pause_a_rollout(hub: &Daemon) {
+    let step = json!({"id": "a1", "number": 1, "slot": "stable", "from": "1", "to": "2", "state": "Pause",
+        "generation": 1, "steps": 1, "waves": []});
+    let app = json!({"spec": {"channels": {"stable": "1"}}, "status": {"moves": {"pos-2": {"hub-2": [step]}}}});
+    put(hub, Kind::App, "pos", app).await;
+    let subject = json!({"kind": "App", "name": "pos", "channel": "stable", "to": "2"});
+    let spec = json!({"subject": subject, "coordinator": "hub-2", "state": "Pause", "waves": [{"name": "all"}]});
+    let status = json!({"phase": "Paused", "id": "a1", "from": "1", "to": "2", "failure": "store-09: pos fails"});
+    put(hub, Kind::Rollout, "pos-2", json!({"spec": spec, "status": status})).await;
+}
+
 async fn write(hub: &Daemon, kind: Kind, name: &str, spec: Value) {
-    let metadata = json!({"name": name, "namespace": "default"});
-    let resource =
-        json!({"apiVersion": "driftless.dev/v1", "kind": kind.name(), "metadata": metadata, "spec": spec});
+    put(hub, kind, name, json!({"spec": spec})).await;
+}
+
+async fn put(hub: &Daemon, kind: Kind, name: &str, mut resource: Value) {
+    resource["apiVersion"] = json!("driftless.dev/v1");
+    resource["kind"] = json!(kind.name());
+    resource["metadata"] = json!({"name": name, "namespace": "default"});
     let document = Document::new(kind, "default", name).unwrap();
     let write = DocumentWrite::new(document, ChangeRequest::Put(resource), "ann", clock::now_ms());
     let written = hub.runtime().owner.write_async(move |node| node.replica.write(write).map(|_| ()));
@@ -154,6 +172,7 @@ async fn reference_page_rules_and_panels_match_the_metrics_of_a_fleet_with_probl
         &[
             "driftless_hub_connected{peer=\"hub-2\"} 1",
             "driftless_read_only 0",
+            "driftless_rollouts_stopped{phase=\"Paused\"} 1",
             "driftless_sites_ambiguous 3",
             "driftless_sites_denied 1",
             "driftless_sites_not_applied{reason=\"HookFailed\"} 1",

@@ -17,7 +17,10 @@ use driftless_fleet::site_reports::{OUTSIDE_WINDOW, PREFETCHING};
 use driftless_model::meta::ConditionStatus;
 use driftless_model::resources::rollout::RolloutStatusPhase;
 use driftless_model::resources::site_status::SiteAppState;
-use driftless_model::v1::status::{ClusterAppCounts, ClusterAppSummary, FailedClusterApp, SiteDriftCounts};
+use driftless_model::v1::status::{
+    ClusterAppCounts, ClusterAppSummary, FailedClusterApp, SiteDriftCounts, UnhealthySite,
+    UnhealthySiteSummary,
+};
 use tokio::time::Instant;
 
 use crate::Api;
@@ -52,6 +55,8 @@ const OTHER: &str = "Other";
 const APP_STATES: [&str; 3] = ["Ready", "Progressing", "Failed"];
 /// Maximum number of failed apps listed in the status.
 const FAILED_APPS_MAX: usize = 10;
+/// Maximum number of unhealthy sites listed in the status.
+const UNHEALTHY_SITES_MAX: usize = 10;
 
 /// How long site counts are cached, as a multiple of the time taken to compute them. This bounds the CPU share of
 /// scrapes.
@@ -84,6 +89,8 @@ struct SiteStateCounts {
     apps: BTreeMap<&'static str, usize>,
     /// Details of the first `FAILED_APPS_MAX` failed apps.
     failed_apps: Vec<FailedClusterApp>,
+    /// Details of the first `UNHEALTHY_SITES_MAX` unhealthy sites.
+    unhealthy_sites: Vec<UnhealthySite>,
 }
 
 /// The counts of sites and apps that `/v1/status` shows.
@@ -92,6 +99,7 @@ pub(crate) struct SiteStateSummary {
     /// The number of sites by the state of their content.
     pub(crate) content: BTreeMap<String, u64>,
     pub(crate) apps: ClusterAppSummary,
+    pub(crate) unhealthy: UnhealthySiteSummary,
 }
 
 /// Returns the metrics of sites.
@@ -163,11 +171,12 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
 
 /// Returns current (uncached) counts of sites by drift state, sites by content state, and cluster apps by state.
 ///
-/// If `reader` gives a namespace and a site, only that namespace is counted and only that site's failed apps are
+/// If `reader` gives a namespace and a site, only that namespace is counted and only that site's failures are
 /// listed.
 pub(crate) async fn states(api: &Api, reader: Option<(&str, &str)>) -> Result<SiteStateSummary, StatusError> {
     let mut counts = count(api, reader.map(|(namespace, _)| namespace)).await?;
     counts.failed_apps.retain(|app| reader.is_none_or(|(_, site)| app.site == site));
+    counts.unhealthy_sites.retain(|found| reader.is_none_or(|(_, site)| found.name == site));
     let of = |counts: &BTreeMap<&str, usize>, state: &str| counts.get(state).copied().unwrap_or(0) as u64;
     let drift = |status: ConditionStatus| of(&counts.drift, drift::state(status.as_str()));
     let apps = |state: SiteAppState| of(&counts.apps, state.as_str());
@@ -187,6 +196,11 @@ pub(crate) async fn states(api: &Api, reader: Option<(&str, &str)>) -> Result<Si
                 ..Default::default()
             },
             failed: counts.failed_apps,
+            ..Default::default()
+        },
+        unhealthy: UnhealthySiteSummary {
+            total: counts.unhealthy as u64,
+            sites: counts.unhealthy_sites,
             ..Default::default()
         },
     })
@@ -287,12 +301,27 @@ impl SiteStateCounts {
                 });
             }
         }
-        self.unhealthy +=
-            usize::from(site.healthy().is_some_and(|healthy| healthy.status == ConditionStatus::False));
+        self.add_health(site);
         self.ambiguous += usize::from(!site.outcome.ambiguous.is_empty());
         self.denied += usize::from(!site.outcome.denied.is_empty());
         if let Some(reason) = why_not_applied(api, site) {
             *self.not_applied.entry(reason).or_default() += 1;
+        }
+    }
+
+    fn add_health(&mut self, site: &ResolvedSite) {
+        let Some(healthy) = site.healthy().filter(|found| found.status == ConditionStatus::False) else {
+            return;
+        };
+        self.unhealthy += 1;
+        if self.unhealthy_sites.len() < UNHEALTHY_SITES_MAX {
+            self.unhealthy_sites.push(UnhealthySite {
+                namespace: site.facts.document.namespace().to_owned(),
+                name: site.facts.document.name().to_owned(),
+                reason: healthy.reason,
+                message: healthy.message,
+                ..Default::default()
+            });
         }
     }
 }

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use driftless_control::read_model::resolved_site::ResolvedSite;
 use driftless_control::resource_version::LAST_APPLIED;
+use driftless_control::stopped_rollouts::RolloutStop;
 use driftless_core::document::{DocumentState, RegisterConflict, Stamp, Stamped, is_node_annotation, view};
 use driftless_core::name::Document;
+use driftless_core::replica::View;
 use driftless_core::resolve::path::ValuePath;
+use driftless_fleet::rollout::RolloutPhase;
 use driftless_format::time::rfc3339;
 use driftless_model::meta::{Condition, ConditionStatus, ObjectMeta};
 use driftless_model::resources::event::KubernetesEventType::{self, Normal, Warning};
@@ -88,6 +91,24 @@ pub(super) fn of_site(site: &ResolvedSite, now_ms: u64, source: &EventReporter) 
         event(&id, Warning, "AppFailed", &format!("{name} {version}: {reason}: {message}"))
     });
     found.chain(failed).collect()
+}
+
+/// Returns the event of a stopped rollout for `involved`, which is the `Rollout` or its subject.
+pub(super) fn of_stop(stop: &RolloutStop, involved: &View, source: &EventReporter) -> KubernetesEvent {
+    let reason = match stop.phase {
+        RolloutPhase::Paused => "RolloutPaused",
+        RolloutPhase::Undone => "RolloutUndone",
+        _ => "RolloutBlocked",
+    };
+    let message = if involved.document == stop.rollout.document {
+        stop.message.clone()
+    } else {
+        format!("rollout {}: {}", stop.rollout.document.name(), stop.message)
+    };
+    let uid = ObjectMeta::of(&involved.resource).uid;
+    let object = InvolvedObject { document: &involved.document, uid, source };
+    // The message is not clipped, because the cause comes last. The coordinator has limited its length.
+    KubernetesEvent { message, ..object.event(&stop.id, Warning, reason, "", stop.since_ms) }
 }
 
 /// The `involvedObject` of the events being built.

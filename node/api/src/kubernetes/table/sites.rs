@@ -1,5 +1,6 @@
 //! The columns of sites, and of the machines and drift reports that belong to them.
 
+use driftless_fleet::site_reports::HEALTHY;
 use driftless_fleet::site_reports::cluster::OBJECTS;
 use driftless_model::decode;
 use driftless_model::meta::{Condition, ConditionStatus};
@@ -30,6 +31,8 @@ pub(super) fn site_cells(resources: &[Value], now_ms: u64) -> TableCells {
     let sites: Vec<SiteView> = resources.iter().map(decode).collect();
     // Fleets without clusters see the column of apps only in wide tables.
     let has_cluster = sites.iter().any(|site| site.status.cluster.is_some());
+    // The same goes for the column of health in fleets where no site reports it.
+    let has_health = sites.iter().any(|site| Condition::find(&site.status.conditions, HEALTHY).is_some());
     let columns = [
         name_column(),
         text::<SiteView>("Region", |site, _| json!(site.spec.region)),
@@ -54,6 +57,7 @@ pub(super) fn site_cells(resources: &[Value], now_ms: u64) -> TableCells {
         wide::<SiteView>("Version", |site, _| names(site.status.versions.as_deref())),
         wide("Why", |site, _| first_problem(site)),
         Column { priority: u8::from(!has_cluster), ..text("Apps", |site, _| ready_apps(site)) },
+        Column { priority: u8::from(!has_health), ..text("Healthy", |site, _| health(site)) },
     ];
     TableCells::of(&columns, &sites, now_ms)
 }
@@ -108,6 +112,11 @@ fn names(names: Option<&[String]>) -> Value {
 /// Returns the status of a condition: True, False, or Unknown if it was not reported.
 fn condition_status(site: &SiteView, kind: &str) -> Value {
     text_or_unknown(Condition::find(&site.status.conditions, kind).map(|found| found.status.as_str()))
+}
+
+/// Returns the status of the condition `Healthy`, or a dash for a site that has neither a check nor a cluster.
+fn health(site: &SiteView) -> Value {
+    json!(Condition::find(&site.status.conditions, HEALTHY).map_or("-", |found| found.status.as_str()))
 }
 
 /// Returns the reason of the first condition that shows a problem.

@@ -8,7 +8,7 @@ use driftless_format::size::human_size;
 use driftless_format::time::{human_duration, rfc3339};
 use driftless_model::v1::status::{
     ClusterAppCounts, ClusterAppSummary, FleetRole, NodeContentSummary, NodeStatus, NodeStatusRequest,
-    OpenRolloutSummary, RecentChangeSummary, SiteDriftCounts,
+    OpenRolloutSummary, RecentChangeSummary, SiteDriftCounts, StoppedRolloutSummary, UnhealthySiteSummary,
 };
 
 use crate::cli::client::context::CliSession;
@@ -76,9 +76,11 @@ fn at_a_glance(status: &NodeStatus) -> String {
     for apps in status.apps.iter().flat_map(apps_lines) {
         line("Apps", apps);
     }
-    for OpenRolloutSummary { namespace, name, phase, wave, .. } in status.rollouts.iter().flatten() {
-        let wave = wave.as_ref().map_or_else(String::new, |wave| format!(" at {wave}"));
-        line("Rollout", format!("{name} in {namespace}: {phase}{wave}"));
+    if let Some(unhealthy) = status.unhealthy_sites.as_ref().and_then(unhealthy_line) {
+        line("Unhealthy", unhealthy);
+    }
+    for rollout in rollout_lines(status) {
+        line("Rollout", rollout);
     }
     if let Some(contact_ms) = status.last_contact.filter(|_| status.role != FleetRole::Hub) {
         let ago = human_duration(now_ms().saturating_sub(contact_ms));
@@ -115,7 +117,6 @@ fn apps_lines(apps: &ClusterAppSummary) -> Vec<String> {
     let sum = ([ready, progressing, failed] != [0; 3])
         .then(|| format!("{ready} ready, {progressing} progressing, {failed} failed"));
     let failed = apps.failed.iter().map(|app| {
-        let printable = |text: &str| text.replace(char::is_control, " ");
         let [namespace, site, name] = [&app.namespace, &app.site, &app.app].map(|text| printable(text));
         let [version, reason, message] = [&app.version, &app.reason, &app.message]
             .map(|text| printable(text.as_deref().unwrap_or_default()));
@@ -123,6 +124,42 @@ fn apps_lines(apps: &ClusterAppSummary) -> Vec<String> {
         format!("{} fails at {site}{namespace}: {reason}: {message}", format!("{name} {version}").trim_end())
     });
     sum.into_iter().chain(failed).collect()
+}
+
+/// Formats the number of unhealthy sites, with the first as an example. Returns `None` if there are none.
+fn unhealthy_line(unhealthy: &UnhealthySiteSummary) -> Option<String> {
+    let example = unhealthy.sites.first().map(|site| {
+        let namespace =
+            if site.namespace == "default" { String::new() } else { format!(" in {}", site.namespace) };
+        let lead = if unhealthy.total == 1 { "," } else { ", such as" };
+        printable(&format!("{lead} {}{namespace}: {}: {}", site.name, site.reason, site.message))
+    });
+    let sites = if unhealthy.total == 1 { "site" } else { "sites" };
+    (unhealthy.total > 0).then(|| format!("{} {sites}{}", unhealthy.total, example.unwrap_or_default()))
+}
+
+/// Formats one line for each rollout that is unfinished or has stopped by itself, the latter with its cause.
+fn rollout_lines(status: &NodeStatus) -> Vec<String> {
+    let open = status.rollouts.as_deref().unwrap_or_default();
+    let stops = status.stopped_rollouts.as_deref().unwrap_or_default();
+    let at_wave = |open: Option<&OpenRolloutSummary>| {
+        open.and_then(|open| open.wave.as_ref()).map_or_else(String::new, |wave| format!(" at {wave}"))
+    };
+    let stopped = stops.iter().map(|stop| {
+        let wave = at_wave(open.iter().find(|open| open.namespace == stop.namespace && open.name == stop.name));
+        let StoppedRolloutSummary { namespace, name, subject, phase, message, .. } = stop;
+        printable(&format!("{name} in {namespace}: {phase}{wave} ({subject}): {message}"))
+    });
+    let others = open
+        .iter()
+        .filter(|open| !stops.iter().any(|stop| stop.namespace == open.namespace && stop.name == open.name))
+        .map(|open| format!("{} in {}: {}{}", open.name, open.namespace, open.phase, at_wave(Some(open))));
+    stopped.chain(others).collect()
+}
+
+/// Replaces the control characters of a text that a site has reported.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 /// Formats the progress of one change.
