@@ -33,12 +33,17 @@ const FORKS_SHOWN_MAX: usize = 64;
 impl Runtime {
     /// Returns the node's [`PeerList`].
     pub(crate) async fn peers_json(&self) -> Result<Value, StatusError> {
-        let peers = self.owner.read_async(|node| {
+        let is_hub = self.identity().is_hub();
+        let peers = self.owner.read_async(move |node| {
             let now = now_ms();
             let engine_now = node.now_ms();
             let wall = |engine_ms: u64| now.saturating_sub(engine_now.saturating_sub(engine_ms));
             let presences = CachedPresence::of(node);
-            let peers = node.engine.peers();
+            let mut peers = node.engine.peers();
+            // At an edge without an uplink, the row of a revoked hub says why.
+            if is_hub || node.engine.site_has_uplink() {
+                peers.retain(|peer| !is_revoked_hub(node, peer));
+            }
             let lags = lag::lags(node, &peers, now);
             let row = |peer: &PeerStatus| {
                 let last_heard = match peer.session {
@@ -165,6 +170,11 @@ fn peer_link(node: &DaemonNode, peer: &PeerStatus, wall: &impl Fn(u64) -> u64) -
         cut,
         ..Default::default()
     }
+}
+
+/// Returns whether a peer is a revoked hub whose last session has ended. It never returns, so its lag only grows.
+fn is_revoked_hub(node: &DaemonNode, peer: &PeerStatus) -> bool {
+    peer.peer.kind.is_hub() && peer.session.is_none() && node.replica.authority().is_revoked(&peer.peer.key)
 }
 
 /// Returns why the last session with a peer ended, unless there is a new one.

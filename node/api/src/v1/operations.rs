@@ -1,20 +1,26 @@
 //! Administrative endpoints of the node: status, peers, cutting links, compaction and revocation.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::HeaderMap;
+use axum::response::{IntoResponse as _, Response};
 use driftless_control::error::StatusError;
+use driftless_control::write::site_limits::SITES_NAMED_MAX;
+use driftless_core::name::{Document, Kind};
 use driftless_format::time::parse_duration;
+use driftless_model::decode;
 use driftless_model::v1::access::CallerIdentity;
-use driftless_model::v1::authority::RevokeKeysRequest;
+use driftless_model::v1::authority::{RevokeKeysRequest, RevokeKeysResponse};
 use driftless_model::v1::peers::{ALL_PEERS, CutPeerRequest, HealPeerRequest};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 
 use super::JsonResult;
 use crate::http::gate::PresentedCredential;
-use crate::http::request;
+use crate::http::{request, warnings};
 use crate::{Api, Caller, CredentialOrigin, NodeOperation};
 
 /// `GET /v1/whoami`.
@@ -83,13 +89,46 @@ pub(crate) async fn revoke(
     Extension(vouched): Extension<PresentedCredential>,
     headers: HeaderMap,
     body: Body,
-) -> JsonResult {
+) -> Result<Response, StatusError> {
     let request = request::json(&headers, body).await?;
+    // The node itself rejects a malformed request.
+    let parsed = RevokeKeysRequest::deserialize(&request).unwrap_or_default();
     // A prepared revocation has no effect until the holder of the authority's key signs it.
-    if !RevokeKeysRequest::deserialize(&request).is_ok_and(|request| request.prepare) {
+    if !parsed.prepare {
         check_authority(&api, &vouched, &caller)?;
     }
-    operate(&api, NodeOperation::Revoke { request, by: caller.name }).await
+    let sites = if parsed.site.is_none() { sites_by_hub(&api).await? } else { BTreeMap::new() };
+    let response = operate(&api, NodeOperation::Revoke { request, by: caller.name }).await?;
+    let revoked = decode::<RevokeKeysResponse>(&response.0).revoked.into_iter().flatten();
+    let nodes: BTreeSet<String> = revoked.map(|key| key.node).chain(parsed.hub).collect();
+    let found: Vec<String> = nodes.iter().filter_map(|hub| Some(uplink_warning(hub, sites.get(hub)?))).collect();
+    Ok(warnings::with(response.into_response(), &found))
+}
+
+/// Returns the sites that were last seen at each of the other hubs.
+async fn sites_by_hub(api: &Api) -> Result<BTreeMap<String, Vec<Document>>, StatusError> {
+    let mut by_hub: BTreeMap<String, Vec<Document>> = BTreeMap::new();
+    for site in api.read(|held| held.names(Kind::Site, None, &BTreeMap::new())).await? {
+        if let Some(hub) = api.backend().presence(site.namespace(), site.name()).hub {
+            by_hub.entry(hub).or_default().push(site);
+        }
+    }
+    Ok(by_hub)
+}
+
+/// Returns the warning about the sites of a revoked hub. Hubs do not know which other hubs an edge may dial.
+fn uplink_warning(hub: &str, sites: &[Document]) -> String {
+    let name = |site: &Document| format!("{}/{}", site.namespace(), site.name());
+    let named: Vec<String> = sites.iter().take(SITES_NAMED_MAX).map(name).collect();
+    let more = match sites.len() - named.len() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    format!(
+        "the sites of hub {hub} lose their uplink. They move to another hub, but an edge whose --hub names only \
+         {hub}, or that can reach no other, stays offline until you give it another address: {}{more}",
+        named.join(", ")
+    )
 }
 
 /// `POST /v1/decommission`.

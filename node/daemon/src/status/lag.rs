@@ -65,7 +65,8 @@ pub(crate) fn with_lag(link: PeerLink, last_heard_ms: u64, lag: Option<&Lag>) ->
 
 /// Returns metrics: the number of peers by kind and state, and the lag of hubs and of lagging peers.
 pub(crate) fn metrics(node: &DaemonNode) -> Vec<Metric> {
-    let peers = newest(node.engine.peers());
+    let mut peers = newest(node.engine.peers());
+    peers.retain(|peer| !super::is_revoked_hub(node, peer));
     let lags = lags(node, &peers, now_ms());
     let mut counts: BTreeMap<(&str, &str), f64> = BTreeMap::new();
     for peer in &peers {
