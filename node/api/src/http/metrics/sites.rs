@@ -29,13 +29,14 @@ use crate::v1::rollouts;
 
 /// Label values for why a site does not run its desired configuration. Each site is counted under the first that
 /// applies.
-const REASONS: [&str; 14] = [
+const REASONS: [&str; 15] = [
     NOT_RESOLVED,
     NOT_CONNECTED,
     "HookFailed",
     "HookTimedOut",
     "RenderFailed",
     "ClusterFailed",
+    "Reverted",
     "NoProfile",
     "Held",
     OUTSIDE_WINDOW,
