@@ -29,6 +29,8 @@ pub enum Capability {
     Retention = 7,
     /// Sends an embedded store only the spaces that its invitation names. Since 0.3.0.
     SpaceRights = 8,
+    /// Keeps sites on `status.base` of a profile or app that has `spec.rollout`. Since 0.3.0.
+    RolloutStrategies = 9,
 }
 
 impl Capability {
@@ -40,6 +42,7 @@ impl Capability {
         Self::ContentQuotas,
         Self::Entries,
         Self::Retention,
+        Self::RolloutStrategies,
         Self::Rollouts,
         Self::SpaceRights,
         Self::Transactions,
@@ -57,6 +60,7 @@ impl Capability {
             Self::Transactions => "transactions",
             Self::Retention => "retention",
             Self::SpaceRights => "space-rights",
+            Self::RolloutStrategies => "rollout-strategies",
         }
     }
 
@@ -141,6 +145,7 @@ mod tests {
             "transactions",
             "retention",
             "space-rights",
+            "rollout-strategies",
         ];
         for (bit, name) in names.into_iter().enumerate() {
             assert_eq!(Capability::from_name(name).into_iter().collect::<Capabilities>().bits(), 1 << bit);

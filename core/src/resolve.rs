@@ -253,11 +253,11 @@ fn resolution(
 
 /// Returns the revision of a spec: BLAKE3 of its canonical form, in hex.
 ///
-/// The hash omits the field `revision`, so that a profile can pin its own revision. A spec without a
-/// canonical form has an empty revision, which resolution refuses.
+/// The hash omits `revision`, so that a profile can pin its own revision, and `rollout`, which says how content is
+/// delivered and is not content. A spec without a canonical form has an empty revision, which resolution refuses.
 pub fn revision(spec: &Value) -> String {
     let bytes = match spec {
-        Value::Object(map) => canonical_object_without(map, "revision"),
+        Value::Object(map) => canonical_object_without(map, &["revision", "rollout"]),
         other => canonical_json(other),
     };
     bytes.map(|bytes| blake3::hash(&bytes).to_hex().to_string()).unwrap_or_default()

@@ -8,6 +8,7 @@ pub(crate) mod errors;
 pub mod kinds;
 pub mod names;
 pub mod objects;
+mod rollouts;
 pub mod selector;
 pub mod series;
 pub mod shape;

@@ -3,6 +3,7 @@
 mod images;
 mod layout;
 mod registry;
+mod rollback;
 mod sites;
 
 use std::path::PathBuf;

@@ -2,6 +2,7 @@
 
 mod bundles;
 mod catching_up;
+mod cut_off;
 mod federation;
 mod fleet;
 mod lifecycle;

@@ -1,6 +1,7 @@
 //! End-to-end tests of operators' everyday tasks.
 
 mod bad_input;
+mod change_states;
 mod commands;
 mod conditions;
 mod demo;
@@ -13,5 +14,6 @@ mod policy;
 mod provenance;
 mod rollouts;
 mod running;
+mod signals;
 mod trace;
 mod verbs;

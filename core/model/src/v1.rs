@@ -9,6 +9,7 @@ pub mod batch_get;
 pub mod blame;
 pub mod bundle;
 pub mod can_i;
+pub mod change_state;
 pub mod changes;
 pub mod cluster;
 pub mod conflicts;

@@ -73,10 +73,10 @@ pub fn same_value(a: &Value, b: &Value) -> bool {
 /// Encodes an object as [`canonical_json`] does, but omits the key `without`.
 pub(crate) fn canonical_object_without(
     object: &Map<String, Value>,
-    without: &str,
+    without: &[&str],
 ) -> Result<Vec<u8>, CanonicalError> {
     let mut out = Vec::with_capacity(256);
-    write_object(&mut out, object.iter().filter(|(key, _)| *key != without), 0)?;
+    write_object(&mut out, object.iter().filter(|(key, _)| !without.contains(&key.as_str())), 0)?;
     Ok(out)
 }
 

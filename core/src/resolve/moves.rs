@@ -1,13 +1,20 @@
 //! Rollout admission: which revision of a profile or version of an app a site runs during a rollout.
 //!
 //! A *slot* is what one rollout changes: the revision of a profile, or one channel of an app. Its *base* value is in
-//! the spec. The profile or app also stores the rollout's progress, so deleting a `Rollout` changes nothing at any
-//! site:
+//! the spec, unless the status overrides it. The profile or app also stores the rollout's progress, so deleting a
+//! `Rollout` changes nothing at any site:
 //!
 //! | field | content |
 //! | --- | --- |
 //! | `status.moves.<rollout>.<hub>` | a list of [`RolloutMove`]s, as one register of the hub that wrote last |
 //! | `status.since.<slot>` | the lowest [`RolloutMove::number`] that is still in effect |
+//! | `status.base.<slot>` | the last revision or version that was released to all sites |
+//! | `status.staged.<slot>.<target>` | the hub at which an operator wrote a target without releasing it to all sites |
+//!
+//! `status.base` is the base if the spec has a strategy in `spec.rollout`, so the spec can always state the newest
+//! intent. It is also the base of an unpinned slot that has a staged target. Removing a pin or a strategy removes the
+//! staged targets that its hub knows, so this happens only if another hub staged one concurrently. The merge then
+//! releases nothing that the operator had not seen.
 //!
 //! A hub writes its own register and removes the others that it has seen. Concurrent writes therefore coexist, and
 //! readers join them. Nodes without rollout support thus still build identical documents.
@@ -77,6 +84,9 @@ pub struct RolloutMove {
     /// Sites that rank below a wave's threshold but wait for a disruption budget.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub held_back: BTreeSet<String>,
+    /// Time within which an edge must reach a hub and pass its check after the change, or else revert it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirm_within_ms: Option<u64>,
 }
 
 /// A wave that a rollout has reached, and how far it has admitted its sites.
@@ -103,8 +113,10 @@ pub struct SiteRank(pub u64);
 pub struct RolloutMoves {
     all: Vec<RolloutMove>,
     since: BTreeMap<String, u32>,
-    /// The value of each slot in the spec.
+    /// The stored base of each slot.
     written: BTreeMap<String, String>,
+    /// The slots whose base is stored in the status rather than in the spec.
+    in_status: BTreeSet<String>,
 }
 
 impl RolloutMoves {
@@ -128,7 +140,20 @@ impl RolloutMoves {
         let channels = entries(&spec["channels"]).map(|(channel, version)| (channel.as_str(), version));
         let slots = channels.chain([(REVISION_SLOT, &spec[REVISION_SLOT])]);
         let written = slots.filter_map(|(slot, base)| Some((slot.to_owned(), base.as_str()?.to_owned())));
-        Self { all, since, written: written.collect() }
+        let mut moves = Self { all, since, written: written.collect(), in_status: BTreeSet::new() };
+        for (slot, base) in entries(&resource["status"]["base"]) {
+            let is_revision = slot == REVISION_SLOT;
+            let is_pinned = is_revision && !moves.written(slot).is_empty();
+            let is_staged = entries(&resource["status"]["staged"][slot]).next().is_some();
+            let applies = spec["rollout"].is_object() || (is_staged && !is_pinned);
+            if let Some(base) =
+                base.as_str().filter(|_| applies && (is_revision || moves.written.contains_key(slot)))
+            {
+                moves.written.insert(slot.clone(), base.to_owned());
+                moves.in_status.insert(slot.clone());
+            }
+        }
+        moves
     }
 
     /// Returns the rollout whose target a site runs in a slot, or `None` if the site runs the [base](Self::base).
@@ -159,7 +184,12 @@ impl RolloutMoves {
         self.counting().find(is_undone).map_or(written, |undone| &undone.from)
     }
 
-    /// Returns a slot's value in the spec, or an empty string. Nodes without rollout support run this value.
+    /// Returns the slots whose base is stored in `status.base` rather than in the spec.
+    pub fn slots_in_status(&self) -> impl Iterator<Item = &str> {
+        self.in_status.iter().map(String::as_str)
+    }
+
+    /// Returns a slot's stored base, or an empty string. Unlike [`Self::base`], it ignores a concurrent undo.
     pub fn written(&self, slot: &str) -> &str {
         self.written.get(slot).map_or("", String::as_str)
     }

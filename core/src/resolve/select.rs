@@ -205,10 +205,11 @@ fn select_profile<'a>(
     labels: &BTreeMap<String, String>,
     claims: &BTreeMap<String, String>,
 ) -> Result<Option<SelectedLayer<'a>>, ResolutionFailure> {
-    const KNOWN: [&str; 11] = [
+    const KNOWN: [&str; 12] = [
         "priority",
         "lifecycle",
         "revision",
+        "rollout",
         "selector",
         "variables",
         "values",

@@ -2,10 +2,11 @@
 
 use super::names::{check_dns_label, check_label_key, check_name, check_owned_name, check_site_name};
 use super::objects::ClosedKind;
+use super::rollouts::{ROLLOUT, STRATEGY};
 use super::series::VersionSeries;
 use super::shape::FieldShape::{self, *};
 use super::shape::{Field, field, required};
-use super::specs::{check_digest, check_duration, check_portion, check_time};
+use super::specs::{check_digest, check_duration, check_time};
 use crate::name;
 use crate::resolve::path::ValuePath;
 
@@ -191,6 +192,11 @@ const PROFILE: &[Field] = &[
         Text,
         "The pinned revision. Edits, of the selector too, take effect when the pin moves.",
     ),
+    field(
+        "rollout",
+        Fields(STRATEGY),
+        "The rollout strategy. With it, every later change of the spec, and the deletion, goes out in waves.",
+    ),
     required("selector", Selector, "Which sites it applies to."),
     field(
         "variables",
@@ -274,6 +280,11 @@ const APP: &[Field] = &[
     field("source", Map(&Text), "Where artifacts come from, as oci: registry/repository."),
     field("channels", Map(&Checked(check_not_blank)), "The version to which each channel points."),
     field(
+        "rollout",
+        Fields(STRATEGY),
+        "The rollout strategy. With it, every move of a channel goes out in waves.",
+    ),
+    field(
         "follow",
         Map(&Checked(|text| text.parse::<VersionSeries>().map(drop))),
         "By channel, the versions to which `import` moves it, as in 2.x, 2.4.x or x. With -0 at the end, prereleases count.",
@@ -349,99 +360,6 @@ const ARTIFACT: &[Field] = &[
     field("subject", Checked(check_digest), "The image that a signature or an attestation belongs to."),
 ];
 
-const ROLLOUT: &[Field] = &[
-    required("subject", Fields(SUBJECT), "The app or profile to roll out."),
-    required("coordinator", Checked(check_name), "The hub that coordinates the rollout."),
-    field(
-        "selector",
-        Selector,
-        "The sites that the rollout may change. If it excludes some, the rollout finishes only with promoted: All.",
-    ),
-    field(
-        "waves",
-        List(&Fields(WAVE)),
-        "The waves, in order. An implicit last wave covers the remaining sites.",
-    ),
-    field("budget", Map(&Portion), "maxFailed: how many of the admitted sites may fail; 0 by default."),
-    field(
-        "disruptionBudgets",
-        List(&Fields(DISRUPTION)),
-        "The number of sites in each group that must stay available.",
-    ),
-    field(
-        "progressDeadline",
-        Checked(check_duration),
-        "The time after which a connected site without a result counts as failed; 10m by default.",
-    ),
-    field(
-        "offlinePolicy",
-        Word(&["SkipAndCatchUp", "Wait"]),
-        "Whether a wave waits for offline sites; by default it does not. They never count as failed.",
-    ),
-    field(
-        "onFailure",
-        Word(&["Pause", "Rollback"]),
-        "The action when the failure budget is exceeded; Pause by default.",
-    ),
-    field("state", Word(&["Run", "Pause", "Abort", "Undo"]), "The requested state; Run by default."),
-    field("promoted", Text, "The last wave that needs no more soak time or approval. All finishes at once."),
-    field(
-        "allowUnderReplicated",
-        Checked(check_not_blank),
-        "The reason to start although fewer than two hubs store the content of a release.",
-    ),
-    field(
-        "takeoverAfter",
-        Checked(check_duration),
-        "The time without contact to the coordinator after which another hub takes over; never by default.",
-    ),
-    field(
-        "previousCoordinator",
-        Checked(check_name),
-        "The hub that coordinated the rollout before a hand-over.",
-    ),
-];
-
-/// A count, or a percentage as a string.
-#[expect(non_upper_case_globals, reason = "reads as the other shapes in the tables")]
-const Portion: FieldShape = Value(check_portion);
-
-const SUBJECT: &[Field] = &[
-    required("kind", Word(&["App", "Profile"]), "App or Profile."),
-    required("name", Checked(check_name), "Its name."),
-    field("channel", Text, "The channel that moves, for an App."),
-    field("to", Text, "The version to move to, for an App."),
-    field("toRevision", Text, "The revision to move to, for a Profile; its newest by default."),
-];
-
-const WAVE: &[Field] = &[
-    required("name", Checked(check_dns_label), "The name of the wave."),
-    field("selector", Selector, "The sites of the wave."),
-    field(
-        "matchRest",
-        Boolean,
-        "Whether the wave covers all remaining sites, as it does without a selector.",
-    ),
-    field(
-        "upTo",
-        Portion,
-        "The number or percentage of its sites that run the target when the wave ends; all by default.",
-    ),
-    field("maxConcurrent", Portion, "The maximum number of sites that change at a time."),
-    field("soak", Checked(check_duration), "How long the sites must stay healthy before the next wave."),
-    field("approval", Word(&["Manual", "Automatic"]), "Whether the next wave needs manual approval."),
-];
-
-const DISRUPTION: &[Field] = &[
-    required(
-        "groupBy",
-        List(&Checked(check_label_key)),
-        "Sites with equal values of these labels are a group.",
-    ),
-    field("minAvailable", Portion, "The number of sites in each group that must stay available."),
-    field("maxUnavailable", Portion, "The number of sites in each group that may be unavailable."),
-];
-
 const DRIFT: &[Field] = &[
     field(
         "state",
@@ -511,6 +429,6 @@ fn check_platform(text: &str) -> Result<(), String> {
     }
 }
 
-fn check_not_blank(text: &str) -> Result<(), String> {
+pub(super) fn check_not_blank(text: &str) -> Result<(), String> {
     if text.trim().is_empty() { Err("must not be empty".into()) } else { Ok(()) }
 }

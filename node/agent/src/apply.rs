@@ -7,8 +7,9 @@
 //! 2. Activate the desired configuration (`activation`), unless it is already active or delayed by a hold, missing
 //!    `content` or a maintenance window. The site's `cluster` gets its desired state by the same rules.
 //! 3. Observe each `target`, and report or restore `drift`.
-//! 4. Report the result in the site's status.
-//! 5. Wait for the next change.
+//! 4. Attribute problems to `rollouts`, and revert a change that has not been confirmed in time.
+//! 5. Report the result in the site's status.
+//! 6. Wait for the next change.
 //!
 //! Changes that arrive while a command runs are handled together afterwards.
 //!
@@ -27,6 +28,7 @@ pub(super) mod folder;
 pub(super) mod hook;
 pub(super) mod hook_lock;
 mod host;
+mod rollouts;
 mod target;
 
 use std::collections::BTreeSet;
@@ -44,6 +46,7 @@ use driftless_core::store::StoreError;
 use driftless_fleet::follower::ChangeCursor;
 use driftless_fleet::inputs::RelevantObjects;
 use driftless_fleet::node_replica::NodeReplica;
+use driftless_fleet::site_reports::REVERTED;
 use driftless_identity::principal::SiteIdentity;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -63,6 +66,7 @@ use content::ContentChannel;
 use desired::catch_up::CatchUp;
 use drift::DriftTracker;
 use host::Host;
+use rollouts::RolloutTracker;
 use target::{ApplyObstacle, ApplyTarget, Health};
 
 /// Initial backoff after a failure; it doubles with each further one.
@@ -211,6 +215,9 @@ struct ApplierLoop {
     /// Why the desired configuration was delayed in the last round.
     delay: Option<ApplyObstacle>,
     health: Health,
+    /// The result of the `--check` command alone, which `health` merges with that of the cluster.
+    check_health: Health,
+    rollouts: RolloutTracker,
     drift: DriftTracker,
     /// Whether the application is known to have the active configuration: the last `--on-change` command was for it and
     /// exited with 0.
@@ -243,6 +250,8 @@ impl ApplierLoop {
             tracing::warn!(%error, "the result of the last --on-change command cannot be read");
             (None, false, DriftTracker::default(), Value::Null)
         });
+        let (place, now_ms) = (applier.place.clone(), backend.now_ms());
+        let rollouts = read(&*backend, move |held| RolloutTracker::load(held, &place, now_ms)).await?;
         let has_hook = applier.host.hook.is_some();
         let active = applier.published.borrow().clone().map(SiteConfig::from);
         // The previous run may have ended before reporting its last successful command.
@@ -269,6 +278,8 @@ impl ApplierLoop {
             has_hook,
             delay: None,
             health: Health::default(),
+            check_health: Health::default(),
+            rollouts,
             drift,
             application_agrees: is_activated || !has_hook,
             failure: None,
@@ -280,8 +291,12 @@ impl ApplierLoop {
 
     async fn round(&mut self) -> Result<(), Stopping> {
         self.take_changes().await?;
+        self.track_rollouts();
         self.request_content().await;
         self.converge().await?;
+        while self.assess_rollouts().await? {
+            self.converge().await?;
+        }
         self.request_content().await;
         self.report().await?;
         self.checkpoints.write_due(&*self.backend).await
@@ -354,6 +369,7 @@ impl ApplierLoop {
         let report = EdgeStatusReport {
             active: self.active.as_ref().map(SiteConfig::summary),
             desired: self.wanted.desired().map(|desired| desired.hash().to_owned()),
+            rollouts: self.rollouts.results.clone(),
             hook: self.hook.clone(),
             conditions: self.conditions(),
             content: self.applier.keeper.as_ref().and_then(ContentChannel::report),
@@ -391,6 +407,8 @@ impl ApplierLoop {
     fn conditions(&self) -> Vec<EdgeCondition> {
         let now_ms = self.backend.now_ms();
         let failure = self.failure.as_ref().map(|failure| (failure.reason, failure.message.as_str()));
+        let reverted = self.revert_message();
+        let failure = reverted.as_deref().map(|message| (REVERTED, message)).or(failure);
         let active = self.active.as_ref().map(|active| (active, self.application_agrees));
         let lack = self.cluster_pending_reason();
         let mut conditions =
@@ -414,7 +432,7 @@ impl ApplierLoop {
             .chain(self.catch_up.until_reported())
             .min();
         let rest = (self.resolve_duration * PAUSE_FACTOR).clamp(DEBOUNCE, PAUSE_MAX);
-        let Self { positions, applier, failure, target, cluster, .. } = self;
+        let Self { positions, applier, failure, target, cluster, rollouts, backend, .. } = self;
         let again = async {
             match again {
                 Some(left) => tokio::time::sleep(left).await,
@@ -455,6 +473,7 @@ impl ApplierLoop {
             () = again => {}
             () = target.changed() => {}
             () = cluster.changed() => {}
+            () = rollouts.trial_due(&**backend) => {}
             () = ending => {}
         }
         Ok(())

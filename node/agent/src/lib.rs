@@ -19,6 +19,7 @@
 //! - A configuration becomes active only after its files are durable and the hook has exited with 0. After a failure,
 //!   the previous one stays active and the agent retries with exponential backoff.
 //! - The active configuration is stored on the node, so it survives a restart without a network and a failed resolution.
+//! - A change with `confirmWithin` is reverted if the site then fails or reaches no hub, also across a restart.
 //! - The hook runs at least once for each activation: after a crash it runs again, so it must be idempotent.
 //! - The agent writes only documents of its own site, and only when they change. There are no heartbeats.
 //!
@@ -35,6 +36,7 @@ mod apply;
 mod checkpoints;
 mod command;
 pub mod heap;
+mod hub_contact;
 mod inventory;
 mod status;
 #[cfg(test)]
@@ -55,6 +57,7 @@ pub use apply::check::HealthCheck;
 pub use apply::hook::{HOOK_TIMEOUT, Hook, HookError};
 pub use apply::{ApplierTask, files};
 pub use command::CommandError;
+pub use hub_contact::HubContact;
 pub use inventory::InventoryTask;
 pub use inventory::machines::{MachinesError, machine as validate_machine};
 pub use status::EdgeCondition;
@@ -62,7 +65,7 @@ pub use status::EdgeCondition;
 /// Watch on an edge's active configuration; `None` until there is one.
 pub type Active = watch::Receiver<Option<Arc<Value>>>;
 
-/// What the agent needs from its node: the replica and the clock.
+/// What the agent needs from its node: the replica, the clock, and the state of its uplink.
 pub trait AgentNode: Send + Sync {
     /// Runs a read of durable state on the writer thread.
     fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>>;
@@ -75,6 +78,11 @@ pub trait AgentNode: Send + Sync {
 
     /// Subscribes to the last durable position of the replica's log.
     fn positions(&self) -> watch::Receiver<u64>;
+
+    /// Returns whether a hub has the events that this node has written about its site. The default has no link.
+    fn hub_contact(&self) -> BackendFuture<'_, HubContact> {
+        Box::pin(std::future::ready(HubContact::Disconnected))
+    }
 }
 
 /// Creates the agent's two tasks, connected to each other, and a watch on the active configuration.

@@ -19,6 +19,7 @@ use driftless_core::replica::{ChangeRequest, DocumentWrite, WriteError, merge_pa
 use driftless_core::store::StoreError;
 use driftless_fleet::hubs::capabilities::Announcement;
 use driftless_fleet::node_replica::NodeReplica;
+use driftless_fleet::site_reports::rollouts::{NodeRolloutResults, ROLLOUTS};
 use driftless_fleet::site_reports::{FIELDS, TAKEN_UP, reports};
 use driftless_identity::principal::SiteIdentity;
 use driftless_model::encode;
@@ -74,6 +75,7 @@ pub(super) struct EdgeStatusReport {
     pub(super) active: Option<Value>,
     /// Hash of the desired configuration, if there is one.
     pub(super) desired: Option<String>,
+    pub(super) rollouts: NodeRolloutResults,
     pub(super) hook: Option<Value>,
     pub(super) conditions: Vec<EdgeCondition>,
     pub(super) content: Option<Value>,
@@ -87,17 +89,20 @@ pub(super) struct EdgeStatusReport {
 impl EdgeStatusReport {
     /// Returns the report as JSON fields, omitting those without a value.
     fn fields(&self) -> Map<String, Value> {
-        let desired = ReportedDesiredConfig {
+        let mut desired = encode(&ReportedDesiredConfig {
             config_hash: self.desired.clone(),
             resolver: encode(&Announcement::current()),
             ..Default::default()
-        };
+        });
+        if !self.rollouts.is_empty() {
+            merge_patch(&mut desired, &json!({ROLLOUTS: self.rollouts}));
+        }
         let mut conditions = self.conditions.clone();
         conditions.sort_by_key(|condition| condition.kind);
         let conditions: Vec<Condition> = conditions.iter().map(EdgeCondition::to_model).collect();
         let values = [
             self.active.clone(),
-            Some(encode(&desired)),
+            Some(desired),
             self.hook.clone(),
             Some(encode(&conditions)),
             self.content.clone(),
@@ -163,6 +168,21 @@ pub(super) fn last_hook(
     let own = reports(view.status()).find(|report| report.node == place.node);
     let hook = own.map(|own| own.field("hook").clone()).filter(|hook| !hook.is_null());
     Ok((hook, own.is_none_or(|own| own.is_taken_up())))
+}
+
+/// Reads this node's last results of rollouts from the site's status, and the desired hash that they refer to.
+pub(super) fn last_rollout_results(
+    held: &NodeReplica,
+    place: &SiteIdentity,
+) -> Result<(NodeRolloutResults, Option<String>), StoreError> {
+    let Ok(document) = Document::new(Kind::SiteStatus, &place.namespace, &place.site) else {
+        return Ok(Default::default());
+    };
+    let Some(view) = held.get(&document)? else { return Ok(Default::default()) };
+    let own = reports(view.status()).find(|report| report.node == place.node);
+    Ok(own
+        .map(|own| (own.rollout_results(), own.view().desired.config_hash.map(str::to_owned)))
+        .unwrap_or_default())
 }
 
 /// Returns the `SiteStatus` resource updated with `report`, or `None` if it already contains the report. Stale entries

@@ -13,7 +13,7 @@ use driftless_fleet::node_replica::NodeReplica;
 use ed25519_dalek::SigningKey;
 use tokio::sync::watch;
 
-use crate::AgentNode;
+use crate::{AgentNode, HubContact};
 
 /// 2026-11-22T14:00:00Z.
 pub(crate) const NOON_MS: u64 = 1_795_356_000_000;
@@ -23,6 +23,7 @@ pub(crate) struct MemoryNode {
     replica: Mutex<NodeReplica>,
     positions: watch::Sender<u64>,
     now_ms: AtomicU64,
+    contact: Mutex<HubContact>,
 }
 
 impl MemoryNode {
@@ -35,7 +36,12 @@ impl MemoryNode {
             replica: Mutex::new(replica),
             positions: watch::Sender::new(0),
             now_ms: AtomicU64::new(NOON_MS),
+            contact: Mutex::new(HubContact::Disconnected),
         }
+    }
+
+    pub(crate) fn set_contact(&self, contact: HubContact) {
+        *self.contact.lock().unwrap() = contact;
     }
 
     /// Advances the clock.
@@ -63,5 +69,9 @@ impl AgentNode for MemoryNode {
 
     fn positions(&self) -> watch::Receiver<u64> {
         self.positions.subscribe()
+    }
+
+    fn hub_contact(&self) -> BackendFuture<'_, HubContact> {
+        Box::pin(std::future::ready(*self.contact.lock().unwrap()))
     }
 }

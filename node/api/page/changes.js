@@ -68,6 +68,25 @@ export const differences = ({ differences: all }, most) =>
     all.length > most && small(`and ${count(all.length - most)} more`),
   );
 
+/** The words and the tone of each state in which a site lacks a change, other than by delay. */
+const EXCEPTIONS = {
+  Masked: ["masked", "dim"],
+  Superseded: ["superseded", "dim"],
+  Pinned: ["held back by a pin", "warn"],
+  WaitingForWave: ["waiting for their wave", "dim"],
+  RolloutStopped: ["left out by a stopped rollout", "warn"],
+  Failed: ["failed", "bad"],
+  OnHold: ["on hold", "warn"],
+  NoProfile: ["without a profile", "warn"],
+  Offline: ["offline", "warn"],
+};
+
+/** @param {Record<string, number>} states */
+export const stateBadges = (states = {}) =>
+  Object.entries(EXCEPTIONS)
+    .filter(([state]) => states[state])
+    .map(([state, [words, tone]]) => badge(`${count(states[state])} ${words}`, tone));
+
 /** @param {Answer} hop */
 const hopState = ({ state, reason }) =>
   badge(state, state === "Applied" ? "good" : state === "Durable" && reason === "Held" ? "dim" : "warn");
@@ -111,8 +130,10 @@ export const change = (event) => [
         "Sites",
         row(
           meter(counts.durable, counts.interested, "hold it"),
-          meter(counts.applied, counts.interested, "run what they should"),
+          meter(counts.applied, counts.interested, "have applied it"),
+          stateBadges(trace.states),
         ),
+        trace.obstacle && h("p", { class: "warn" }, trace.obstacle.message),
         row(
           trace.reasons.map((/** @type {Answer} */ found) =>
             badge(`${count(found.sites)} ${found.state}: ${found.reason}`, "dim"),

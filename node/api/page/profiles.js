@@ -49,7 +49,10 @@ export const profiles = () => [
             spec.revision && small(`pinned to ${spec.revision}`),
             small(spec.lifecycle),
           ],
-          Sites: ({ status }) => meter(status.applied, status.matched, "sites run what they should"),
+          Sites: ({ status }) => [
+            meter(status.applied, status.matched, "sites have the newest revision"),
+            notApplied(status) && badge(notApplied(status).reason, "warn"),
+          ],
           ...(mayOperate() && {
             Action: ({ metadata }) => button("Edit", () => edit(metadata.name), metadata.name),
           }),
@@ -60,6 +63,10 @@ export const profiles = () => [
     );
   }),
 ];
+
+/** Returns a profile's condition `Applied` if it is false. @param {Answer} status */
+const notApplied = ({ conditions }) =>
+  conditions.find((/** @type {Answer} */ found) => found.type === "Applied" && found.status === "False");
 
 /** @param {string} name */
 export const profile = (name) => [
@@ -76,6 +83,7 @@ export const profile = (name) => [
         spec.revision && badge(`pinned to ${spec.revision}`, "warn"),
         mayOperate() && button("Edit", () => edit(name)),
       ),
+      notApplied(status) && h("p", { class: "warn" }, notApplied(status).message),
       troubles.map((/** @type {Answer} */ found) =>
         h("p", { class: "bad" }, `${found.type}: ${found.message}`),
       ),
@@ -127,20 +135,22 @@ async function edit(name) {
       query: { dryRun: "All" },
     });
     const after = { kind: "Profile", metadata: before.metadata, spec };
-    const isPinned = Boolean(spec.revision) && spec.revision === before.spec.revision;
+    const isPinned = !spec.rollout && Boolean(spec.revision) && spec.revision === before.spec.revision;
     const { content, limit } = await reach({
       apply: [isPinned ? { ...after, spec: { ...spec, revision: "" } } : after],
     });
-    const note = small(
-      isPinned && "The profile is pinned, so the edit reaches sites by a rollout. ",
-      "Waves go to 10 %, 50 % and all, and each waits for you.",
-    );
+    const note = spec.rollout
+      ? small("The edit goes out in the waves of spec.rollout, and replaces any rollout under way.")
+      : small(
+          isPinned && "The profile is pinned, so the edit reaches sites by a rollout. ",
+          "Waves go to 10 %, 50 % and all, and each waits for you.",
+        );
     dialog(
       "Reach of this edit",
       [content, field("Reason", "reason"), note],
-      isPinned ? [IN_WAVES] : ["Save", IN_WAVES],
+      isPinned || spec.rollout ? [IN_WAVES] : ["Save", IN_WAVES],
       async (fields) => {
-        if (fields.action === IN_WAVES) return rollOut(before, after, fields.reason);
+        if (fields.action === IN_WAVES && !spec.rollout) return rollOut(before, after, fields.reason);
         await ask(path, { method: "PUT", body: after, query: limit(fields) });
         return "The profile is saved.";
       },
@@ -159,8 +169,10 @@ async function rollOut(before, after, reason) {
   const saved = await ask(resource("Profile", name), {
     method: "PUT",
     body,
-    query: { reason, maxSites: MAX_SITES },
+    query: { reason, maxSites: MAX_SITES, ignoreWarning: "Undelivered" },
   });
+  // The hub has undone the rollouts of a profile that is back at its base.
+  if (saved.status.revision.startsWith(body.spec.revision)) return "The profile is saved.";
   const waves = ["10%", "50%"].map((upTo, index) => ({
     name: `wave-${index + 1}`,
     upTo,
@@ -171,9 +183,11 @@ async function rollOut(before, after, reason) {
     coordinator: session()?.node,
     waves,
   };
+  const replaced = Object.keys(saved.status.moves ?? {}).join(",");
+  const annotations = replaced ? { "driftless.dev/replaces": replaced } : {};
   await ask(resource("Rollout"), {
     method: "POST",
-    body: { metadata: { generateName: `${name}-` }, spec },
+    body: { metadata: { generateName: `${name}-`, annotations }, spec },
     query: { reason },
   });
   location.assign(href(""));

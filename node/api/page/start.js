@@ -1,6 +1,7 @@
 // The start: what is wrong, what rolls out, and what changed.
 
 import { ask, at, href, mayOperate, namespace, patch, read, resource, session } from "./api.js";
+import { stateBadges } from "./changes.js";
 import { dialog, field } from "./dialogs.js";
 import {
   badge,
@@ -81,7 +82,11 @@ async function activity() {
         {
           Change: writer,
           Of: ({ kind, name }) => named(kind, name),
-          Progress: ({ applied, interested }) => meter(applied, interested, "sites run what they should"),
+          Progress: ({ applied, interested, states, obstacle }) => [
+            meter(applied, interested, "sites have applied it"),
+            stateBadges(states),
+            small(withCode(obstacle?.message)),
+          ],
         },
         "Nothing has changed lately.",
       ),

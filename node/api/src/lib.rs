@@ -133,7 +133,11 @@ impl Api {
     /// Runs the rollout controller until the node stops. A hub runs it once; `by` is its name in histories.
     pub async fn coordinate_rollouts(self, by: String) {
         let control = &self.0.control;
-        tokio::join!(control.clone().coordinate_rollouts(by), control.clone().log_stopped_rollouts());
+        tokio::join!(
+            control.clone().coordinate_rollouts(by.clone()),
+            control.clone().converge_rollouts(by),
+            control.clone().log_stopped_rollouts()
+        );
     }
 
     fn backend(&self) -> &dyn Backend {

@@ -4,6 +4,7 @@
 //! manifests arrive.
 
 mod coverage;
+mod history;
 mod pins;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,8 @@ use crate::signatures::{SignatureVerdict, TrustedSigningKeys};
 use crate::{BlobId, Digest};
 use coverage::ManifestCache;
 use pins::PinTracker;
+
+pub use history::RollbackInputs;
 
 #[doc(hidden)]
 pub use crate::compat::plan::*;
@@ -51,6 +54,8 @@ pub struct DesiredContent {
     pub delays: BTreeMap<ReleaseNeed, String>,
     /// The namespaces whose catalog a hub cannot read: see [`Planner::set_unreadable`].
     pub unreadable: BTreeSet<String>,
+    /// The versions from which the planner determines what a rollback needs.
+    pub rollback: RollbackInputs,
 }
 
 /// Reason why a node stores a release, highest priority first. Every reason except `Spare` pins it.
@@ -64,7 +69,7 @@ pub enum ReleaseNeed {
     Next,
     /// An operator has pinned it.
     Pinned,
-    /// The release ran before the current version, and is kept for rollback.
+    /// A rollback would return to the release. An edge evicts it only for a version that its site must run.
     Before,
     /// The release is not needed, and is kept only while there is free space.
     Spare,
@@ -140,7 +145,7 @@ impl Planner {
     /// Declares that [`PlanInputs::releases`] is the whole catalog, as on a hub, so that an absent release counts as
     /// deleted.
     ///
-    /// A deleted release is then unpinned once no version of its app runs. Otherwise a tenant could never free its
+    /// A deleted release is then unpinned once its version no longer runs. Otherwise a tenant could never free its
     /// space.
     pub fn expect_whole_catalog(&mut self) {
         self.pins.has_whole_catalog = true;
@@ -149,6 +154,12 @@ impl Planner {
     /// Sets the namespaces whose catalog cannot be read. All their blobs stay pinned, since any of them may be needed.
     pub fn set_unreadable(&mut self, namespaces: BTreeSet<String>) {
         self.pins.unreadable = namespaces;
+    }
+
+    /// Sets the versions from which the following plans determine what a rollback needs. Without them, that is the
+    /// release of each app that stopped running last.
+    pub fn set_rollback(&mut self, rollback: RollbackInputs) {
+        self.pins.rollback = rollback;
     }
 
     /// Updates the blob store's retention priorities and returns the status of each release, in download order.
@@ -201,9 +212,10 @@ impl Planner {
                 }
                 pinned.insert(PinTracker::key(&holding.release), digests.clone());
             }
+            let retention = self.retention(holding, &holdings);
             for id in digests.into_iter().filter_map(|digest| holding.release.blob(digest)) {
-                let claim = claims.entry(id).or_insert(holding.claim());
-                *claim = holding.claim().max(*claim);
+                let claim = claims.entry(id).or_insert(retention);
+                *claim = retention.max(*claim);
             }
         }
         for namespace in &self.pins.unreadable {
@@ -219,6 +231,38 @@ impl Planner {
         }
         Ok(holdings)
     }
+
+    /// Returns the retention priority of one of `all` releases.
+    fn retention(&self, holding: &ReleaseContentStatus, all: &[ReleaseContentStatus]) -> RetentionPriority {
+        let release = &holding.release;
+        let of_app = |need| {
+            let is_same_app = move |other: &&ReleaseContentStatus| {
+                let (own, theirs) = (&release.version, &other.release.version);
+                other.need == need && (&own.namespace, &own.app) == (&theirs.namespace, &theirs.app)
+            };
+            all.iter().filter(is_same_app)
+        };
+        let lacks_blobs = |other: &ReleaseContentStatus| {
+            let mut ids = other.blobs.iter().filter_map(|blob| other.release.blob(blob.descriptor.digest));
+            ids.any(|id| self.blobs.size(&id).is_none())
+        };
+        match holding.need {
+            ReleaseNeed::Spare if self.pins.is_abandoned(release) => RetentionPriority::ABANDONED,
+            ReleaseNeed::Next if !release.is_pinned => RetentionPriority::PREFETCHED,
+            ReleaseNeed::Before if !self.pins.has_whole_catalog => {
+                let mut running = of_app(ReleaseNeed::Runs).peekable();
+                // A version that was activated ahead of its content must not evict the only one that works.
+                if self.pins.ran_last(release) && running.peek().is_some() && running.all(lacks_blobs) {
+                    RetentionPriority::Pinned
+                } else if of_app(ReleaseNeed::Desired).next().is_some() {
+                    RetentionPriority::OUTGOING
+                } else {
+                    RetentionPriority::ROLLBACK
+                }
+            }
+            _ => holding.claim(),
+        }
+    }
 }
 
 impl ReleaseContentStatus {
@@ -227,18 +271,41 @@ impl ReleaseContentStatus {
         !matches!(self.obstacle, Some(Obstacle::Invalid(_))) && self.blobs.iter().all(|blob| blob.is_held)
     }
 
-    /// Returns whether the release's blobs are exempt from eviction.
+    /// Returns whether the node needs the release, so that neither a push nor a full disk evicts its blobs.
     pub fn is_pinned(&self) -> bool {
         self.need != ReleaseNeed::Spare
     }
 
-    /// Returns the retention priority of the release's blobs.
+    /// Returns the highest retention priority that the release's blobs can have.
     pub fn claim(&self) -> RetentionPriority {
         if self.is_pinned() {
             RetentionPriority::Pinned
         } else {
             RetentionPriority::Since(self.release.created_ms)
         }
+    }
+
+    /// Returns the priority with which to fetch the missing blobs, which determines what they may evict.
+    ///
+    /// Only a release that the site must run evicts previous versions and prefetched content, and only if all of it
+    /// then fits.
+    pub fn fetch_claim(&self, blobs: &BlobStore, now_ms: u64) -> RetentionPriority {
+        match self.need {
+            ReleaseNeed::Runs | ReleaseNeed::Desired if self.could_fit(blobs, now_ms) => {
+                RetentionPriority::Pinned
+            }
+            ReleaseNeed::Spare => {
+                let missing = self.missing();
+                missing.iter().filter_map(|(id, _)| blobs.retention(id)).fold(self.claim(), Ord::min)
+            }
+            _ => RetentionPriority::PREFETCHED,
+        }
+    }
+
+    /// Returns whether the missing blobs, as far as they are known, would fit if the site had to run the release.
+    pub fn could_fit(&self, blobs: &BlobStore, now_ms: u64) -> bool {
+        let (stored, all) = self.bytes();
+        blobs.could_fit(&self.release.version.namespace, all.saturating_sub(stored), now_ms)
     }
 
     /// Returns the missing blobs with their size if it is known, manifests first.

@@ -13,6 +13,7 @@ use driftless_core::resolve::{Inputs, ResolutionStatus, SelectorReach, impact, i
 use driftless_core::store::StoreError;
 use driftless_fleet::inputs::{AffectedSites, NamespaceInputs, SiteFacts};
 use driftless_fleet::node_replica::NodeReplica;
+use driftless_fleet::rollout::{keep_channel_bases, strategy};
 use serde_json::Value;
 
 use crate::Control;
@@ -37,9 +38,34 @@ pub async fn check_together(
 ) -> Result<(BlastRadiusLimits, usize), StatusError> {
     let resources = planned.iter().filter_map(|(_, resource)| resource.as_ref());
     let limits = resources.fold(limits, BlastRadiusLimits::permitted_by);
-    let comparison = ImpactComparison::collect(control, namespace, planned).await?;
+    let comparison =
+        ImpactComparison::collect(control, namespace, immediate(control, planned).await?).await?;
     let own = control.clone();
     blocking(move || Ok((limits, comparison.within(&own, limits)?.len()))).await?
+}
+
+/// Reduces planned changes to what reaches sites at once. The site limits do not apply to what `spec.rollout` delivers
+/// in waves.
+pub async fn immediate(
+    control: &Control,
+    planned: Vec<PlannedChange>,
+) -> Result<Vec<PlannedChange>, StatusError> {
+    let documents = planned.iter().map(|(document, _)| document);
+    let subjects =
+        documents.filter(|document| matches!(document.kind(), Kind::Profile | Kind::App)).cloned().collect();
+    let stored = control.undamaged_views(subjects).await?;
+    let stored: BTreeMap<&Document, &Value> =
+        stored.iter().map(|view| (&view.document, &*view.resource)).collect();
+    let reduced = planned.into_iter().filter_map(|(document, mut resource)| {
+        let live = stored.get(&document).filter(|live| strategy(resource.as_ref().unwrap_or(live)).is_some());
+        match (live, &mut resource) {
+            (Some(_), _) if document.kind() == Kind::Profile => return None,
+            (Some(live), Some(app)) => keep_channel_bases(live, app),
+            _ => {}
+        }
+        Some((document, resource))
+    });
+    Ok(reduced.collect())
 }
 
 /// Returns the blast radius limits for a namespace, combined with the client's limit `requested`.

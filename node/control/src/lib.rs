@@ -12,6 +12,7 @@
 //! | [`rollouts`] | the rollout controller, a level-triggered reconcile loop around `driftless_fleet::rollout` |
 //! | [`stopped_rollouts`] | the rollouts that have stopped by themselves and need an operator |
 //! | [`impact`] | the sites whose configuration a planned change would affect |
+//! | [`change_state`] | the one definition of whether a site has a change |
 //! | [`trace`] | how far a change has propagated, and why it stopped |
 //! | [`as_of`], [`provenance`] | past states, and the event behind each value |
 //!
@@ -33,8 +34,10 @@
 
 pub mod as_of;
 pub mod authorization;
+pub mod change_state;
 pub mod cluster_channel;
 mod compat;
+pub mod conflicts;
 pub mod documents;
 pub mod error;
 pub mod feed;
@@ -83,6 +86,8 @@ struct ControlState {
     sites: read_model::site_status::SiteCaches,
     rollout_waits: rollouts::RolloutWaits,
     recent: Mutex<recent_changes::RecentChanges>,
+    revision_specs: change_state::RevisionSpecCache,
+    held_back: conflicts::HeldBackIndex,
 }
 
 impl Control {
@@ -96,6 +101,8 @@ impl Control {
             sites: Default::default(),
             rollout_waits: Default::default(),
             recent: Mutex::default(),
+            revision_specs: Default::default(),
+            held_back: Default::default(),
         }))
     }
 

@@ -4,6 +4,7 @@ pub mod damage;
 pub mod masks;
 pub mod presence;
 pub mod profile_status;
+mod release_status;
 pub mod resolved_site;
 pub mod resolved_sites;
 pub mod site_status;

@@ -2,6 +2,7 @@
 //! and the time.
 
 mod complete_state;
+mod convergence;
 mod coordination;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,12 +94,12 @@ pub async fn with_sites<T: Send + 'static>(
                 return None;
             }
             let desired = outcome.failed.as_ref().map_or(Ok(&*outcome.config_hash), |(_, why)| Err(&**why));
+            let is_online = control.node().presence(name.namespace(), name.name()).is_connected;
+            let (report, id) =
+                (RawResource::new(site.facts.report.as_deref()?).status(), &rollout.status().id);
             Some(RolloutSite {
-                progress: SiteRolloutProgress::of(
-                    RawResource::new(site.facts.report.as_deref()?).status(),
-                    desired,
-                )?,
-                is_online: control.node().presence(name.namespace(), name.name()).is_connected,
+                progress: SiteRolloutProgress::of_rollout(report, desired, id, has_activated, is_online)?,
+                is_online,
                 rank: SiteRank::of(name.name()),
                 subject,
                 is_affected,

@@ -23,6 +23,7 @@ const DECIDING: [&str; 2] = ["/spec/selector", "/spec/lifecycle"];
 pub struct ChangeSelection {
     document: Document,
     specs: Vec<Value>,
+    changes_pin: bool,
 }
 
 impl ChangeSelection {
@@ -33,8 +34,7 @@ impl ChangeSelection {
             |is: &dyn Fn(&str) -> bool| event.operations().iter().map(RegisterOperation::path).any(is);
         let selects = document.kind() == Kind::Profile
             || (document.kind() == Kind::Override && document.owner().is_none());
-        // A pinned revision has a selector of its own.
-        if !selects || changes(&|path| path == "/spec/revision") {
+        if !selects {
             return Ok(None);
         }
         let mut views: Vec<_> = match held.get(&document) {
@@ -49,7 +49,12 @@ impl ChangeSelection {
             views.extend(past.and_then(|past| past.view(&document)));
         }
         let specs = views.iter().map(|view| RawResource::new(&view.resource).spec().clone()).collect();
-        Ok(Some(Self { specs, document }))
+        Ok(Some(Self { specs, document, changes_pin: changes(&|path| path == "/spec/revision") }))
+    }
+
+    /// Returns whether the change sets or removes a pin, and so also affects the sites of the revision pinned before.
+    pub(crate) fn changes_pin(&self) -> bool {
+        self.changes_pin
     }
 
     /// Returns a predicate for whether the change may affect a site.

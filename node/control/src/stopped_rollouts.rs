@@ -22,7 +22,7 @@ use driftless_core::resolve::moves::RolloutMoves;
 use driftless_core::resolve::revision;
 use driftless_core::store::StoreError;
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_fleet::rollout::{Rollout, RolloutPhase};
+use driftless_fleet::rollout::{Rollout, RolloutIntent, RolloutPhase};
 use driftless_format::time::rfc3339;
 use driftless_model::decode;
 use driftless_model::meta::ObjectMeta;
@@ -180,7 +180,11 @@ fn is_undo_resolved(rollout: &Rollout, state: &DocumentState) -> bool {
         return true;
     }
     let undo = last_write(state, &format!("/status/moves/{}/", undone.rollout)).map(|(stamp, _)| stamp);
+    let intent = RolloutIntent::of(subject.document.kind(), &subject.resource);
     match subject.document.kind() {
+        _ if intent.strategy.is_some() => {
+            intent.target(&undone.slot).is_none_or(|newest| !intent.is_same(newest, &undone.to))
+        }
         // The undo has already returned the channel to the base, so only a manifest shows the operator's intent.
         Kind::App => last_write(state, LAST_APPLIED).map(|(stamp, _)| stamp) > undo,
         _ => state.last() > undo && revision(subject.spec()).starts_with(&undone.from),

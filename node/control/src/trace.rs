@@ -3,8 +3,8 @@
 //! `/v1/trace/{event}` traces an event, and `/v1/trace/{kind}/{namespace}/{name}` the last effective event of a
 //! document. `?site=` limits the response to one site.
 //!
-//! Each hub reports the deliveries to its own peers. For a site that has stored the event, its resolution and its own
-//! report show the effect. Nothing is inferred: a state that only an unreachable hub knows is `Unknown`.
+//! Each hub reports the deliveries to its own peers, and [`crate::change_state`] gives the state of each site.
+//! Nothing is inferred: a state that only an unreachable hub knows is `Unknown`.
 
 mod outcome;
 mod subject;
@@ -21,18 +21,20 @@ use driftless_sync::proto::{PeerDelivery, PeerKind};
 use serde_json::Value;
 
 use crate::Control;
+use crate::change_state::{ChangeCheck, SiteDelivery, SiteObservation, check_of};
 use crate::error::StatusError;
-use crate::read_model::resolved_site::ResolvedSite;
 use crate::read_model::resolved_sites::every_site;
 use crate::read_model::site_status::resolved;
-use crate::selection::ChangeSelection;
 use crate::threads::blocking;
 use driftless_model::encode;
+use driftless_model::v1::change_state::{ChangeState, ChangeStateCounts};
 use driftless_model::v1::progress::PropagationCounts;
 use driftless_model::v1::trace::{
     ChangeTrace, PropagationState, TraceReasonCount, TraceVoidReason, TracedEffect, TracedHub, TracedSite,
 };
 use verdict::{SiteTraceInputs, TraceVerdict};
+
+pub(crate) use verdict::TraceReason;
 
 pub use subject::ChangeName;
 pub use subject::node_of;
@@ -79,15 +81,7 @@ impl Control {
         let scope = subject.place.scope.clone();
         let deliveries = self.node().deliveries(subject.place.clone(), only.clone()).await?;
         let hops = self.hops(&deliveries, &scope);
-        let mut concerned = self.concerned(&scope, only.clone()).await?;
-        let event = Arc::clone(&subject.event);
-        let selection =
-            self.read(move |held| ChangeSelection::of(held, &event)).await?.map_err(StatusError::internal)?;
-        if let Some(selection) = selection.filter(|_| only.is_none() && self.local().site.is_none()) {
-            let (sites, is_selected) =
-                (every_site(self, subject.document().namespace()).await?, selection.predicate());
-            concerned.sites.retain(|site| sites.get(site).is_none_or(|site| is_selected(site)));
-        }
+        let concerned = self.concerned(&scope, only.clone()).await?;
         if let (Some((namespace, site)), true) = (&only, concerned.sites.is_empty()) {
             return Err(StatusError::absent(format!("there is no site {site} in the namespace {namespace}")));
         }
@@ -119,8 +113,13 @@ impl Control {
             let site = SiteTraceInputs { name, reports: delivery, silent: &silent, hops: &hops, is_enrolled };
             (document.clone(), self.site_verdict(&site, &deliveries, &scope))
         });
-        let sites = self.with_outcomes(subject, judged.collect(), only.is_some()).await?;
-        Ok(self.change_trace(subject, &deliveries, &hops, sites))
+        let check = Arc::new(check_of(self, subject, &BTreeMap::new()).await?);
+        let mut sites = self.with_outcomes(subject, &check, judged.collect(), only.is_some()).await?;
+        if only.is_none() && self.local().site.is_none() && !matches!(scope.kind(), ScopeKind::Catalog { .. })
+        {
+            sites.retain(|site| site.state.is_some());
+        }
+        Ok(self.change_trace(subject, &check, &deliveries, &hops, sites))
     }
 
     /// Returns the state of the change at each other hub.
@@ -172,77 +171,74 @@ impl Control {
         self.read(move |held| concerned(held, &scope, only.or(local))).await
     }
 
-    /// Adds the effect of the change at each site that has stored it durably.
+    /// Adds the state of each site, and the effect of the change at those that have stored it.
     async fn with_outcomes(
         &self,
         subject: &TracedChange,
+        check: &Arc<ChangeCheck>,
         judged: Vec<(Document, (TraceVerdict, Option<HubName>))>,
         is_one: bool,
     ) -> Result<Vec<SiteTrace>, StatusError> {
-        let namespaces: BTreeSet<String> =
-            judged.iter().map(|(site, _)| site.namespace().to_owned()).collect();
-        let only = judged.first().filter(|_| is_one).map(|(site, _)| site.name().to_owned());
-        let mut found = BTreeMap::new();
-        for namespace in namespaces {
-            let of_one = |resolved: &ResolvedSite| {
-                only.as_deref().is_none_or(|only| only == resolved.facts.document.name())
-            };
-            let sites = match &only {
-                Some(site) => {
-                    let views = crate::documents::views(self, document_of_site(&namespace, site)).await?;
-                    resolved(self, &namespace, views).await?
-                }
-                None => every_site(self, &namespace).await?.values().cloned().collect(),
+        let is_brief = judged.len() > SITES_SHOWN_MAX;
+        let mut by_namespace: BTreeMap<String, Vec<SiteTrace>> = BTreeMap::new();
+        for (document, (verdict, hub)) in judged {
+            let is_durable = verdict.state == PropagationState::Durable;
+            let traces = by_namespace.entry(document.namespace().to_owned()).or_default();
+            traces.push(SiteTrace { document, region: String::new(), hub, verdict, is_durable, state: None });
+        }
+        let mut traced = vec![];
+        for (namespace, mut traces) in by_namespace {
+            let sites = if is_one {
+                let documents = traces.iter().map(|trace| trace.document.clone()).collect();
+                let sites =
+                    resolved(self, &namespace, crate::documents::views(self, documents).await?).await?;
+                Arc::new(sites.into_iter().map(|site| (site.facts.document.clone(), site)).collect())
+            } else {
+                every_site(self, &namespace).await?
             };
             let desired = self.desired(&namespace).await?;
-            let subject = subject.clone();
-            let now_ms = self.now_ms();
-            let is_small = judged.len() <= SITES_SHOWN_MAX;
-            let sites: Vec<Arc<ResolvedSite>> = sites.into_iter().filter(|site| of_one(site)).collect();
-            found.extend(
-                blocking(move || {
-                    let outcome = |site: Arc<ResolvedSite>| {
-                        let runs = site.is_applied() == Some(true);
-                        let verdict = if is_small || !runs {
-                            outcome::outcome(&subject, &desired, &site, now_ms)
-                        } else {
-                            outcome::applied(&site)
-                        };
-                        (site.facts.document.clone(), (verdict, runs, site.region()))
-                    };
-                    sites.into_iter().map(outcome).collect::<Vec<_>>()
-                })
-                .await?,
-            );
-        }
-        let traced = judged.into_iter().map(|(document, (verdict, hub))| {
-            let outcome = found.remove(&document);
-            let region = outcome.as_ref().map(|(.., region)| region.clone()).unwrap_or_default();
-            let is_durable = verdict.state == PropagationState::Durable;
-            match outcome.filter(|_| is_durable) {
-                Some((held, runs, _)) => {
-                    let held = TraceVerdict { ago_ms: verdict.ago_ms, ..held };
-                    SiteTrace { document, region, hub, verdict: held, is_durable, runs }
+            let (control, subject, check) = (self.clone(), subject.clone(), Arc::clone(check));
+            let work = blocking(move || {
+                let (affects, now_ms) = (check.affects(), control.now_ms());
+                for trace in &mut traces {
+                    let Some(site) = sites.get(&trace.document) else { continue };
+                    let (observed, delivery) = (SiteObservation::of(site), trace.delivery(&control));
+                    trace.region = site.region();
+                    trace.state = affects(&observed, delivery).then(|| check.state_at(&observed, delivery));
+                    let state = trace.state.as_ref();
+                    trace.is_durable |=
+                        state.is_some_and(|state| check.is_stored_at(&observed, delivery, state));
+                    if trace.is_durable {
+                        let effect =
+                            outcome::outcome((&subject, &check), &desired, (site, state), now_ms, is_brief);
+                        trace.verdict = TraceVerdict { ago_ms: trace.verdict.ago_ms, ..effect };
+                    }
                 }
-                None => SiteTrace { document, region, hub, verdict, is_durable, runs: false },
-            }
-        });
-        Ok(traced.collect())
+                traces
+            });
+            traced.extend(work.await?);
+        }
+        Ok(traced)
     }
 
     fn change_trace(
         &self,
         subject: &TracedChange,
+        check: &ChangeCheck,
         deliveries: &Deliveries,
         hops: &[(HubName, TraceVerdict)],
         mut sites: Vec<SiteTrace>,
     ) -> ChangeTrace {
         let now_ms = self.now_ms();
-        let count = |is: &dyn Fn(&SiteTrace) -> bool| sites.iter().filter(|site| is(site)).count();
+        let count = |is: &dyn Fn(&SiteTrace) -> bool| {
+            sites.iter().filter(|site| site.state.is_some() && is(site)).count()
+        };
+        let mut states = ChangeStateCounts::default();
+        sites.iter().filter_map(|site| site.state.clone()).for_each(|state| states.add(state));
         let counts = PropagationCounts {
-            interested: count(&|site| site.verdict.state != PropagationState::OutsideInterest),
+            interested: states.sum(|_| true),
             durable: count(&|site| site.is_durable),
-            applied: count(&|site| site.is_durable && site.runs),
+            applied: states.of(&ChangeState::Applied),
             unknown_sites: count(&|site| site.verdict.state == PropagationState::Unknown),
             ..Default::default()
         };
@@ -279,6 +275,8 @@ impl Control {
             hubs: std::iter::once(here).chain(there).collect(),
             sites: sites.into_iter().map(|site| site.into_traced(now_ms)).collect(),
             counts,
+            obstacle: check.obstacle(&states),
+            states,
             reasons,
             left_out,
             ..event_metadata(subject)
@@ -294,17 +292,32 @@ struct SiteTrace {
     hub: Option<HubName>,
     verdict: TraceVerdict,
     is_durable: bool,
-    /// Whether the site reports that it runs its desired configuration.
-    runs: bool,
+    /// `None` if the change does not affect the site.
+    state: Option<ChangeState>,
 }
 
 impl SiteTrace {
+    /// Returns what the hubs have reported about the site.
+    fn delivery(&self, control: &Control) -> SiteDelivery {
+        let stage = &self.verdict.state;
+        let is_on_its_way = matches!(stage, PropagationState::Waiting | PropagationState::InFlight);
+        let is_disconnected = *stage == PropagationState::NotConnected;
+        let presence = control.node().presence(self.document.namespace(), self.document.name());
+        SiteDelivery {
+            is_stored: self.is_durable,
+            is_connected: is_on_its_way || (self.is_durable && presence.is_connected),
+            is_disconnected,
+            is_subscribed: self.is_durable || is_on_its_way || is_disconnected,
+        }
+    }
+
     fn into_traced(self, now_ms: u64) -> TracedSite {
         TracedSite {
             namespace: self.document.namespace().to_owned(),
             site: self.document.name().to_owned(),
             region: self.region,
             hub: self.hub.map(|hub| hub.name),
+            change_state: self.state,
             status: self.verdict.hop_status(now_ms),
         }
     }
@@ -336,10 +349,6 @@ fn concerned(held: &NodeReplica, scope: &Scope, only: Option<(String, String)>) 
     let members = held.names(Kind::Member, None, &any).into_iter();
     let owner = |member: Document| Document::new(Kind::Site, member.namespace(), member.owner()?).ok();
     TraceSites { enrolled: members.filter_map(owner).collect(), sites }
-}
-
-fn document_of_site(namespace: &str, site: &str) -> Vec<Document> {
-    Document::new(Kind::Site, namespace, site).into_iter().collect()
 }
 
 /// Returns a trace with only the fields that describe the event itself.

@@ -14,7 +14,7 @@
 //! | 3 | **Preconditions.** The document exists, or does not, with the `uid` and version that the client expects. | `plan` |
 //! | 4 | **Merge.** The patch or the server-side apply yields the next state and its field ownership. | `next_state`, `json_patch` |
 //! | 5 | **Validation.** The next state satisfies the rules for metadata and the schema of its kind. | `metadata_rules`, the replica |
-//! | 6 | **Rules of single kinds.** A release is immutable, and older hubs and sites understand the change. | `kind_rules`, `older_sites` |
+//! | 6 | **Rules of single kinds.** A release is immutable, and older hubs and sites understand the change. | `kind_rules`, `older_sites`, `group_labels` |
 //! | 7 | **Enforcement.** An override changes no enforced path, and only what its site allows. | `enforcement` |
 //! | 8 | **Site limit.** No more sites change than the client and the namespace allow. | [`site_limits`] |
 //!
@@ -36,6 +36,7 @@
 //!   a resource. They go straight to the replica, which checks the author's permission and the schema of every write.
 
 pub(crate) mod enforcement;
+mod group_labels;
 mod json_patch;
 mod kind_rules;
 mod metadata_rules;
@@ -56,7 +57,9 @@ use driftless_core::name::Document;
 use driftless_core::replica::{ChangeRequest, DocumentWrite, View, WriteError};
 use driftless_core::schema::{self, FieldError};
 use driftless_core::store::StoreError;
+use driftless_fleet::hubs::content::lost_content_warnings;
 use driftless_fleet::node_replica::NodeReplica;
+use driftless_fleet::rollout::HeldBackValue;
 use driftless_fleet::{catch_up, own_revocation};
 use driftless_identity::caller::Caller;
 use driftless_model::meta::{MetadataField, MetadataMut, ResourceField, ResourceMut};
@@ -133,13 +136,22 @@ pub async fn acknowledge_conflicts(
     caller
         .may_write_document(control.local(), &document)
         .map_err(|why| StatusError::forbidden(named(&document), &why))?;
-    let change = ChangeRequest::Acknowledge(paths);
-    let write = DocumentWrite::new(document.clone(), change, &caller.name, control.now_ms()).because(reason);
+    let (by, reason, now_ms) = (caller.name.clone(), reason.to_owned(), control.now_ms());
     let written = control.write(move |held| {
         check_may_write(held)?;
-        held.write(write).map_err(|error| refusal(&document, error))
+        let mut held_back = crate::conflicts::held_back_in(held, &document).map_err(StatusError::internal)?;
+        held_back.retain(|value| paths.is_empty() || paths.contains(&value.path));
+        let mut write = |change| {
+            let write = DocumentWrite::new(document.clone(), change, &by, now_ms).because(&reason);
+            held.write(write).map(|written| written.event).map_err(|error| refusal(&document, error))
+        };
+        let event = write(ChangeRequest::Acknowledge(paths))?;
+        if held_back.is_empty() {
+            return Ok(event);
+        }
+        write(ChangeRequest::MergePatch(HeldBackValue::acknowledgement(&held_back)))
     });
-    Ok(written.await??.event)
+    written.await?
 }
 
 /// Admits and stages a write in one command on the writer thread, or returns the request if it might exceed a site
@@ -207,8 +219,18 @@ async fn write_after_resolving(
 fn admit(control: &Control, held: &NodeReplica, request: WriteRequest) -> Result<WritePlan, StatusError> {
     let _step = tracing::trace_span!("plan").entered();
     check_may_write(held)?;
-    let plan = WritePlan::new(control, held, request)?;
+    let mut plan = WritePlan::new(control, held, request)?;
+    if let Some(after) = plan.resource() {
+        let lost = lost_content_warnings(held, plan.document(), plan.resource_before(), after);
+        plan.warnings.extend(lost.map_err(StatusError::internal)?);
+    }
+    plan.warnings.extend(warnings::of_immediate_change(
+        plan.document(),
+        plan.resource_before(),
+        plan.resource(),
+    ));
     kind_rules::check(control, held, &plan)?;
+    group_labels::check(control, held, &plan)?;
     if !enforcement::needs_all_sites(&plan.request) {
         enforcement::check(control, held, &plan)?;
     }

@@ -16,12 +16,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use driftless_agent::{AgentNode, ApplierTask, InventoryTask};
+use driftless_agent::{AgentNode, ApplierTask, HubContact, InventoryTask};
 use driftless_api::{Backend, BackendFuture, ReplicaCommand, ReplicaQuery, Stopping};
+use driftless_core::event::ChainId;
 use driftless_core::name::Scope;
 use driftless_sync::proto::Interest;
 use tokio::sync::watch;
 
+use crate::owner::DaemonNode;
 use crate::{EdgeOptions, Runtime};
 
 pub use crate::Active;
@@ -76,7 +78,7 @@ impl ConfigApplier {
     /// Publishes the configuration that was active when the node last ran. Call it before the API starts serving;
     /// otherwise [`Self::run`] does it.
     pub async fn restore(&self, backend: &dyn Backend) -> Result<(), Stopping> {
-        self.task.restore(&AgentBackend(backend)).await
+        self.task.restore(&AgentBackend::of(backend)).await
     }
 
     /// Runs until the node stops, and sends the scopes that the site needs to `interest` whenever they change.
@@ -121,30 +123,79 @@ pub async fn run(runtime: Runtime, applier: ConfigApplier, inventory: Inventory)
             }
         }
     };
-    tokio::join!(applier.run(Arc::clone(&backend), interest), inventory.run(backend), forward_interest);
+    let linked = Arc::new(AgentBackend { backend: Arc::clone(&backend), runtime: Some(runtime.clone()) });
+    tokio::join!(applier.task.run(linked, interest), inventory.run(backend), forward_interest);
 }
 
 fn shared_with_agent(backend: Arc<dyn Backend>) -> Arc<dyn AgentNode> {
-    Arc::new(AgentBackend(backend))
+    Arc::new(AgentBackend::of(backend))
 }
 
 /// The part of a [`Backend`], borrowed or shared, that the agent uses.
-struct AgentBackend<B>(B);
+struct AgentBackend<B> {
+    backend: B,
+    /// The source of [`AgentNode::hub_contact`]; without it, the node counts as disconnected.
+    runtime: Option<Runtime>,
+}
+
+impl<B> AgentBackend<B> {
+    fn of(backend: B) -> Self {
+        Self { backend, runtime: None }
+    }
+}
 
 impl<B: Deref<Target = dyn Backend> + Send + Sync> AgentNode for AgentBackend<B> {
     fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>> {
-        self.0.read(query)
+        self.backend.read(query)
     }
 
     fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
-        self.0.write(command)
+        self.backend.write(command)
     }
 
     fn now_ms(&self) -> u64 {
-        self.0.now_ms()
+        self.backend.now_ms()
     }
 
     fn positions(&self) -> watch::Receiver<u64> {
-        self.0.positions()
+        self.backend.positions()
+    }
+
+    fn hub_contact(&self) -> BackendFuture<'_, HubContact> {
+        Box::pin(async {
+            let (Some(runtime), Some((namespace, site))) = (&self.runtime, &self.backend.local().site) else {
+                return HubContact::Disconnected;
+            };
+            let scope = Scope::site(namespace, site);
+            // A node that is stopping has closed its sessions.
+            runtime
+                .owner
+                .read_async(move |node| hub_contact(node, &scope))
+                .await
+                .unwrap_or(HubContact::Disconnected)
+        })
+    }
+}
+
+/// Returns who has acknowledged the events that this run of the node has written to its site's scope.
+fn hub_contact(node: &DaemonNode, scope: &Scope) -> HubContact {
+    if !node.engine.site_has_uplink() {
+        return HubContact::Disconnected;
+    }
+    let chain = ChainId { author: node.replica.author(), boot: node.replica.boot() };
+    let seq = node.replica.vector(scope).seq(&chain);
+    let is_hub: Vec<bool> = match seq {
+        // Without such events, a completed handshake shows that the link works.
+        0 => {
+            let peers = node.engine.peers().into_iter();
+            let live = peers.filter(|peer| peer.session.is_some_and(|session| node.engine.is_live(session)));
+            live.map(|peer| peer.peer.kind.is_hub()).collect()
+        }
+        _ => node.engine.acknowledged_by((scope, &chain, seq)).map(|peer| peer.kind.is_hub()).collect(),
+    };
+    match is_hub.into_iter().max() {
+        Some(true) => HubContact::Acknowledged,
+        Some(false) if node.engine.hubs_to_ask().next().is_none() => HubContact::Relayed,
+        Some(false) | None => HubContact::Unacknowledged,
     }
 }

@@ -16,14 +16,17 @@ pub const FINALIZER: &str = "finalizer.";
 /// This state arises when partitioned hubs each remove a finalizer, or when one marks the resource while another
 /// removes the last finalizer. A hub that receives both writes completes the deletion.
 pub fn is_due(stored: &Value) -> bool {
+    node_annotations(stored).any(|name| name == DELETION) && !has_finalizers(stored)
+}
+
+/// Returns whether finalizers would block the deletion of a stored resource.
+pub(crate) fn has_finalizers(stored: &Value) -> bool {
+    node_annotations(stored).any(|name| name.starts_with(FINALIZER))
+}
+
+fn node_annotations(stored: &Value) -> impl Iterator<Item = &str> {
     let annotations = stored.pointer("/metadata/annotations").and_then(Value::as_object);
-    let names = || {
-        annotations
-            .into_iter()
-            .flat_map(|map| map.keys())
-            .filter_map(|key| key.strip_prefix(NODE_ANNOTATIONS))
-    };
-    names().any(|name| name == DELETION) && !names().any(|name| name.starts_with(FINALIZER))
+    annotations.into_iter().flat_map(|map| map.keys()).filter_map(|key| key.strip_prefix(NODE_ANNOTATIONS))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! the edge that applies a configuration and for the API. This module writes nothing.
 
 pub mod goal;
+pub mod rollouts;
 
 use std::collections::BTreeSet;
 

@@ -27,6 +27,7 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::override_expiry::lifetime_end;
+use crate::rollout::strategy;
 use crate::site_reports::TAKEN_UP;
 use driftless_model::decode;
 use driftless_model::meta::RawResource;
@@ -201,9 +202,13 @@ impl NamespaceInputs {
         mut resource: Option<Value>,
         pins: &mut PinnedRevisionCache,
     ) -> Result<(), StoreError> {
-        // Rollouts continue through a change that does not touch their base, so keep their status.
-        if let (Some(resource), Some(moves)) =
-            (resource.as_mut().filter(|new| new.is_object()), self.moves(document))
+        // Rollouts continue through a change that does not touch their base, so keep their status. A resource with a
+        // strategy is previewed as it is after its rollout.
+        let lacks_status = |new: &&mut Value| {
+            new.is_object() && RawResource::new(new).status().is_null() && strategy(new).is_none()
+        };
+        if let (Some(resource), Some(moves)) = (resource.as_mut().filter(lacks_status), self.moves(document))
+            && moves.slots_in_status().next().is_none()
         {
             let changed = RolloutMoves::of(resource);
             if moves.all().iter().all(|found| moves.written(&found.slot) == changed.written(&found.slot)) {

@@ -10,12 +10,16 @@
 //! | `coordinator` | deciding whether a rollout waits, advances, stops or finishes |
 //! | `step` | choosing the next sites, within the disruption budgets |
 //! | `record` | reading and writing a `Rollout` and its subject in a replica |
+//! | `intent` | what a profile or app asks its sites to run, and how much of that is delivered |
+//! | `held_back` | finding values that a concurrent pin or rollout took away from sites |
 //! | `client_writes` | validating client writes during a rollout |
 //! | `admission` | what an edge records about the targets that it activates |
 
 mod admission;
 mod client_writes;
 mod coordinator;
+mod held_back;
+mod intent;
 mod record;
 #[doc(hidden)]
 pub mod simulation;
@@ -24,8 +28,12 @@ mod spec;
 mod step;
 
 pub use admission::RolloutAdmission;
-pub use client_writes::keep_status;
+pub use client_writes::{defer_deletion, keep_status};
 pub use coordinator::{Coordinator, RolloutDecision, RolloutWait};
+pub use held_back::{HeldBackValue, held_back};
+pub use intent::{
+    DELETING, RolloutIntent, UndeliveredChange, as_delivered, keep_channel_bases, strategy, strategy_spec,
+};
 pub use record::{Rollout, RolloutPhase, RolloutWriter};
 pub use sites::{RolloutSite, SiteRolloutProgress};
 pub use spec::{PROMOTED_ALL, RolloutSpec};

@@ -8,6 +8,7 @@
 //! them.
 
 pub mod cluster;
+pub mod rollouts;
 
 use driftless_model::decode;
 use driftless_model::resources::site_status::{ClusterProcessState, ClusterReportView, NodeReportView};
@@ -40,6 +41,8 @@ pub const CATCHING_UP: &str = "CatchingUp";
 pub const OUTSIDE_WINDOW: &str = "OutsideWindow";
 /// Condition reason of a node that is waiting for a release's content.
 pub const PREFETCHING: &str = "Prefetching";
+/// Condition reason of a node that has returned to its last good configuration, because it could not confirm a change.
+pub const REVERTED: &str = "Reverted";
 /// Status field, shared by a site's nodes, that maps the id of each rollout step that the site has activated to its
 /// activation order.
 pub const TAKEN_UP: &str = "takenUp";

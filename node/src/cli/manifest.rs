@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use driftless_api::concerns_many;
 use driftless_core::name::{Document, Kind};
+use driftless_fleet::rollout::RolloutIntent;
 use driftless_format::yaml::{ParsedDocument, read_inputs};
 use driftless_model::meta::{MetadataField, MetadataMut, RawResource};
 use driftless_model::request::RequestPath;
@@ -40,6 +41,12 @@ pub(super) struct ResourceManifest {
 }
 
 impl ResourceManifest {
+    /// Returns why sites do not get the content of the `live` resource, if a pin or a stopped rollout holds it back.
+    pub(in crate::cli) fn undelivered(&self, live: &Value) -> Vec<String> {
+        let kind = self.resource.kind.parse().ok().filter(|kind| matches!(kind, Kind::Profile | Kind::App));
+        kind.map(|kind| RolloutIntent::of(kind, live).warnings()).unwrap_or_default()
+    }
+
     /// Returns the API path of the resource.
     pub(super) fn path(&self) -> RequestPath {
         self.resource.path(Some(&self.namespace), Some(&self.name))

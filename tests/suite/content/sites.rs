@@ -129,8 +129,9 @@ fn rollout_needs_two_copies_and_next_wave_prefetches() {
     assert_eq!(listed(&fleet, HUB, "till.1", "replication"), "UnderReplicated");
     assert!(run(&fleet, HUB, "status").ok().stdout.contains("releases: 1 UnderReplicated"));
     let apps = || json!([{"app": "till", "version": "1"}]);
-    profile(&fleet, apps(), &["--rollout"])
-        .refused(1, &["only hub-eu holds the content of till 1", "--allow-under-replicated"]);
+    let waits = profile(&fleet, apps(), &["--rollout"]).ok().stderr;
+    assert!(waits.contains("only hub-eu holds the content of till 1"), "{waits}");
+    assert!(waits.contains("--allow-under-replicated"), "{waits}");
     profile(
         &fleet,
         apps(),
@@ -195,7 +196,7 @@ fn old_content_is_evicted_at_the_limit_and_configuration_still_arrives() {
     let mut fleet = TestFleet::new();
     fleet.edge_with_arguments(HUB, SITE, &["--content-limit", "350kB"]);
     let digests = [1, 2, 3, 4].map(|version| push(&fleet, version, 100_000));
-    push(&fleet, 5, 200_000);
+    push(&fleet, 5, 300_000);
     follow_till(&fleet);
     for version in 1..=4 {
         move_channel(&fleet, version);

@@ -20,6 +20,13 @@ const SOURCES: [&str; 8] = [
     "node/fleet/src/site_reports",
 ];
 
+/// Enums whose variants are reasons or states, each with its file.
+const ENUMS: [(&str, &str); 3] = [
+    ("core/model/src/resources/site_status.rs", "ClusterProcessState"),
+    ("core/model/src/v1/change_state.rs", "ChangeState"),
+    ("core/model/src/v1/change_state.rs", "ChangeObstacleReason"),
+];
+
 /// CamelCase literals in [`SOURCES`] that are something else.
 const UNRELATED: [&str; 5] = [
     // Kinds and types.
@@ -36,7 +43,8 @@ const UNRELATED: [&str; 5] = [
 #[test]
 fn reference_page_of_conditions_matches_the_code() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut reported = cluster_states(&root);
+    let mut reported: BTreeSet<String> =
+        ENUMS.iter().flat_map(|(path, name)| variants(&root.join(path), name)).collect();
     SOURCES.iter().for_each(|source| collect_literals(&root.join(source), &mut reported));
     reported.retain(|word| !UNRELATED.iter().flat_map(|line| line.split(' ')).any(|other| other == word));
 
@@ -52,10 +60,9 @@ fn reference_page_of_conditions_matches_the_code() {
     assert!(obsolete.is_empty(), "docs/reference/conditions.md defines {obsolete:?}, which no code reports");
 }
 
-/// Returns the variants of `ClusterProcessState`, which are the reasons of the condition `Cluster`.
-fn cluster_states(root: &Path) -> BTreeSet<String> {
-    let source = std::fs::read_to_string(root.join("core/model/src/resources/site_status.rs")).unwrap();
-    let (_, rest) = source.split_once("pub enum ClusterProcessState {").unwrap();
+fn variants(path: &Path, name: &str) -> BTreeSet<String> {
+    let source = std::fs::read_to_string(path).unwrap();
+    let (_, rest) = source.split_once(&format!("pub enum {name} {{")).unwrap();
     let lines = rest.lines().map(str::trim).take_while(|line| *line != "}");
     lines
         .filter_map(|line| line.strip_suffix(','))

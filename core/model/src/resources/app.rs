@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::rollout::RolloutResourceSpec;
 use crate::UnknownFields;
 use crate::meta::{RawResource, Resource, ResourceMut, as_object};
 
@@ -21,6 +22,9 @@ pub struct AppResourceSpec {
     /// The version that each channel selects, by channel name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub channels: BTreeMap<String, String>,
+    /// The strategy by which every move of a channel goes out: the fields of a `Rollout`'s spec that set its pace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutResourceSpec>,
     /// The version series within which `import` advances each channel, such as `2.4.x`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub follow: BTreeMap<String, String>,

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::app::AppSelection;
+use super::rollout::RolloutResourceSpec;
 use super::selector::SiteSelector;
 use crate::UnknownFields;
 use crate::meta::{RawResource, Resource, as_object};
@@ -33,6 +34,9 @@ pub struct ProfileResourceSpec {
     /// The pinned revision. Edits, also of the selector, take effect only when the pin moves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<String>,
+    /// The strategy by which every change goes out: the fields of a `Rollout`'s spec that set its pace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutResourceSpec>,
     /// The sites to which the profile applies. Required.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<SiteSelector>,
@@ -164,6 +168,11 @@ impl<'a> ProfileSpecMut<'a> {
     /// Pins the profile to a revision.
     pub fn pin(self, revision: &str) {
         self.0.insert("revision".to_owned(), revision.into());
+    }
+
+    /// Removes the pin.
+    pub fn unpin(self) {
+        self.0.remove("revision");
     }
 
     /// Sets the lifecycle.

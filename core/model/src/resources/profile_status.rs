@@ -8,7 +8,7 @@ use crate::meta::Condition;
 
 /// The status of a `Profile` as a node serves it.
 ///
-/// Only `moves` and `since` are stored, so the past state of a profile has no revision, counts or conditions.
+/// Only `moves`, `since` and `base` are stored, so the past state of a profile has no revision, counts or conditions.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ServedProfileStatus {
@@ -18,7 +18,7 @@ pub struct ServedProfileStatus {
     /// The number of sites that the profile applies to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub matched: Option<u64>,
-    /// The number of those sites that run their desired configuration.
+    /// The number of those sites that report the current revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied: Option<u64>,
     /// The number of sites at which a layer of equal priority sets one of its paths to another value.
@@ -42,6 +42,9 @@ pub struct ServedProfileStatus {
     /// The lowest number of a rollout step that is still in effect, by slot, passed on as it is stored.
     #[serde(skip_serializing_if = "Value::is_null")]
     pub since: Value,
+    /// The revision that sites outside a rollout run, if the profile has `spec.rollout`, passed on as it is stored.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub base: Value,
     /// Fields of later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,

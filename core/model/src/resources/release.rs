@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::UnknownFields;
-use crate::meta::{RawResource, Resource};
+use crate::meta::{Condition, RawResource, Resource};
 
 /// A `Release` with its spec and status.
 pub type ReleaseResource = Resource<ReleaseResourceSpec, ReleaseResourceStatus>;
@@ -89,6 +89,9 @@ pub struct ReleaseResourceStatus {
     /// Whether each hub stores all of the content, by hub name. A hub writes only its own entry.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub held_by: BTreeMap<String, bool>,
+    /// The condition `Replicated`, which the serving node computes. It is never stored.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<Condition>,
     /// Fields of later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,

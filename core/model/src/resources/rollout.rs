@@ -8,6 +8,13 @@ use serde_json::Value;
 use crate::UnknownFields;
 use crate::meta::{Condition, Resource};
 
+/// Annotation with the reason for a rollout, under the name that Kubernetes uses.
+pub const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
+/// Annotation with the comma-separated names of rollouts of the same subject that a new one aborts instead of waiting for.
+pub const REPLACES: &str = "driftless.dev/replaces";
+/// Annotation with the name of the rollout that a new one repeats. Its target may already be the base.
+pub const RETRY_OF: &str = "driftless.dev/retry-of";
+
 /// A `Rollout` with its spec and status.
 pub type RolloutResource = Resource<RolloutResourceSpec, RolloutStatus>;
 
@@ -32,6 +39,9 @@ pub struct RolloutResourceSpec {
     /// The time within which a connected site must run the target, such as `10m`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress_deadline: Option<String>,
+    /// The time within which an edge must confirm the change or else revert it, such as `5m`; never if unset.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub confirm_within: Option<String>,
     /// The label selector for the sites that the rollout may change; all sites if unset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<Value>,

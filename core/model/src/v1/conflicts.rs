@@ -96,6 +96,8 @@ open_enum! {
         Shadowed,
         /// The document was deleted concurrently.
         DeletedUnder,
+        /// Sites ran the value until a concurrent pin or rollout of another hub withheld it from them.
+        HeldBack,
     }
 }
 

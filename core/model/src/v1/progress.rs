@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+use super::change_state::{ChangeObstacle, ChangeStateCounts};
 use crate::UnknownFields;
 use crate::request::{ApiRequest, RequestPath};
 
@@ -14,7 +15,7 @@ use crate::request::{ApiRequest, RequestPath};
 pub enum ChangeReference {
     /// An event, by at least eight leading hex digits of its id.
     Event(String),
-    /// The last effective change of a resource.
+    /// The last change of a resource by an operator. For a profile or an app, that is its newest content.
     LastOf {
         /// The plural name of the kind, such as `profiles`.
         plural: String,
@@ -53,6 +54,8 @@ pub struct ChangeProgressRequest {
 pub struct ChangeProgressQuery {
     /// The label selector for the sites to count; all affected sites if unset.
     pub label_selector: Option<String>,
+    /// The versions to look for instead of an app's newest content, as `CHANNEL=VERSION` separated by commas.
+    pub channels: Option<String>,
 }
 
 impl ApiRequest for ChangeProgressRequest {
@@ -62,6 +65,7 @@ impl ApiRequest for ChangeProgressRequest {
         self.change
             .path_under("/v1/progress")
             .with_some("labelSelector", self.query.label_selector.as_deref())
+            .with_some("channels", self.query.channels.as_deref())
     }
 }
 
@@ -89,6 +93,14 @@ pub struct ChangeProgress {
     pub regions: BTreeMap<String, PropagationCounts>,
     /// The names of the hubs that did not respond.
     pub silent: Vec<String>,
+    /// The affected sites by state.
+    pub states: ChangeStateCounts,
+    /// What keeps the change from completing, whatever the sites report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<ChangeObstacle>,
+    /// For the newest content of a profile or an app, the names of the rollouts that began after its last edit.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rollouts_since_edit: Vec<String>,
     /// The site counts over all regions, which also hold the fields of later releases.
     #[serde(flatten, deserialize_with = "flattened")]
     pub counts: PropagationCounts,
@@ -102,7 +114,7 @@ pub struct PropagationCounts {
     pub interested: usize,
     /// Sites that have stored the change durably.
     pub durable: usize,
-    /// Sites that have stored the change and run their desired configuration.
+    /// Sites whose reported configuration contains the change.
     pub applied: usize,
     /// Sites whose state no reachable hub knows.
     #[serde(rename = "unknown")]

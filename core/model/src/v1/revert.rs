@@ -56,6 +56,9 @@ pub struct RevertResponse {
     pub changed: Vec<RevertedPath>,
     /// The later writes by other events, which only a forced revert overwrites.
     pub left: Vec<WriteAtPath>,
+    /// Warnings about the result, such as that no hub stores the content of a release that it selects.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The reason of the compensating event; `None` if the revert was refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,

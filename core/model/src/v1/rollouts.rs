@@ -52,6 +52,9 @@ pub struct RolloutProgress {
     pub failures: Vec<RolloutSiteFailure>,
     /// The reason why the rollout does not advance, if this node knows it.
     pub waiting: Option<RolloutWaitReason>,
+    /// Whether the rollout finished during a partition, and the target of a concurrent rollout has won.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_lost: bool,
     /// Sentences for the operator, such as that the coordinator is unreachable.
     pub notes: Vec<String>,
     /// Fields of later releases.
@@ -65,7 +68,7 @@ pub struct RolloutProgress {
 pub struct RolloutSiteCounts {
     /// The sum over all states.
     pub total: usize,
-    /// Sites that run the target and are healthy.
+    /// Healthy sites that report the target or, after an undo, no longer report it.
     pub updated: usize,
     /// Admitted sites that have not reported a result yet.
     pub updating: usize,
@@ -73,6 +76,10 @@ pub struct RolloutSiteCounts {
     pub failed: usize,
     /// Admitted sites that are not connected and not known to be updated.
     pub offline: usize,
+    /// Sites that accepted the target, and have not been heard since.
+    pub unconfirmed: usize,
+    /// Admitted sites with a failure that this rollout did not cause.
+    pub inconclusive: usize,
     /// Admitted sites whose configuration is frozen by a hold.
     pub held: usize,
     /// Admitted sites that wait for their maintenance window.
@@ -83,6 +90,10 @@ pub struct RolloutSiteCounts {
     pub older: usize,
     /// Sites that no wave has admitted.
     pub not_admitted: usize,
+    /// Sites that a later change has given other content since the rollout ended.
+    pub superseded: usize,
+    /// Sites that no profile selects, and that therefore keep what they run.
+    pub no_profile: usize,
     /// Fields of later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,

@@ -359,6 +359,8 @@ pub struct RecentChangeSummary {
     /// The number of those sites whose progress no hub has reported.
     #[serde(rename = "unknown")]
     pub undetermined: u64,
+    /// Those sites by their state with respect to the change.
+    pub states: super::change_state::ChangeStateCounts,
     /// Further fields, such as the counts by region.
     #[serde(flatten)]
     pub unknown: UnknownFields,

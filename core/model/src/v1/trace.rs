@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::change_state::{ChangeObstacle, ChangeState, ChangeStateCounts};
 use super::progress::{ChangeReference, PropagationCounts, flattened};
 use crate::UnknownFields;
 use crate::request::{ApiRequest, RequestPath};
@@ -76,7 +77,12 @@ pub struct ChangeTrace {
     pub sites: Vec<TracedSite>,
     /// The counts over all sites, including those left out.
     pub counts: PropagationCounts,
-    /// The counts over all sites by state and reason.
+    /// The affected sites by their state with respect to the change.
+    pub states: ChangeStateCounts,
+    /// What keeps the change from completing, whatever the sites report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<ChangeObstacle>,
+    /// The counts over all sites by stage and reason.
     pub reasons: Vec<TraceReasonCount>,
     /// The number of sites that are missing from `sites`.
     pub left_out: usize,
@@ -123,6 +129,9 @@ pub struct TracedSite {
     pub region: String,
     /// The name of the hub that reported the state.
     pub hub: Option<String>,
+    /// The state of the site with respect to the change; `None` if the change does not affect it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub change_state: Option<ChangeState>,
     /// The state of the change there.
     #[serde(flatten, deserialize_with = "flattened")]
     pub status: HopStatus,
@@ -180,7 +189,7 @@ open_enum! {
         InFlight,
         /// The peer has stored the change durably, but does not run it.
         Durable,
-        /// The peer has stored the change, and the site runs its desired configuration.
+        /// The peer has stored the change, and the site reports a configuration that contains it.
         Applied,
         /// The peer does not replicate the change's scope.
         OutsideInterest,

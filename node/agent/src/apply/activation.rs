@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::active::{self, SiteConfig};
 use super::target::{ApplyObstacle, ApplyOutcome};
-use super::{ApplierLoop, drift, status, write};
+use super::{ApplierLoop, drift, write};
 
 /// Upper bound of the exponential backoff after a failed attempt.
 const RETRY_MAX: Duration = Duration::from_secs(300);
@@ -64,33 +64,18 @@ impl ApplierLoop {
         Ok(())
     }
 
-    /// Returns the desired configuration if the edge may apply it now.
+    /// Returns the desired configuration if the edge may apply it now, or the last good one after a revert.
     async fn admitted(&mut self) -> Result<Option<SiteConfig>, Stopping> {
         let keeper = self.applier.keeper.as_ref();
         self.delay =
             self.wanted.delay(self.active.as_ref(), self.wanted.desired(), keeper, self.backend.now_ms());
         if self.delay.is_none() {
-            self.delay = self.record_rollouts().await?;
+            self.delay = self.accept_desired().await?;
+        }
+        if let Some(trial) = self.rollouts.reverted() {
+            return Ok(Some(trial.good.clone()));
         }
         Ok(self.wanted.desired().filter(|_| self.delay.is_none()).cloned())
-    }
-
-    /// Records new rollout targets in the site's status before the site runs them, so that pausing a rollout cannot
-    /// roll the site back. Returns the reason if the write fails.
-    pub(super) async fn record_rollouts(&mut self) -> Result<Option<ApplyObstacle>, Stopping> {
-        let now_ms = self.backend.now_ms();
-        if let Some(taken_up) = self.wanted.admission.taken_up.clone() {
-            let place = self.applier.place.clone();
-            let written = write(&*self.backend, move |held| {
-                status::write_activated_rollouts(held, &place, &taken_up, now_ms)
-            });
-            if let Err(error) = written.await? {
-                tracing::warn!(%error, "the site cannot record a rollout, and keeps what it runs");
-                return Ok(Some(ApplyObstacle("StoreFailed", error.to_string())));
-            }
-            self.wanted.admission.taken_up = None;
-        }
-        Ok(None)
     }
 
     async fn apply(&mut self, config: &SiteConfig) -> Result<(), Stopping> {
@@ -156,6 +141,7 @@ impl ApplierLoop {
     /// Observes the machine and the cluster, updates health and drift, and writes the `DriftReport` if it changed.
     async fn observe(&mut self) -> Result<(), Stopping> {
         let mut found = self.target.observe(self.active.as_ref()).await;
+        self.check_health = found.health.clone();
         if let Some(cluster) = self.observe_cluster().await? {
             found = found.and(cluster);
         }

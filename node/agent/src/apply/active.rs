@@ -16,7 +16,7 @@ use driftless_identity::principal::SiteIdentity;
 use driftless_model::resources::node_report::ReportedActiveConfig;
 use driftless_model::v1::active::{ActiveConfig, ActiveProfile};
 use driftless_model::{decode, encode};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 /// Name of the node-local record with the active configuration.
@@ -31,7 +31,8 @@ const ACTIVATING: &str = "taking-up";
 const PROFILES_REPORTED_MAX: usize = 256;
 
 /// Resolved configuration of a site, active or desired: an [`ActiveConfig`], or a desired cluster state.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "Arc<Value>", into = "Arc<Value>")]
 pub(crate) struct SiteConfig {
     /// The form that is stored and served. A record of another release is kept as it was read.
     json: Arc<Value>,
@@ -96,6 +97,11 @@ impl SiteConfig {
         &self.outline.apps
     }
 
+    /// Returns the apps with all their fields, for comparisons.
+    pub(crate) fn app_entries(&self) -> &Value {
+        &self.json["apps"]
+    }
+
     /// Returns the users' values; null in a desired cluster state.
     pub(crate) fn values(&self) -> &Value {
         &self.json["values"]
@@ -141,6 +147,12 @@ impl SiteConfig {
         self.with("rules", other.rules())
     }
 
+    /// Returns this state with the replication progress of a newer one, so that the cluster does not take it for that of
+    /// a node that lags.
+    pub(crate) fn with_progress_of(&self, newer: &Self) -> Self {
+        self.with("known", &newer.json["known"])
+    }
+
     /// Returns this state with a note of whether the maintenance window is closed.
     pub(crate) fn with_outside_window(&self, is_outside: bool) -> Self {
         self.with("isOutsideWindow", &is_outside.into())
@@ -164,6 +176,12 @@ impl SiteConfig {
 impl From<Arc<Value>> for SiteConfig {
     fn from(json: Arc<Value>) -> Self {
         Self { outline: Arc::new(decode(&json)), json }
+    }
+}
+
+impl From<SiteConfig> for Arc<Value> {
+    fn from(config: SiteConfig) -> Self {
+        config.json
     }
 }
 

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::active::SiteConfig;
+use super::rollouts::attribution::{NodeProblem, ProblemSource};
 use super::target::{ApplyObstacle, ApplyOutcome, ApplyTarget, Health, Observation};
 
 /// Time without a report after which the process counts as not running. It normally reports every 30 seconds.
@@ -295,6 +296,31 @@ impl ClusterTarget {
                 Health::Starting(describe(name, app))
             }
             _ => Health::Healthy("AppsReady"),
+        }
+    }
+
+    /// Returns everything in the cluster that is not ready, and whether a report on the apps of `goal` is still to come.
+    pub(super) fn problems(&self, goal: &SiteConfig) -> (Vec<NodeProblem>, bool) {
+        let status = &self.published.status;
+        match status.state {
+            _ if self.is_standing_by() => (vec![], false),
+            ClusterAgentState::Behind | ClusterAgentState::Unreachable | ClusterAgentState::NotRunning => {
+                let message = status.message.clone();
+                (vec![NodeProblem { source: ProblemSource::Cluster, is_failure: true, message }], true)
+            }
+            ClusterAgentState::Active if status.goal == goal.hash() => {
+                let apps =
+                    status.apps.iter().filter(|(_, app)| app.state != Readiness::Ready || !app.is_applied);
+                let problems = apps.take(APPS_MAX).map(|(name, app)| NodeProblem {
+                    source: ProblemSource::App(name.clone()),
+                    is_failure: app.state == Readiness::Failed,
+                    message: describe(name, app),
+                });
+                (problems.collect(), false)
+            }
+            ClusterAgentState::Active | ClusterAgentState::Starting | ClusterAgentState::Standby => {
+                (vec![], true)
+            }
         }
     }
 

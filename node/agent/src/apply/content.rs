@@ -11,14 +11,15 @@ use std::time::Duration;
 use driftless_content::Digest;
 use driftless_content::oci::Platforms;
 use driftless_content::plan::{
-    DesiredContent, Obstacle, PlanInputs, ReleaseContentStatus, ReleaseNeed, Trust,
+    DesiredContent, Obstacle, PlanInputs, ReleaseContentStatus, ReleaseNeed, RollbackInputs, Trust,
 };
 use driftless_content::release::{AppVersion, ReleaseContent};
 use driftless_content::signatures::TrustedSigningKeys;
-use driftless_core::name::Kind;
+use driftless_core::name::{Document, Kind};
 use driftless_core::replica::LabelSelector;
 use driftless_core::store::StoreError;
 use driftless_fleet::desired::SurveyDetails;
+use driftless_fleet::inputs::SiteFacts;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::site_reports::PREFETCHING;
 use driftless_fleet::window::{FETCH_WINDOW, WINDOW, Windows};
@@ -54,6 +55,12 @@ pub(super) struct ContentNeeds {
     held_until_ms: Option<u64>,
     /// The site's apps as they will be after the next waves of rollouts.
     next: BTreeMap<String, SelectedRelease>,
+    /// The site's apps as they would be after undoing its unfinished rollouts; empty if there are none.
+    bases: BTreeMap<String, SelectedRelease>,
+    /// The apps and versions that the targets of these rollouts name.
+    targets: BTreeSet<(String, String)>,
+    /// Apps whose version an override may have chosen. Leaving such a version is no rollback.
+    overridden_apps: BTreeSet<String>,
     platforms: Platforms,
     /// Apps that may be activated only once their content is present. This includes all apps with signing keys.
     waiting_apps: BTreeSet<String>,
@@ -101,12 +108,18 @@ impl ContentNeeds {
             let os = spec.os.as_str().unwrap_or("linux");
             platforms.extend(spec.arch.as_str().map(|architecture| format!("{os}/{architecture}")));
         }
+        let site = Document::new(Kind::Site, &place.namespace, &place.site).ok();
+        let site = site.map(|site| SiteFacts::collect_in(&held.complete(), &site)).transpose()?.flatten();
+        let undone = site.as_ref().and_then(|site| background.inputs.after_undo(site));
         let hold = deciding.first().and_then(|site| SitePolicyView::of(site).hold);
         Ok(Self {
             releases,
             digests,
             held_until_ms: hold.map(|hold| hold.until.as_deref().and_then(parse_rfc3339).unwrap_or(u64::MAX)),
             next: background.next.as_ref().map(|next| decode(&next.apps)).unwrap_or_default(),
+            bases: undone.map(|undone| decode(&undone.apps)).unwrap_or_default(),
+            targets: background.inputs.target_versions(),
+            overridden_apps: site.map(|site| background.inputs.overridden_apps(&site)).unwrap_or_default(),
             platforms,
             waiting_apps,
             keys,
@@ -123,6 +136,28 @@ impl ContentNeeds {
     /// Returns whether a fetch or maintenance window restricts when the node may fetch.
     pub(super) fn has_windows(&self) -> bool {
         self.fetch_windows.is_some() || self.windows.is_some()
+    }
+
+    /// Returns the versions from which the planner determines what a rollback of the site needs.
+    fn rollback(
+        &self,
+        place: &SiteIdentity,
+        active: BTreeSet<AppVersion>,
+        wishes: &PlanInputs,
+    ) -> RollbackInputs {
+        let bases = versions(place, &self.bases);
+        let is_target = |version: &&AppVersion| {
+            !wishes.runs.contains(version)
+                || self.targets.contains(&(version.app.clone(), version.version.clone()))
+        };
+        let needed = wishes.runs.iter().chain(&wishes.desired).chain(&wishes.next);
+        let targets = needed.filter(is_target).filter(|version| !bases.contains(version)).cloned().collect();
+        let selected = active.into_iter().filter(|version| !self.overridden_apps.contains(&version.app));
+        RollbackInputs {
+            selected: selected.map(|version| (version.app.clone(), version)).collect(),
+            bases,
+            targets,
+        }
     }
 
     /// Returns whether a hold or a closed maintenance window forbids changes.
@@ -167,6 +202,10 @@ impl ContentNeeds {
             _ if self.is_verified(holding) => return None,
             None | Some(Obstacle::Unneeded) => ApplyObstacle(PREFETCHING, share),
             Some(Obstacle::Waits(why)) => ApplyObstacle(PREFETCHING, format!("{share}: {why}")),
+            // The plan predates the site's wave, and a desired release may evict more than a prefetched one.
+            Some(Obstacle::NoRoom(_)) if holding.need == ReleaseNeed::Next => {
+                ApplyObstacle(PREFETCHING, share)
+            }
             Some(Obstacle::NoRoom(why)) => ApplyObstacle("NoRoomForContent", format!("{share}: {why}")),
             Some(Obstacle::Invalid(why)) => ApplyObstacle("InvalidContent", format!("{what}: {why}")),
         })
@@ -213,6 +252,7 @@ impl ContentChannel {
             wishes.runs.contains(&release.version) && self.admits(needs, active, release, now_ms)
         });
         let now = Some(Arc::new(DesiredContent {
+            rollback: needs.rollback(place, of(active), &wishes),
             wishes,
             admitted,
             delays: delays.collect(),

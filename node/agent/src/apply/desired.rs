@@ -150,6 +150,18 @@ impl DesiredState {
         }
     }
 
+    /// Returns why the site does not resolve, if it does not.
+    pub(super) fn resolution_failure(&self) -> Option<&str> {
+        match &self.outcome {
+            ResolveOutcome::Failed(_, message) => Some(message),
+            ResolveOutcome::NoSite | ResolveOutcome::NoProfile(_) | ResolveOutcome::Desired(_) => None,
+        }
+    }
+
+    pub(super) fn has_no_profile(&self) -> bool {
+        matches!(self.outcome, ResolveOutcome::NoProfile(_))
+    }
+
     /// Returns why a desired configuration must wait: a hold, missing content, or a closed maintenance window.
     ///
     /// A site's first configuration and the undo of a rollout ignore maintenance windows.

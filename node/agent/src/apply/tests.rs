@@ -3,6 +3,7 @@
 mod clusters;
 mod drifting;
 mod encodings;
+mod rollouts;
 mod windows;
 
 use std::fs;

@@ -17,6 +17,7 @@ use driftless_core::store::Store as _;
 use self::text::{Exposition, ExpositionFormat};
 use super::metric::{Metric, MetricKind};
 use crate::Api;
+use driftless_control::conflicts::conflicted;
 use driftless_control::error::StatusError;
 use driftless_fleet::document_counts::listed_count;
 
@@ -136,12 +137,14 @@ fn seconds(time_ms: u64) -> f64 {
 }
 
 async fn of_replica(api: &Api) -> Result<Vec<Metric>, StatusError> {
-    let read = api.read(|held| {
+    let control = api.clone();
+    let read = api.read(move |held| {
         let documents: Vec<(Kind, usize)> =
             Kind::ALL.into_iter().map(|kind| (kind, listed_count(held, kind, None))).collect();
-        (held.position(), held.scopes().count(), held.conflicted().len(), held.store().space(), documents)
+        (held.position(), held.scopes().count(), conflicted(&control, held), held.store().space(), documents)
     });
     let (position, scopes, conflicted, space, documents) = read.await?;
+    let conflicted = conflicted.map_err(StatusError::internal)?.len();
     let by_kind = |(kind, count): (Kind, usize)| (vec![("kind", kind.name().to_owned())], count as f64);
     Ok(vec![
         gauge(

@@ -11,6 +11,7 @@ use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use driftless_control::authorization::{check_reading_in, check_reading_site};
+use driftless_control::conflicts::{conflicted, held_back_conflicts};
 use driftless_control::documents::document;
 use driftless_control::error::StatusError;
 use driftless_control::provenance::attributed_conflict;
@@ -21,8 +22,8 @@ use driftless_core::document::DocumentState;
 use driftless_core::name::{Document, Kind};
 use driftless_model::encode;
 use driftless_model::v1::conflicts::{
-    AcknowledgeConflictsRequest, AcknowledgeConflictsResponse, ConflictedDocument, ConflictsRequest,
-    ConflictsResponse, MaskedSiteValue,
+    AcknowledgeConflictsRequest, AcknowledgeConflictsResponse, AttributedConflict, ConflictedDocument,
+    ConflictsRequest, ConflictsResponse, MaskedSiteValue,
 };
 use serde_json::Value;
 
@@ -67,12 +68,13 @@ pub(crate) async fn list(
     let (items, next) = api
         .read(move |held| {
             let documents: Vec<Document> =
-                held.conflicted().into_iter().filter(|document| wanted(document)).collect();
+                conflicted(&own, held)?.into_iter().filter(|document| wanted(document)).collect();
             let is_more = documents.len() > DOCUMENTS_MAX;
             let next = documents.get(DOCUMENTS_MAX - 1).filter(|_| is_more).map(token);
             let items = documents.into_iter().take(DOCUMENTS_MAX).map(|document| {
                 let state = own.damaged().skip(&document, held.attributed_state(&document))?.flatten();
-                Ok(state.and_then(|state| conflicted_document(&document, &state)))
+                let held_back = held_back_conflicts(held, &document)?;
+                Ok(state.and_then(|state| conflicted_document(&document, &state, held_back)))
             });
             let items: Result<Vec<Option<ConflictedDocument>>, driftless_core::store::StoreError> =
                 items.collect();
@@ -157,12 +159,17 @@ pub(crate) async fn acknowledge(
     Ok(Json(encode(&AcknowledgeConflictsResponse { event, ..Default::default() })))
 }
 
-fn conflicted_document(document: &Document, state: &DocumentState) -> Option<ConflictedDocument> {
+fn conflicted_document(
+    document: &Document,
+    state: &DocumentState,
+    held_back: Vec<AttributedConflict>,
+) -> Option<ConflictedDocument> {
     let conflicts: Vec<_> = state
         .conflicts()
         .iter()
         .filter(|conflict| conflict.path != LAST_APPLIED)
         .map(|conflict| attributed_conflict(state, conflict))
+        .chain(held_back)
         .collect();
     (!conflicts.is_empty()).then(|| ConflictedDocument {
         kind: document.kind().name().to_owned(),

@@ -8,7 +8,9 @@ use axum::extract::{Extension, State};
 use axum::http::HeaderMap;
 use driftless_control::authorization::{check_reading, check_reading_site};
 use driftless_control::error::StatusError;
-use driftless_control::impact::{ImpactComparison, PlannedChange, Tally, check_together, limits_in};
+use driftless_control::impact::{
+    ImpactComparison, PlannedChange, Tally, check_together, immediate, limits_in,
+};
 use driftless_control::threads::blocking;
 use driftless_control::write::planned_resources;
 use driftless_control::write::site_limits::MaxSites;
@@ -61,6 +63,11 @@ pub(crate) async fn serve(
     }
     for document in delete {
         planned.entry(document.namespace().to_owned()).or_default().push((document, None));
+    }
+    if planned_changes.check {
+        for changes in planned.values_mut() {
+            *changes = immediate(&api, std::mem::take(changes)).await?;
+        }
     }
     if planned_changes.check && caller.site.is_none() {
         let mut limited = false;

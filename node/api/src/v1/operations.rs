@@ -101,7 +101,8 @@ pub(crate) async fn revoke(
     let response = operate(&api, NodeOperation::Revoke { request, by: caller.name }).await?;
     let revoked = decode::<RevokeKeysResponse>(&response.0).revoked.into_iter().flatten();
     let nodes: BTreeSet<String> = revoked.map(|key| key.node).chain(parsed.hub).collect();
-    let found: Vec<String> = nodes.iter().filter_map(|hub| Some(uplink_warning(hub, sites.get(hub)?))).collect();
+    let found: Vec<String> =
+        nodes.iter().filter_map(|hub| Some(uplink_warning(hub, sites.get(hub)?))).collect();
     Ok(warnings::with(response.into_response(), &found))
 }
 

@@ -3,11 +3,12 @@
 //! A change is one write to a document of a kind that operators manage. The node tracks the newest [`RECENT_MAX`];
 //! after a restart it starts with the last change of that many documents.
 //!
-//! A change counts as durable at a site once a hub knows that the site has stored it, and as applied when the site also
-//! reports that it runs its desired configuration. Sites that only an unreachable hub could report on count as unknown,
-//! never as done.
+//! A change counts as durable at a site once a hub knows that the site has stored it. Whether the site has applied it
+//! is decided by [`driftless_control::change_state`]. Sites that only an unreachable hub could report on count as
+//! unknown, never as done.
 
 pub(crate) mod activity;
+mod counting;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -15,27 +16,24 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use axum::Json;
 use axum::extract::{Extension, Path, State};
 use axum::http::Uri;
+use driftless_control::change_state::{check_of, checks_of};
 use driftless_control::documents::readable;
 use driftless_control::error::StatusError;
-use driftless_control::read_model::resolved_sites::every_site;
 use driftless_control::recent_changes::RECENT_MAX;
-use driftless_control::selection::ChangeSelection;
 use driftless_control::selector::ListLabelSelector;
 use driftless_control::trace::{ChangeName, find_readable};
 use driftless_core::event::Event;
-use driftless_core::name::{Kind, Scope, ScopeKind};
-use driftless_core::store::StoreError;
-use driftless_fleet::node_replica::NodeReplica;
 use driftless_format::time::rfc3339;
 use driftless_model::encode;
+use driftless_model::v1::change_state::{ChangeObstacle, ChangeState, ChangeStateCounts};
 use driftless_model::v1::progress::{
     ChangeProgress, ChangeProgressQuery, PropagationCounts, RecentProgress, RecentProgressRequest,
 };
-use driftless_sync::proto::{EventBits, EventLocator};
 use serde_json::Value;
 
 use crate::http::metric::{Metric, MetricKind};
 use crate::http::request;
+use crate::v1::rollouts;
 use crate::{Api, Caller};
 
 /// Default number of changes per response.
@@ -53,6 +51,10 @@ pub(crate) struct CountedChange {
     regions: BTreeMap<String, PropagationCounts>,
     /// Hubs that did not respond.
     silent: Vec<String>,
+    states: ChangeStateCounts,
+    obstacle: Option<ChangeObstacle>,
+    /// Whether the change is one to the content of a profile.
+    is_of_profile_content: bool,
 }
 
 /// `GET /v1/progress`.
@@ -103,9 +105,55 @@ async fn one(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> Resu
     let query: ChangeProgressQuery = request::query(uri)?;
     let selector = ListLabelSelector::parse(query.label_selector.as_deref().unwrap_or_default());
     let selector = selector.map_err(|error| StatusError::bad_request(error.to_string()))?;
-    let event = find_readable(api, caller, change).await?.event;
-    let progress = count(api, vec![event], &selector).await?;
-    Ok(Json(progress.first().map_or(Value::Null, |progress| encode(&progress.at(api.now_ms())))))
+    let versions = parse_channels(query.channels.as_deref().unwrap_or_default())?;
+    let change = find_readable(api, caller, change).await?;
+    let check = check_of(api, &change, &versions).await?;
+    let counted = counting::count(api, vec![(Arc::clone(&change.event), check)], selector).await?;
+    let Some(mut progress) = counted.first().map(|counted| counted.at(api.now_ms())) else {
+        return Ok(Json(Value::Null));
+    };
+    if let Some(obstacle) = &mut progress.obstacle {
+        rollouts::add_cause(api, change.document().namespace(), obstacle).await?;
+    }
+    progress.rollouts_since_edit = change.rollouts_since_edit;
+    Ok(Json(encode(&progress)))
+}
+
+/// Parses `CHANNEL=VERSION` pairs that are separated by commas.
+fn parse_channels(text: &str) -> Result<BTreeMap<String, String>, StatusError> {
+    let pair = |pair: &str| match pair.split_once('=') {
+        Some((channel, version)) => Ok((channel.to_owned(), version.to_owned())),
+        None => Err(StatusError::bad_request(format!("channels: {pair:?} is not CHANNEL=VERSION"))),
+    };
+    text.split_terminator(',').map(pair).collect()
+}
+
+/// Counts the sites of each of these events.
+async fn count(api: &Api, events: Vec<Arc<Event>>) -> Result<Vec<CountedChange>, StatusError> {
+    let checks = checks_of(api, events.clone()).await?;
+    counting::count(api, events.into_iter().zip(checks).collect(), ListLabelSelector::default()).await
+}
+
+/// Returns the sites of each profile by state, for the last of its edits among `changes`, which are newest first.
+fn profile_sites(changes: &[CountedChange]) -> Metric {
+    let mut seen = BTreeSet::new();
+    let mut samples = vec![];
+    for change in changes.iter().filter(|change| change.is_of_profile_content) {
+        let profile = &change.event.header().document;
+        if seen.insert(profile) {
+            let labels =
+                [("namespace", profile.namespace().to_owned()), ("profile", profile.name().to_owned())];
+            samples.extend(change.states.0.iter().map(|(state, sites)| {
+                ([&labels[..], &[("state", state.to_string())]].concat(), *sites as f64)
+            }));
+        }
+    }
+    Metric {
+        name: "driftless_profile_change_sites",
+        help: "Sites by their state with respect to a profile's last edit, if that is among the newest 256 changes.",
+        kind: MetricKind::Gauge,
+        samples,
+    }
 }
 
 impl Api {
@@ -148,7 +196,7 @@ impl Api {
             return Ok(report);
         }
         let events = entries.into_iter().take(limit).map(|entry| entry.event).collect();
-        let report = Arc::new(count(self, events, &ListLabelSelector::default()).await?);
+        let report = Arc::new(count(self, events).await?);
         *self.cached_progress() = Some((now_ms, Arc::clone(&report)));
         Ok(report)
     }
@@ -161,31 +209,29 @@ impl Api {
     pub(crate) async fn progress_metrics(&self) -> Result<Vec<Metric>, StatusError> {
         let now_ms = self.now_ms();
         let progress = self.recent_progress(RECENT_MAX).await?;
-        let durable: fn(&PropagationCounts) -> usize = |count| count.durable;
-        let applied: fn(&PropagationCounts) -> usize = |count| count.applied;
+        let durable: fn(&CountedChange) -> usize = |change| change.all().durable;
+        let complete: fn(&CountedChange) -> usize = |change| change.states.sum(ChangeState::is_complete);
         let mut pending = vec![];
         let mut oldest = vec![];
         let mut ages = vec![];
         let mut sites = vec![];
-        for (stage, reached) in [("durable", durable), ("applied", applied)] {
+        for (stage, reached) in [("durable", durable), ("applied", complete)] {
             let label = vec![("stage", stage.to_owned())];
-            let lacking = progress.iter().filter(|progress| {
-                let all = progress.all();
-                reached(&all) < all.interested
-            });
+            let lacking = progress.iter().filter(|progress| reached(progress) < progress.all().interested);
             let written_ms = lacking.clone().map(|progress| progress.event.header().time_ms).min();
             let age_ms = written_ms.map_or(0, |written_ms| now_ms.saturating_sub(written_ms));
             pending.push((label.clone(), lacking.count() as f64));
             ages.push((label.clone(), age_ms as f64 / 1_000.0));
             oldest.extend(written_ms.map(|written_ms| (label.clone(), written_ms as f64 / 1_000.0)));
-            if let Some(newest) = progress.first() {
-                sites.push((label, reached(&newest.all()) as f64));
-            }
         }
         if let Some(newest) = progress.first() {
-            for (stage, count) in
-                [("interested", newest.all().interested), ("unknown", newest.all().unknown_sites)]
-            {
+            let PropagationCounts { durable, applied, interested, unknown_sites, .. } = newest.all();
+            for (stage, count) in [
+                ("durable", durable),
+                ("applied", applied),
+                ("interested", interested),
+                ("unknown", unknown_sites),
+            ] {
                 sites.push((vec![("stage", stage.to_owned())], count as f64));
             }
         }
@@ -213,109 +259,9 @@ impl Api {
                  have applied it (applied), or cannot be queried (unknown).",
                 sites,
             ),
+            profile_sites(&progress),
         ])
     }
-}
-
-/// What all hubs report about one site, with one bit per queried event.
-#[derive(Default)]
-struct SiteDeliveryBits {
-    wants: EventBits,
-    stored: EventBits,
-    connected: bool,
-}
-
-/// Counts, for each event, the propagation stages of the sites that it affects and that match `selector`.
-async fn count(
-    api: &Api,
-    events: Vec<Arc<Event>>,
-    selector: &ListLabelSelector,
-) -> Result<Vec<CountedChange>, StatusError> {
-    let place = |event: &Arc<Event>| {
-        let header = event.header();
-        EventLocator { scope: header.document.scope(), chain: header.chain, seq: header.author_seq }
-    };
-    let positions: Vec<EventLocator> = events.iter().take(RECENT_MAX).map(place).collect();
-    let report = api.backend().reach(positions.clone()).await?;
-    let silent: Vec<String> =
-        report.iter().filter(|report| report.said.is_err()).map(|report| report.hub.name.clone()).collect();
-    let mut by_site: BTreeMap<(String, String), SiteDeliveryBits> = BTreeMap::new();
-    for reach in report.into_iter().filter_map(|report| report.said.ok()).flatten() {
-        let site = by_site.entry(reach.site).or_default();
-        site.connected |= reach.connected;
-        site.wants = site.wants.union(&reach.wants);
-        site.stored = site.stored.union(&reach.holds);
-    }
-    let own = events.clone();
-    let selections = api.read(move |held| own.iter().map(|event| ChangeSelection::of(held, event)).collect());
-    let selections: Result<Vec<Option<ChangeSelection>>, StoreError> = selections.await?;
-    let selections = selections.map_err(StatusError::internal)?;
-    let tests: Vec<_> =
-        selections.iter().map(|selection| selection.as_ref().map(ChangeSelection::predicate)).collect();
-    let mut counts: Vec<BTreeMap<String, PropagationCounts>> =
-        vec![BTreeMap::from([(String::new(), PropagationCounts::default())]); positions.len()];
-    for namespace in namespaces(api, &positions).await? {
-        for site in every_site(api, &namespace).await?.values() {
-            if !selector.matches(&site.facts.resource) && !site.outcome.has_unknown_labels() {
-                continue;
-            }
-            let name = (site.facts.document.namespace().to_owned(), site.facts.document.name().to_owned());
-            let report = by_site.get(&name);
-            let runs = site.is_applied() == Some(true);
-            for (at, place) in positions.iter().enumerate() {
-                if !concerns(&place.scope, &name, report.is_some_and(|report| report.wants.get(at)))
-                    || tests[at].as_ref().is_some_and(|is_selected| !is_selected(site))
-                {
-                    continue;
-                }
-                let is_stored = report.is_some_and(|report| report.stored.get(at));
-                let is_known = is_stored
-                    || report.is_some_and(|report| report.connected)
-                    || (report.is_some() && silent.is_empty());
-                // The empty name is the total, in which a site without a region must count only once.
-                let region = Some(site.region()).filter(|region| !region.is_empty());
-                for region in std::iter::once(String::new()).chain(region) {
-                    let count = counts[at].entry(region).or_default();
-                    count.interested += 1;
-                    count.durable += usize::from(is_stored);
-                    count.applied += usize::from(is_stored && runs);
-                    count.unknown_sites += usize::from(!is_known);
-                }
-            }
-        }
-    }
-    let progress = |(event, regions)| CountedChange { event, regions, silent: silent.clone() };
-    Ok(events.into_iter().zip(counts).map(progress).collect())
-}
-
-/// Returns whether a change in `scope` is replicated to a site. For the catalog this depends on `wants`, because only
-/// the site's hub knows which apps it is interested in.
-fn concerns(scope: &Scope, site: &(String, String), wants: bool) -> bool {
-    match scope.kind() {
-        ScopeKind::Fleet => true,
-        ScopeKind::Entries { .. } | ScopeKind::Quotas { .. } => false,
-        ScopeKind::Profiles { namespace } => namespace == site.0,
-        ScopeKind::Site { namespace, site: own } => namespace == site.0 && own == site.1,
-        ScopeKind::Catalog { namespace, .. } => namespace == site.0 && wants,
-    }
-}
-
-async fn namespaces(api: &Api, positions: &[EventLocator]) -> Result<BTreeSet<String>, StatusError> {
-    let mut namespaces = BTreeSet::new();
-    for place in positions {
-        match place.scope.namespace() {
-            None => {
-                let of_sites = |held: &NodeReplica| held.names(Kind::Site, None, &BTreeMap::new());
-                let sites = api.read(of_sites).await?;
-                namespaces.extend(sites.iter().map(|site| site.namespace().to_owned()));
-                break;
-            }
-            Some(namespace) => {
-                namespaces.insert(namespace.to_owned());
-            }
-        }
-    }
-    Ok(namespaces)
 }
 
 fn age_ms(event: &Event, now_ms: u64) -> u64 {
@@ -344,6 +290,9 @@ impl CountedChange {
             age_ms: age_ms(&self.event, now_ms),
             regions,
             silent: self.silent.clone(),
+            states: self.states.clone(),
+            obstacle: self.obstacle.clone(),
+            rollouts_since_edit: vec![],
             counts,
         }
     }

@@ -29,6 +29,7 @@ use driftless_control::read_model::statuses::affects_status;
 use driftless_control::resource_version::LAST_APPLIED;
 use driftless_control::trace::{ChangeName, find_readable};
 use driftless_control::write::site_limits::BlastRadiusLimits;
+use driftless_control::write::warnings::of_undelivered;
 use driftless_control::write::{WriteOperation, WriteRequest, reason_with, write_in_command};
 use driftless_core::document::{DELETED_PATH, DocumentState, Stamped, is_node_annotation, view};
 use driftless_core::event::{EXTENSION_CHECKPOINT, Event, NOTE_BYTES_MAX, RegisterOperation};
@@ -160,6 +161,7 @@ fn apply_revert(
         response.settled = Some(discarded_losers(&state, &now, &after, event));
     }
     response.after = Some(after);
+    response.warnings = [outcome.warnings, of_undelivered(&document, &outcome.view.resource)].concat();
     Ok(response)
 }
 
@@ -226,7 +228,12 @@ fn plan_update_revert(
         [was, without, state].map(|state| registers(&view::resource(document, state)));
     let mut plan = RevertPlan { operation: WriteOperation::Delete, changed: vec![], left: vec![] };
     let mut wanted = shown.clone();
-    for operation in event.operations().iter().filter(|operation| !is_node_annotation(operation.path())) {
+    // Hubs keep the state of rollouts in the status, and derive it from the spec that the revert writes.
+    let is_derived = |path: &str| {
+        is_node_annotation(path)
+            || (matches!(document.kind(), Kind::Profile | Kind::App) && is_below(path, "/status"))
+    };
+    for operation in event.operations().iter().filter(|operation| !is_derived(operation.path())) {
         let path = operation.path();
         let since = written_since(state, event, operation);
         let still_wins = since.is_empty();

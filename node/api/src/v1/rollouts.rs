@@ -1,21 +1,24 @@
 //! Live progress of rollouts, computed from site reports on each request and never stored.
 
+mod counting;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::{Extension, Json};
+use driftless_control::change_state::rollouts_in;
 use driftless_control::documents::readable;
 use driftless_control::error::{StatusError, named};
-use driftless_control::rollouts::{linked_hubs, read, waits, with_sites};
-use driftless_control::write::site_limits::SITES_NAMED_MAX;
-use driftless_core::name::Kind;
-use driftless_fleet::rollout::{Rollout, RolloutPhase, RolloutSite, SiteRolloutProgress};
-use driftless_model::resources::rollout::RolloutResource;
-use driftless_model::v1::rollouts::{
-    OpenRollout, RolloutProgress, RolloutSiteCounts, RolloutSiteFailure, RolloutWaitReason,
-};
+use driftless_control::rollouts::{linked_hubs, read, waits};
+use driftless_core::name::{Document, Kind};
+use driftless_core::resolve::moves::RolloutMoves;
+use driftless_fleet::hubs::content::LOST;
+use driftless_fleet::rollout::{Rollout, RolloutPhase};
+use driftless_model::resources::rollout::{RolloutResource, RolloutStatusPhase, RolloutSubject};
+use driftless_model::v1::change_state::{ChangeObstacle, ChangeObstacleReason};
+use driftless_model::v1::rollouts::{OpenRollout, RolloutWaitReason};
 use driftless_model::{decode, encode};
 use serde_json::Value;
 
@@ -33,14 +36,21 @@ pub(crate) async fn of_one(
     let obstacle = api.read(move |held| own.obstacle(held)).await?.map_err(StatusError::internal)?;
     let wait =
         obstacle.or_else(|| waits(&api).get(&document).filter(|_| rollout.running().is_some()).cloned());
-    let mut progress = with_sites(&api, &rollout, |rollout, sites, _| counted(rollout, sites)).await?;
+    let mut progress = counting::progress(&api, &rollout).await?;
     progress.waiting = wait.map(|wait| RolloutWaitReason {
         reason: wait.reason.to_owned(),
         message: wait.message,
         left_ms: wait.left_ms,
         ..Default::default()
     });
-    progress.notes = notes(&api, &rollout).await?;
+    progress.notes.extend(notes(&api, &rollout).await?);
+    if let Some(winner) = concurrent_winner(&api, &rollout).await? {
+        progress.has_lost = true;
+        progress.notes.push(format!(
+            "rollout {winner} finished concurrently at another hub, and sites do not run {}; see `driftless conflicts list`",
+            progress.to
+        ));
+    }
     Ok(api.warn_of_damage(&caller, Some(&namespace), Some(Kind::Site), Json(encode(&progress))))
 }
 
@@ -66,56 +76,62 @@ pub(crate) async fn unfinished(api: &Api) -> Result<Vec<OpenRollout>, StatusErro
     Ok(open.collect())
 }
 
-fn counted(rollout: &Rollout, sites: &[RolloutSite<'_>]) -> RolloutProgress {
-    let phase = rollout.phase();
-    let mut counts = RolloutSiteCounts::default();
-    let mut failures = vec![];
-    let mut admitted = 0;
-    for site in sites.iter().filter(|site| site.is_affected) {
-        let is_admitted = match phase {
-            RolloutPhase::Finished => true,
-            RolloutPhase::Running => rollout.moved().is_some_and(|moved| site.is_admitted(moved)),
-            _ => site.has_taken_up,
-        };
-        admitted += usize::from(is_admitted);
-        counts.total += 1;
-        let count = match &site.progress {
-            SiteRolloutProgress::Older => &mut counts.older,
-            _ if !is_admitted => &mut counts.not_admitted,
-            SiteRolloutProgress::Healthy if site.has_taken_up || phase.is_over() => &mut counts.updated,
-            _ if !site.is_online => &mut counts.offline,
-            SiteRolloutProgress::Healthy | SiteRolloutProgress::Updating => &mut counts.updating,
-            SiteRolloutProgress::Held => &mut counts.held,
-            SiteRolloutProgress::OutsideWindow => &mut counts.outside_window,
-            SiteRolloutProgress::Prefetching => &mut counts.prefetching,
-            SiteRolloutProgress::Failed(why) => {
-                if failures.len() < SITES_NAMED_MAX {
-                    failures.push(RolloutSiteFailure {
-                        site: site.subject.name().to_owned(),
-                        message: why.clone(),
-                        ..Default::default()
-                    });
-                }
-                &mut counts.failed
-            }
-        };
-        *count += 1;
+/// Appends to an obstacle's message why its rollout has stopped or cannot begin, if the rollout says so.
+pub(crate) async fn add_cause(
+    api: &Api,
+    namespace: &str,
+    obstacle: &mut ChangeObstacle,
+) -> Result<(), StatusError> {
+    let document =
+        obstacle.rollout.as_ref().and_then(|name| Document::new(Kind::Rollout, namespace, name).ok());
+    let Some(document) = document else { return Ok(()) };
+    let Some(rollout) = read(api, &document).await? else {
+        obstacle.message.push_str("; the Rollout resource does not exist at this node");
+        return Ok(());
+    };
+    let failure = Some(rollout.status().failure.clone()).filter(|failure| !failure.is_empty());
+    let wait = api.read(move |held| rollout.obstacle(held)).await?.map_err(StatusError::internal)?;
+    // Content that no hub stores does not come back by itself.
+    if wait.as_ref().is_some_and(|wait| wait.reason == LOST) {
+        obstacle.reason = ChangeObstacleReason::RolloutBlocked;
     }
-    let status = rollout.status();
-    RolloutProgress {
-        name: rollout.view.document.name().to_owned(),
-        subject: rollout.stored_spec().subject,
-        from: status.from.clone(),
-        to: status.to.clone(),
-        phase: phase.into(),
-        coordinator: rollout.programme.coordinator.clone(),
-        wave: rollout.wave().or(status.wave.as_deref()).unwrap_or_default().to_owned(),
-        waves: rollout.programme.wave_names().map(str::to_owned).collect(),
-        sites: counts,
-        max_failed: rollout.programme.failures_max(admitted),
-        failures,
-        ..Default::default()
+    let approval = || waits(api).get(&document).filter(|wait| wait.reason == "Approval").cloned();
+    let wait = wait.or_else(|| approval().filter(|_| !obstacle.reason.needs_operator()));
+    if let Some(cause) = wait.map(|wait| wait.message).or(failure) {
+        obstacle.message = format!("{}: {cause}", obstacle.message);
     }
+    Ok(())
+}
+
+/// Returns the name of a rollout that finished from the same base as this finished one, if this one's target has lost.
+///
+/// A target that a later rollout started from has not lost, because it was the base until then.
+async fn concurrent_winner(api: &Api, rollout: &Rollout) -> Result<Option<String>, StatusError> {
+    let (own, document) = (rollout.status(), &rollout.view.document);
+    let is_replaced = rollout
+        .subject
+        .as_ref()
+        .is_some_and(|subject| RolloutMoves::of(&subject.resource).base(rollout.programme.slot()) != own.to);
+    if rollout.phase() != RolloutPhase::Finished || !is_replaced {
+        return Ok(None);
+    }
+    let slot_of = |subject: Option<RolloutSubject>| {
+        subject.map(|subject| (subject.kind, subject.name, subject.channel))
+    };
+    let slot = slot_of(rollout.stored_spec().subject);
+    let mut winner = None;
+    for RolloutResource { metadata, spec, status, .. } in rollouts_in(api, document.namespace()).await? {
+        let Some(other) = status.filter(|other| other.id != own.id && slot_of(spec.subject) == slot) else {
+            continue;
+        };
+        if other.from == own.to {
+            return Ok(None);
+        }
+        if other.from == own.from && other.to != own.to && other.phase == RolloutStatusPhase::Finished {
+            winner = Some(metadata.name);
+        }
+    }
+    Ok(winner)
 }
 
 /// Returns operator-facing notes on a rollout, such as its failure reason or an unreachable coordinator.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::{Extension, State};
 use axum::response::Response;
+use driftless_control::conflicts::conflicted;
 use driftless_control::error::StatusError;
 use driftless_control::stopped_rollouts::{self, RolloutStop};
 use driftless_core::name::{Document, Kind, Scope};
@@ -34,6 +35,9 @@ pub(crate) async fn status(
         let status = of_namespace(&api, &caller, site, status).await?;
         return Ok(api.warn_of_damage(&caller, Some(&site.0), None, Json(status)));
     }
+    let control = api.clone();
+    let conflicts = api.read(move |held| conflicted(&control, held)).await?.map_err(StatusError::internal)?;
+    status.conflicts = conflicts.len() as u64;
     let states = sites::states(&api, None).await?;
     status.drift = Some(states.drift);
     status.apps = Some(states.apps);
@@ -56,14 +60,16 @@ async fn of_namespace(
     (namespace, site): &(String, String),
     whole: NodeStatus,
 ) -> Result<NodeStatus, StatusError> {
-    let own = namespace.clone();
+    let (own, control) = (namespace.clone(), api.clone());
     let counted = api.read(move |held| {
         let names = |kind| held.names(kind, Some(&own), &BTreeMap::new());
-        let conflicts = held.conflicted().iter().filter(|document| document.namespace() == own).count();
+        let conflicts = conflicted(&control, held)
+            .map(|all| all.iter().filter(|document| document.namespace() == own).count());
         let profiles = listed_count(held, Kind::Profile, Some(&own));
         (names(Kind::Site), profiles, conflicts)
     });
     let (site_names, profiles, conflicts) = counted.await?;
+    let conflicts = conflicts.map_err(StatusError::internal)?;
     let states = sites::states(api, Some((namespace, site))).await?;
     let mut rollouts: Vec<OpenRolloutSummary> = rollouts::open(api).await?.iter().map(decode).collect();
     rollouts.retain(|rollout| rollout.namespace == *namespace);

@@ -41,9 +41,26 @@ pub struct DiskSpace {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RetentionPriority {
     /// Evictable, oldest first: the creation time of the newest release that references the blob, in Unix milliseconds.
+    /// The values at both ends of the range are reserved for the constants of this type.
     Since(u64),
     /// Never evicted.
     Pinned,
+}
+
+impl RetentionPriority {
+    /// Content of a version that failed or was rolled back, which is evicted before any other release.
+    pub const ABANDONED: Self = Self::Since(0);
+    /// Content that an edge has prefetched. From this priority up, only content that a site must run evicts a blob.
+    pub const PREFETCHED: Self = Self::Since(u64::MAX - 2);
+    /// An edge's previous version of an app for which an update is waiting, after which that version is spare anyway.
+    pub const OUTGOING: Self = Self::Since(u64::MAX - 1);
+    /// An edge's previous version of any other app.
+    pub const ROLLBACK: Self = Self::Since(u64::MAX);
+
+    /// Returns whether a blob is safe from pushes, spare releases and a full disk.
+    pub fn is_pinned(self) -> bool {
+        self >= Self::PREFETCHED
+    }
 }
 
 /// Disk usage statistics of the blob store.
@@ -111,14 +128,28 @@ impl BlobStore {
     pub fn usage(&self) -> io::Result<Usage> {
         let limit_bytes = self.limits.bytes_on((self.measure)()?);
         let index = self.index();
-        let pinned =
-            index.files.iter().filter(|((id, _), _)| index.claim(id) == Some(RetentionPriority::Pinned));
+        let pinned = index
+            .files
+            .iter()
+            .filter(|((id, _), _)| index.claim(id).is_some_and(RetentionPriority::is_pinned));
         Ok(Usage {
             used_bytes: index.used_bytes + index.incoming_bytes - index.unwritten_bytes,
             pinned_bytes: pinned.map(|(_, entry)| entry.size).sum(),
             limit_bytes,
             damaged: index.damaged,
         })
+    }
+
+    /// Returns whether `bytes` more would fit after evicting everything that pinned content may evict.
+    pub(crate) fn could_fit(&self, namespace: &str, bytes: u64, now_ms: u64) -> bool {
+        let demand = SpaceRequest::of_file(namespace, bytes, RetentionPriority::Pinned);
+        // Any other error recurs in the download, which reports it.
+        !matches!(self.evictions_for(&self.index(), &demand, now_ms), Err(BlobError::NoRoom(_)))
+    }
+
+    /// Returns the retention priority of a blob, or `None` if nothing references it.
+    pub(crate) fn retention(&self, id: &BlobId) -> Option<RetentionPriority> {
+        self.index().claim(id)
     }
 
     /// Evicts blobs until the request fits. Evicts nothing if it cannot be made to fit.
@@ -191,7 +222,7 @@ impl BlobStore {
             return Ok(files);
         }
         let mut excess = BTreeMap::new();
-        for (file, entry) in index.evictable(RetentionPriority::Pinned, now_ms) {
+        for (file, entry) in index.evictable(RetentionPriority::PREFETCHED, now_ms) {
             let namespace = file.0.namespace();
             let excess = excess.entry(namespace).or_insert_with(|| {
                 index.charged(namespace).saturating_sub(index.quota(namespace, capacity).unwrap_or(0))
@@ -222,7 +253,7 @@ impl BlobStore {
     }
 
     fn evict(&self, index: &mut BlobIndex, file: &(BlobId, BlobFileState)) -> io::Result<()> {
-        tracing::info!(namespace = file.0.namespace(), digest = %file.0.digest, "evicting a blob that is not pinned");
+        tracing::info!(namespace = file.0.namespace(), digest = %file.0.digest, "evicting a blob");
         self.remove(index, file)
     }
 

@@ -9,7 +9,7 @@ use std::io;
 use driftless_format::size::human_size;
 use serde::{Deserialize, Serialize};
 
-use super::{BlobIndex, BlobStore, RetentionPriority};
+use super::{BlobIndex, BlobStore};
 
 /// Minimum number of bytes charged per file, because even a tiny file takes a disk block and an index entry.
 const FILE_BYTES_MIN: u64 = 4_096;
@@ -114,8 +114,8 @@ impl BlobIndex {
             usage.incoming_bytes -= cost(entry.size);
             *match self.claim(id) {
                 _ if self.registry_refs.contains_key(id) => &mut usage.image_bytes,
-                Some(RetentionPriority::Pinned) => &mut usage.pinned_bytes,
-                Some(RetentionPriority::Since(_)) => &mut usage.spare_bytes,
+                Some(claim) if claim.is_pinned() => &mut usage.pinned_bytes,
+                Some(_) => &mut usage.spare_bytes,
                 None => &mut usage.unreferenced_bytes,
             } += cost(entry.size);
         }

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use driftless_core::store::atomic_file;
 use serde::{Deserialize, Serialize};
 
-use super::{PlanInputs, ReleaseNeed};
+use super::history::VersionHistory;
+use super::{PlanInputs, ReleaseNeed, RollbackInputs};
 use crate::Digest;
 use crate::blobs::create_dir;
 use crate::release::{AppVersion, ReleaseContent};
@@ -27,13 +28,17 @@ pub(super) struct PinTracker {
     pub(super) has_whole_catalog: bool,
     /// See [`super::Planner::set_unreadable`].
     pub(super) unreadable: BTreeSet<String>,
+    /// See [`super::Planner::set_rollback`].
+    pub(super) rollback: RollbackInputs,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct PinnedReleases {
     runs: Vec<Arc<ReleaseContent>>,
+    /// The releases of each app that stopped running last, other than abandoned ones.
     before: Vec<Arc<ReleaseContent>>,
+    history: VersionHistory,
     /// The blobs of each pinned release.
     covered: BTreeMap<String, BTreeSet<Digest>>,
 }
@@ -71,19 +76,18 @@ impl PinTracker {
                 ran.contains_key(key) && (listed.contains_key(key) || !replaced.contains(&release.version));
             inputs.runs.contains(&release.version) && (admitted.contains_key(key) || goes_on)
         });
-        self.record_stopped(
-            ran.into_iter().filter(|(key, _)| !runs.contains_key(key)).map(|(_, left)| left).collect(),
-        );
+        self.current.history.update(&self.rollback, &inputs.runs, &self.unreadable);
+        self.current.history.retain_known(&known.values().map(|release| &release.version).collect());
+        let left = ran.into_iter().filter(|(key, left)| !runs.contains_key(key) && !self.is_abandoned(left));
+        self.record_stopped(left.map(|(_, left)| left).collect());
         self.current.runs = runs.values().cloned().collect();
         if self.has_whole_catalog {
-            let apps: BTreeSet<_> = inputs.runs.iter().map(|runs| (&runs.namespace, &runs.app)).collect();
-            self.current.before.retain(|release| {
-                listed.contains_key(&Self::key(release))
-                    || self.unreadable.contains(&release.version.namespace)
-                    || apps.contains(&(&release.version.namespace, &release.version.app))
-            });
+            self.forget_deleted(inputs, &listed);
         }
-        let before = by_key(&self.current.before);
+        let mut before = by_key(&self.current.before);
+        before.retain(|_, release| !self.is_abandoned(release));
+        let mut previous = self.current.history.previous();
+        previous.extend(&self.rollback.bases);
         let needs = known.into_iter().filter_map(|(key, release)| {
             let is_listed = listed.contains_key(&key);
             let is_in = |versions: &BTreeSet<AppVersion>| is_listed && versions.contains(&release.version);
@@ -92,12 +96,25 @@ impl PinTracker {
                 (ReleaseNeed::Desired, is_in(&inputs.desired) || is_in(&inputs.runs)),
                 (ReleaseNeed::Next, is_in(&inputs.next)),
                 (ReleaseNeed::Pinned, is_listed && release.is_pinned),
-                (ReleaseNeed::Before, before.contains_key(&key)),
+                (
+                    ReleaseNeed::Before,
+                    before.contains_key(&key) || (is_listed && previous.contains(&release.version)),
+                ),
                 (ReleaseNeed::Spare, is_listed),
             ];
             Some((release, need.into_iter().find(|(_, holds)| *holds)?.0))
         });
         needs.collect()
+    }
+
+    /// Returns whether a release failed or was rolled back.
+    pub(super) fn is_abandoned(&self, release: &ReleaseContent) -> bool {
+        self.current.history.is_abandoned(&release.version)
+    }
+
+    /// Returns whether a release is the one of its app that stopped running last.
+    pub(super) fn ran_last(&self, release: &ReleaseContent) -> bool {
+        self.current.before.iter().any(|before| before.is_same_as(release))
     }
 
     /// Returns whether the last plan had this release's version running with different content.
@@ -118,6 +135,19 @@ impl PinTracker {
             !changed.contains(&release.version.namespace) || unchanged.contains(&app(release))
         });
         self.current.before.extend(left);
+    }
+
+    /// Unpins previous releases that an operator has deleted. One that was replaced under its version stays while its
+    /// app runs, because sites on hold still use it.
+    fn forget_deleted(&mut self, inputs: &PlanInputs, listed: &BTreeMap<String, Arc<ReleaseContent>>) {
+        let apps: BTreeSet<_> = inputs.runs.iter().map(|runs| (&runs.namespace, &runs.app)).collect();
+        let versions: BTreeSet<&AppVersion> = listed.values().map(|release| &release.version).collect();
+        self.current.before.retain(|release| {
+            let version = &release.version;
+            listed.contains_key(&Self::key(release))
+                || self.unreadable.contains(&version.namespace)
+                || (versions.contains(version) && apps.contains(&(&version.namespace, &version.app)))
+        });
     }
 
     /// Returns the blobs that a pinned release had in the last plan.

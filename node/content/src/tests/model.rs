@@ -1,7 +1,8 @@
 //! Model-based random test of an edge's content store, against a model that knows each release's blobs.
 //!
 //! Faults include bit flips, truncated files, a full disk, and crashes or evictions during a fetch. Corrupt data must
-//! never be served as a blob, and pinned blobs must never be evicted.
+//! never be served as a blob, and pinned blobs must never be evicted, except a previous version for one that the site
+//! must run.
 
 use std::sync::atomic::AtomicU64;
 
@@ -166,7 +167,14 @@ impl ContentSimulation {
                     return "idle";
                 };
                 let files = files_in(self.dir());
-                let begun = self.edge.blobs.fetch(id, size.unwrap(), holding.claim(), self.now_ms);
+                if holding.need <= ReleaseNeed::Desired {
+                    let needed = self.runs.into_iter().chain(self.desired);
+                    let needed: BTreeSet<_> =
+                        needed.flat_map(|at| &self.catalog.releases[at].blobs).collect();
+                    self.safe.retain(|digest| needed.contains(digest));
+                }
+                let claim = holding.fetch_claim(&self.edge.blobs, self.now_ms);
+                let begun = self.edge.blobs.fetch(id, size.unwrap(), claim, self.now_ms);
                 let what = if files.iter().all(|file| file.exists()) { "begun" } else { "gave way" };
                 begun.map(|incoming| (Some(incoming), what)).map_err(FetchError::from)
             }

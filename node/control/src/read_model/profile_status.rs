@@ -6,18 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use driftless_core::name::Kind;
-use driftless_core::resolve::{revision, short};
+use driftless_core::name::{Document, Kind};
 use driftless_model::meta::Condition;
 use driftless_model::resources::internal_profile::ProfileLifecycleView;
 use driftless_model::resources::profile_status::ServedProfileStatus;
 use driftless_model::resources::view::ResourceView;
+use driftless_model::v1::change_state::{ChangeState, ChangeStateCounts};
 use driftless_model::{decode, encode};
 use serde_json::Value;
 
 use super::masks::MASKED;
 use super::resolved_site::{DOCUMENT_DAMAGED, ResolvedSite, condition};
 use crate::Control;
+use crate::change_state::{ChangeCheck, SiteDelivery, SiteObservation};
 
 /// Maximum number of paths or sites that a condition names.
 const NAMED_MAX: usize = 5;
@@ -25,10 +26,13 @@ const NAMED_MAX: usize = 5;
 /// Site counts of each profile, by profile name.
 pub type ProfileReaches = BTreeMap<String, ProfileReach>;
 
+/// The check of each profile's newest content, by profile name.
+pub type ProfileChecks = BTreeMap<String, Arc<ChangeCheck>>;
+
 /// The fields of a profile that its status depends on, and the site counts last published.
-#[derive(Debug)]
 pub struct ProfileStatusSource {
-    revision: String,
+    /// The newest content, against which sites are counted.
+    newest: Arc<ChangeCheck>,
     lifecycle: Option<String>,
     /// The stored `status`, in which hubs record rollout steps.
     stored: ServedProfileStatus,
@@ -38,14 +42,19 @@ pub struct ProfileStatusSource {
 
 impl ProfileStatusSource {
     /// Extracts the relevant fields from a `Profile` resource.
-    pub fn of(profile: &Value) -> Self {
-        let ResourceView::<Value, ServedProfileStatus> { spec, status, .. } = decode(profile);
+    pub fn of(document: &Document, profile: &Value) -> Self {
+        let ResourceView::<ProfileLifecycleView, ServedProfileStatus> { spec, status, .. } = decode(profile);
         Self {
-            revision: short(&revision(&spec)).to_owned(),
-            lifecycle: decode::<ProfileLifecycleView>(&spec).lifecycle,
+            newest: Arc::new(ChangeCheck::of_newest(document.clone(), profile)),
+            lifecycle: spec.lifecycle,
             stored: status,
             last_reach: None,
         }
+    }
+
+    /// Returns the check of the profile's newest content.
+    pub fn newest(&self) -> Arc<ChangeCheck> {
+        Arc::clone(&self.newest)
     }
 
     /// Records `reach` and returns the new status, or `None` if the counts are unchanged.
@@ -60,7 +69,8 @@ impl ProfileStatusSource {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ProfileReach {
     matched: u64,
-    applied: u64,
+    /// The matched sites by their state with respect to the newest content.
+    states: ChangeStateCounts,
     /// Sites at which another object of equal priority sets other values at a path of this profile.
     ambiguous: u64,
     /// Sites at which an override writes to a path that this profile enforces.
@@ -81,22 +91,27 @@ pub struct ProfileReach {
 }
 
 /// Counts, for each of `profiles`, the sites that it applies to.
-pub fn reaches(control: &Control, sites: &[Arc<ResolvedSite>], profiles: Vec<String>) -> ProfileReaches {
+pub fn reaches(control: &Control, sites: &[Arc<ResolvedSite>], profiles: &ProfileChecks) -> ProfileReaches {
     let now_ms = control.now_ms();
     let mut reaches: ProfileReaches =
-        profiles.into_iter().map(|name| (name, ProfileReach::default())).collect();
+        profiles.keys().map(|name| (name.clone(), ProfileReach::default())).collect();
     for site in sites {
         let is_stale = || {
             let document = &site.facts.document;
             let presence = control.node().presence(document.namespace(), document.name());
             presence.phase(now_ms) != "Fresh"
         };
-        count(&mut reaches, site, is_stale);
+        count(&mut reaches, profiles, site, is_stale);
     }
     reaches
 }
 
-fn count(reaches: &mut ProfileReaches, site: &ResolvedSite, is_stale: impl FnOnce() -> bool) {
+fn count(
+    reaches: &mut ProfileReaches,
+    checks: &ProfileChecks,
+    site: &ResolvedSite,
+    is_stale: impl FnOnce() -> bool,
+) {
     let outcome = &site.outcome;
     let name = site.facts.document.name();
     if let Some(first) = outcome.damaged.first() {
@@ -119,14 +134,14 @@ fn count(reaches: &mut ProfileReaches, site: &ResolvedSite, is_stale: impl FnOnc
     if matched.is_empty() && at_fault.is_none() {
         return;
     }
-    let is_applied = site.is_applied() == Some(true);
+    let observed = SiteObservation::of(site);
     let is_stale = is_stale();
     let failure = site.failure();
     for profile in matched.iter().copied().chain(at_fault) {
-        let Some(reach) = reaches.get_mut(profile) else { continue };
+        let Some((reach, newest)) = reaches.get_mut(profile).zip(checks.get(profile)) else { continue };
         if at_fault != Some(profile) {
             reach.matched += 1;
-            reach.applied += u64::from(is_applied);
+            reach.states.add(newest.state_at(&observed, SiteDelivery::from_presence(!is_stale)));
             reach.stale += u64::from(is_stale);
         }
         if let Some(why) = &failure {
@@ -173,7 +188,7 @@ impl ProfileReach {
     pub fn status(&self, profile: &ProfileStatusSource) -> Value {
         let conditions = [
             self.matches(profile.lifecycle.as_deref()),
-            self.is_applied(),
+            self.is_applied(&profile.newest),
             count_condition("Ambiguous", self.ambiguous, &self.ambiguities, "EqualPriority"),
             count_condition("Denied", self.denied, &self.denials, "WriteDenied"),
             count_condition("Failed", self.failed, &self.failures, "SitesFailed"),
@@ -181,9 +196,9 @@ impl ProfileReach {
         let masked =
             (self.masked > 0).then(|| count_condition(MASKED, self.masked, &self.masks, "LocalOverride"));
         encode(&ServedProfileStatus {
-            revision: Some(profile.revision.clone()),
+            revision: profile.newest.newest_revision().map(str::to_owned),
             matched: Some(self.matched),
-            applied: Some(self.applied),
+            applied: Some(self.applied()),
             ambiguous: Some(self.ambiguous),
             denied: Some(self.denied),
             failed: Some(self.failed),
@@ -191,6 +206,7 @@ impl ProfileReach {
             conditions: conditions.into_iter().chain(masked).collect(),
             moves: profile.stored.moves.clone(),
             since: profile.stored.since.clone(),
+            base: profile.stored.base.clone(),
             ..Default::default()
         })
     }
@@ -209,8 +225,23 @@ impl ProfileReach {
         }
     }
 
-    fn is_applied(&self) -> Condition {
-        let sites = format!("{} of {} sites run what they should", self.applied, self.matched);
+    fn applied(&self) -> u64 {
+        self.states.sum(ChangeState::is_taken_up) as u64
+    }
+
+    /// Returns the condition `Applied`, which is true once every site reports the newest content and its rollout is over.
+    fn is_applied(&self, newest: &ChangeCheck) -> Condition {
+        let (applied, matched) = (self.applied(), self.matched);
+        let sites =
+            format!("{applied} of {matched} sites have the newest revision{}", self.states.exceptions());
+        if let Some(obstacle) = newest.obstacle(&self.states) {
+            return condition(
+                "Applied",
+                "False",
+                obstacle.reason.as_str(),
+                &format!("{sites}; {}", obstacle.message),
+            );
+        }
         if let Some(document) = self.damaged.as_ref().filter(|_| self.failed == 0) {
             let message =
                 format!("{sites}; others are unknown, because {document} is damaged in this node's store");
@@ -218,7 +249,12 @@ impl ProfileReach {
         }
         match (self.matched, self.failed) {
             (0, _) => condition("Applied", "Unknown", "NothingMatched", ""),
-            (matched, _) if matched == self.applied => condition("Applied", "True", "Applied", &sites),
+            _ if matched == applied => condition(
+                "Applied",
+                "True",
+                "Applied",
+                &format!("{applied} of {matched} sites run what they should"),
+            ),
             (_, 0) => condition("Applied", "False", "Pending", &sites),
             _ => condition("Applied", "False", "SitesFailed", &sites),
         }

@@ -11,7 +11,8 @@ use driftless_core::replica::View;
 use serde_json::Value;
 
 use super::presence::PresenceSnapshot;
-use super::profile_status::{ProfileStatusSource, reaches};
+use super::profile_status::{ProfileChecks, ProfileStatusSource, reaches};
+use super::release_status::ReleaseStatuses;
 use super::resolved_site::ResolvedSite;
 use super::resolved_sites::{FEW_SITES, every_site, sites_of};
 use super::site_status::status;
@@ -28,6 +29,7 @@ pub type ComputedStatuses = Vec<(Document, Value)>;
 pub struct StatusTracker {
     sites: BTreeMap<String, BTreeMap<Document, TrackedSite>>,
     profiles: BTreeMap<String, BTreeMap<Document, ProfileStatusSource>>,
+    releases: ReleaseStatuses,
 }
 
 struct TrackedSite {
@@ -38,12 +40,13 @@ struct TrackedSite {
 
 /// Returns whether the status of this kind is computed by the serving node instead of stored.
 pub(crate) fn is_computed(kind: Kind) -> bool {
-    matches!(kind, Kind::Site | Kind::Profile)
+    matches!(kind, Kind::Site | Kind::Profile | Kind::Release)
 }
 
 /// Returns whether a change to a document of kind `changed` can affect the computed status of kind `computed`.
 pub fn affects_status(changed: Kind, computed: Kind) -> bool {
-    is_computed(computed) && (changed.is_resolution_input() || changed == Kind::SiteStatus)
+    matches!(computed, Kind::Site | Kind::Profile)
+        && (changed.is_resolution_input() || changed == Kind::SiteStatus)
 }
 
 impl StatusTracker {
@@ -71,9 +74,11 @@ impl StatusTracker {
                         known.insert(site.clone(), TrackedSite { resolved, last_presence: Some(shown) });
                     }
                 }
+                Kind::Release => found.extend(self.releases.of(control, &views).await?),
                 _ => {
-                    let published =
-                        |view: &View| (view.document.clone(), ProfileStatusSource::of(&view.resource));
+                    let published = |view: &View| {
+                        (view.document.clone(), ProfileStatusSource::of(&view.document, &view.resource))
+                    };
                     let mut changed: BTreeMap<Document, ProfileStatusSource> =
                         views.iter().map(published).collect();
                     found.extend(of_profiles(control, namespace, position, &mut changed).await?);
@@ -89,6 +94,7 @@ impl StatusTracker {
         let namespace = document.namespace();
         self.sites.get_mut(namespace).map(|sites| sites.remove(document));
         self.profiles.get_mut(namespace).map(|profiles| profiles.remove(document));
+        self.releases.forget(document);
     }
 
     /// Recomputes the statuses that may have changed. `changed_namespaces` lists the namespaces in which a status input
@@ -99,7 +105,7 @@ impl StatusTracker {
         changed_namespaces: &BTreeSet<String>,
         poll_presence: bool,
     ) -> Result<ComputedStatuses, StatusError> {
-        let mut found = Vec::new();
+        let mut found = self.releases.changed(control).await?;
         for (namespace, sites) in &mut self.sites {
             let has_moved = changed_namespaces.contains(namespace);
             if !has_moved && !poll_presence {
@@ -146,6 +152,9 @@ impl StatusTracker {
         profile: &Document,
         position: u64,
     ) -> Result<Option<ComputedStatuses>, StatusError> {
+        if profile.kind() == Kind::Release {
+            return self.releases.changed(control).await.map(Some);
+        }
         let published =
             self.profiles.get_mut(profile.namespace()).and_then(|profiles| profiles.get_mut(profile));
         let Some(published) = published else { return Ok(Some(Vec::new())) };
@@ -154,7 +163,8 @@ impl StatusTracker {
         if sites.len() > FEW_SITES {
             return Ok(None);
         }
-        let status = reaches(control, &sites, names)
+        let checks = ProfileChecks::from([(profile.name().to_owned(), published.newest())]);
+        let status = reaches(control, &sites, &checks)
             .into_values()
             .filter_map(|reach| published.status_if_changed(reach));
         Ok(Some(status.map(|status| (profile.clone(), status)).collect()))
@@ -204,7 +214,9 @@ async fn of_profiles(
     let sites = sites_of(control, namespace, position, &names).await?;
     let own = control.clone();
     let is_short = sites.len() <= FEW_SITES;
-    let count = move || reaches(&own, &sites, names);
+    let checks: ProfileChecks =
+        names.into_iter().zip(profiles.values().map(ProfileStatusSource::newest)).collect();
+    let count = move || reaches(&own, &sites, &checks);
     let mut reaches = if is_short { count() } else { blocking(count).await? };
     let status = |(document, published): (&Document, &mut ProfileStatusSource)| {
         Some((document.clone(), published.status_if_changed(reaches.remove(document.name())?)?))

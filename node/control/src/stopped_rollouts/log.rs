@@ -102,7 +102,11 @@ impl RolloutStopLog {
 }
 
 /// Returns the rollouts that the changes since the follower's last position may have stopped.
-fn due(held: &NodeReplica, follower: &mut ChangeCursor, mut in_progress: BTreeSet<Document>) -> BTreeSet<Document> {
+fn due(
+    held: &NodeReplica,
+    follower: &mut ChangeCursor,
+    mut in_progress: BTreeSet<Document>,
+) -> BTreeSet<Document> {
     let Some(changed) = follower.poll(held).documents else {
         in_progress.extend(held.names(Kind::Rollout, None, &BTreeMap::new()));
         return in_progress;

@@ -2,60 +2,77 @@
 
 use driftless_core::event::SCHEMA_VERSION;
 use driftless_core::name::Kind;
-use driftless_core::resolve::path::ValuePath;
-use driftless_core::resolve::{
-    DeniedOverrideWrite, ExplainError, Inputs, Layer, WhyNot, explain, moves, resolve, why_not,
-};
+use driftless_core::resolve::{Inputs, WhyNot, resolve, why_not};
 use driftless_fleet::inputs::NamespaceInputs;
 use driftless_format::time::parse_rfc3339;
 use driftless_model::decode;
 use driftless_model::meta::Condition;
 use driftless_model::resources::overrides::OverrideExpiryView;
 use driftless_model::resources::site_policy::SitePolicyView;
+use driftless_model::v1::change_state::ChangeState;
 use driftless_model::v1::trace::PropagationState;
 
 use super::subject::{OperationsEffect, TracedChange, is_configuration};
 use super::verdict::{TraceReason, TraceVerdict};
+use crate::change_state::{ChangeCheck, denied};
 use crate::read_model::resolved_site::ResolvedSite;
 
-/// JSON pointers of the value trees in a profile or an override.
-const TREES: [&str; 2] = ["/spec/values", "/spec/objects"];
-/// Other fields of a profile or an override, whose effects do not map to paths of the configuration.
-const BESIDE_VALUES: [&str; 4] = ["/spec/vars", "/spec/apps", "/spec/enforced", "/spec/closed"];
-
-/// Returns the verdict for a change that is durable at a site, based on this node's resolution of the site and the
-/// site's last report.
+/// Returns the verdict for a change that is durable at a site. `state` decides it, and this adds the explanation, from
+/// this node's resolution of the site and the site's last report.
+///
+/// `is_brief` skips explanations that cost a resolution at sites that have applied the change, for large fleets.
 pub(crate) fn outcome(
-    subject: &TracedChange,
+    (subject, check): (&TracedChange, &ChangeCheck),
     desired: &NamespaceInputs,
-    site: &ResolvedSite,
+    (site, state): (&ResolvedSite, Option<&ChangeState>),
     now_ms: u64,
+    is_brief: bool,
 ) -> TraceVerdict {
-    if let Some(why) = subject.void.as_ref().or(without_effect(subject).as_ref()) {
-        return TraceVerdict::of(PropagationState::Durable, why);
+    let is_taken_up = state.is_some_and(ChangeState::is_taken_up);
+    let is_applied = state == Some(&ChangeState::Applied);
+    if let Some(why) = subject.void.clone().or_else(|| without_effect(subject)).filter(|_| !is_taken_up) {
+        return TraceVerdict::of(PropagationState::Durable, &why);
     }
     if !is_configuration(subject.document().kind()) {
         let message = format!("held; {} changes no configuration", subject.document().kind().with_article());
         return TraceVerdict::new(PropagationState::Durable, "Held", message);
     }
-    let inputs = desired.inputs(&site.facts);
-    let why = not_applying(subject, site, &inputs)
-        .or_else(|| not_admitted(subject, desired, site, &inputs))
-        .or_else(|| unresolved(site))
-        .or_else(|| masked(subject, &inputs))
-        .or_else(|| on_hold(site, now_ms));
+    let unselected = || not_applying(subject, site, &desired.inputs(&site.facts));
+    let why = match state {
+        Some(ChangeState::Applied) if is_brief => None,
+        Some(ChangeState::Applied) => unselected(),
+        Some(ChangeState::Masked) => check.mask_at(site),
+        _ => state
+            .and_then(|_| check.withholding_at(site))
+            .or_else(unselected)
+            .or_else(|| unresolved(site))
+            .or_else(|| check.mask_at(site))
+            .or_else(|| on_hold(site, now_ms)),
+    };
     match why {
+        Some(why) if is_applied => TraceVerdict::of(PropagationState::Applied, &why),
         Some(why) => TraceVerdict::of(PropagationState::Durable, &why),
-        None => applied(site),
+        None => reported(site, state),
     }
 }
 
-/// Returns a verdict based only on whether the site runs its desired configuration. Large fleets use this instead of a
-/// full explanation.
-pub(crate) fn applied(site: &ResolvedSite) -> TraceVerdict {
-    let condition: Condition = decode(&site.applied());
-    let state = if condition.is_true() { PropagationState::Applied } else { PropagationState::Durable };
-    TraceVerdict::new(state, &condition.reason, condition.message)
+/// Returns the verdict of a site for which only its own report has anything to explain.
+fn reported(site: &ResolvedSite, state: Option<&ChangeState>) -> TraceVerdict {
+    let condition = site.applied_condition();
+    let (stage, reason, message) = match (state, condition.is_true()) {
+        (Some(ChangeState::Applied), true) => {
+            (PropagationState::Applied, &*condition.reason, &*condition.message)
+        }
+        (Some(ChangeState::Applied), false) => {
+            (PropagationState::Applied, "Active", "the site runs the change, though not all later ones")
+        }
+        (_, false) => (PropagationState::Durable, &*condition.reason, &*condition.message),
+        (None, true) => (PropagationState::Durable, "NotSelected", "the change does not affect the site"),
+        (Some(_), true) => {
+            (PropagationState::Durable, "Superseded", "the site runs content that replaced the change")
+        }
+    };
+    TraceVerdict::new(stage, reason, message)
 }
 
 fn without_effect(subject: &TracedChange) -> Option<TraceReason> {
@@ -88,7 +105,10 @@ fn not_applying(subject: &TracedChange, site: &ResolvedSite, inputs: &Inputs<'_>
         },
         Kind::Override => {
             let resolution = resolve(inputs);
-            if let Some(why) = denied(subject, &resolution.denied) {
+            if let OperationsEffect::InEffect(paths) = &subject.fate
+                && let Some(why) =
+                    denied(document, paths.iter().map(|(path, _)| path.as_str()), &resolution.denied)
+            {
                 return Some(why);
             }
             if resolution.failed.is_some() || resolution.overrides.iter().any(|name| name == document.name())
@@ -111,62 +131,6 @@ fn not_applying(subject: &TracedChange, site: &ResolvedSite, inputs: &Inputs<'_>
     }
 }
 
-/// Returns the reason if a rollout has not yet admitted the site to the change, or has been undone.
-fn not_admitted(
-    subject: &TracedChange,
-    desired: &NamespaceInputs,
-    site: &ResolvedSite,
-    inputs: &Inputs<'_>,
-) -> Option<TraceReason> {
-    let (document, OperationsEffect::InEffect(paths)) = (subject.document(), &subject.fate) else {
-        return None;
-    };
-    let newest = desired.moves(document)?.counting().next()?;
-    let run = desired.content_at(document, &newest.slot, &site.facts).filter(|run| *run != newest.to)?;
-    let written = subject.resource.as_deref()?;
-    let profile = inputs
-        .profiles
-        .iter()
-        .find(|profile| document.kind() == Kind::Profile && profile.name == document.name());
-    let is_undone = newest.state == moves::RolloutMoveState::Undo;
-    let is_missing = |path: &str| match path.strip_prefix("/spec") {
-        Some(within) => profile.is_some_and(|profile| profile.spec.pointer(within) != written.pointer(path)),
-        None => path.starts_with("/status/moves/") && !is_undone,
-    };
-    let what = if is_undone { "was undone" } else { "has not admitted the site" };
-    let message = format!("rollout {} {what}; the site stays at {run}", newest.rollout);
-    paths.iter().any(|(path, _)| is_missing(path)).then(|| TraceReason::new("NotAdmitted", message))
-}
-
-/// Returns why resolution denies all writes of an override, if it does.
-fn denied(subject: &TracedChange, denied: &[DeniedOverrideWrite]) -> Option<TraceReason> {
-    let OperationsEffect::InEffect(paths) = &subject.fate else { return None };
-    let own = format!("override/{}", subject.document().name());
-    let denied: Vec<&DeniedOverrideWrite> = denied.iter().filter(|denied| denied.object == own).collect();
-    let mut values = paths.iter().filter_map(|(path, _)| in_tree(path)).peekable();
-    values.peek()?;
-    let covers = |denied: &&&DeniedOverrideWrite, path: &str| {
-        path.strip_prefix(denied.path.as_str())
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-    };
-    let mut last = None;
-    for pointer in values {
-        let path = ValuePath::from_pointer(pointer).ok()?.to_string();
-        last = Some(denied.iter().find(|denied| covers(denied, &path))?);
-    }
-    last.map(|denied| match &denied.profile {
-        Some(profile) => {
-            TraceReason::new("MaskedByEnforced", format!("{} is enforced by profile/{profile}", denied.path))
-        }
-        None => TraceReason::new("Denied", format!("the site allows no local override of {}", denied.path)),
-    })
-}
-
-/// Returns a write's JSON pointer relative to `/spec/values` or `/spec/objects`, or `None` if it is in neither.
-fn in_tree(pointer: &str) -> Option<&str> {
-    TREES.into_iter().find_map(|tree| pointer.strip_prefix(tree))
-}
-
 fn unresolved(site: &ResolvedSite) -> Option<TraceReason> {
     if let Some((reason, message)) = &site.outcome.failed {
         return Some(TraceReason::new("ResolutionFailed", format!("{reason}: {message}")));
@@ -176,47 +140,6 @@ fn unresolved(site: &ResolvedSite) -> Option<TraceReason> {
     let message = conditions.find(|condition| condition.r#type == "NoProfile")?.message;
     (!empty_is_allowed)
         .then(|| TraceReason::new("NoProfile", format!("{message}; the site keeps what it runs")))
-}
-
-/// Returns the reason if higher layers mask every value that the change sets.
-fn masked(subject: &TracedChange, inputs: &Inputs<'_>) -> Option<TraceReason> {
-    let (document, OperationsEffect::InEffect(paths)) = (subject.document(), &subject.fate) else {
-        return None;
-    };
-    if !matches!(document.kind(), Kind::Profile | Kind::Override)
-        || paths.iter().any(|(path, _)| BESIDE_VALUES.iter().any(|beside| path.starts_with(beside)))
-    {
-        return None;
-    }
-    let mut first = None;
-    let values = paths.iter().filter_map(|(path, is_set)| Some((in_tree(path)?, *is_set)));
-    for (pointer, is_set) in values {
-        // A removal is effective if the path is absent.
-        let mask = is_set.then(|| mask_of(document.kind(), document.name(), pointer, inputs)).flatten()?;
-        first.get_or_insert(mask);
-    }
-    first
-}
-
-/// Returns the reason if another object's value takes precedence over this object's at `pointer`.
-fn mask_of(kind: Kind, name: &str, pointer: &str, inputs: &Inputs<'_>) -> Option<TraceReason> {
-    let path = ValuePath::from_pointer(pointer).ok()?.to_string();
-    let source = match explain(inputs, &path) {
-        Ok(explanation) => explanation.source,
-        Err(ExplainError::Path(_) | ExplainError::Unset(_) | ExplainError::Failed(_)) => return None,
-    };
-    if source.kind == kind.name() && source.name == name {
-        return None;
-    }
-    let by = format!("{}/{}", source.kind.to_lowercase(), source.name);
-    let (reason, how) = match source.layer {
-        Layer::Profile => ("MaskedByProfile", "which has a higher priority"),
-        Layer::SelectorOverride => ("MaskedByOverride", "an override of a selector"),
-        Layer::SiteOverride => ("MaskedByOverride", "an override of the site"),
-        Layer::LocalOverride => ("MaskedByOverride", "the local override of the site"),
-        Layer::Enforced => ("MaskedByEnforced", "which enforces it"),
-    };
-    Some(TraceReason::new(reason, format!("at {path} the site has what {by} sets, {how}")))
 }
 
 /// Returns the reason if a hold prevents the site from applying its desired configuration.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use driftless_core::authority::{Authority, Enrolment};
-use driftless_core::document::{DELETED_PATH, DocumentState, Effect, Stamped};
+use driftless_core::document::{DELETED_PATH, DocumentState, Effect, Stamp, Stamped};
 use driftless_core::event::record::LogRecord;
 use driftless_core::event::{Event, RegisterOperation, SCHEMA_VERSION};
 use driftless_core::ids::{Author, EventId, FleetId};
@@ -18,6 +18,7 @@ use serde_json::Value;
 
 use super::verdict::TraceReason;
 use crate::Control;
+use crate::change_state::{is_rollout_step, rollouts_since_edit};
 use crate::error::{ResourceName, StatusError, named};
 use crate::threads::blocking;
 
@@ -31,7 +32,7 @@ const SEARCH_BYTES: usize = 256 << 10;
 pub enum ChangeName {
     /// An event, by an id prefix of at least eight hex digits.
     Event(String),
-    /// The last effective event of a document.
+    /// The last effective event of a document, other than the steps that hubs write for rollouts.
     Last(Document),
 }
 
@@ -51,6 +52,10 @@ pub struct TracedChange {
     pub(crate) fate: OperationsEffect,
     /// Current state of the document.
     pub resource: Option<Arc<Value>>,
+    /// Whether the change was named by its document, and so stands for the document's newest content.
+    pub(crate) is_newest: bool,
+    /// If so, the names of the rollouts that began after the document's last edit.
+    pub rollouts_since_edit: Vec<String>,
 }
 
 /// Whether an event's operations are still in effect.
@@ -71,11 +76,12 @@ impl TracedChange {
 
 /// Looks up a change. Fails with 404 if this node has not stored it.
 pub async fn find(control: &Control, change: &ChangeName) -> Result<TracedChange, StatusError> {
-    let entry = match change {
+    let (entry, rollouts_since_edit) = match change {
         ChangeName::Last(document) => last_of(control, document.clone()).await?,
-        ChangeName::Event(text) => by_id(control, text).await?,
+        ChangeName::Event(text) => (by_id(control, text).await?, vec![]),
     };
-    control.read(move |held| describe(held, entry)).await?.map_err(StatusError::internal)
+    let found = control.read(move |held| describe(held, entry)).await?.map_err(StatusError::internal)?;
+    Ok(TracedChange { is_newest: matches!(change, ChangeName::Last(_)), rollouts_since_edit, ..found })
 }
 
 /// Looks up a change and checks that the caller may read it. For an event given by id, the error reveals nothing about
@@ -96,13 +102,18 @@ pub async fn find_readable(
     Ok(subject)
 }
 
-async fn last_of(control: &Control, document: Document) -> Result<HistoryEntry, StatusError> {
+/// Returns the last change of a document, and the rollouts that began since its last edit. Of concurrent changes, the
+/// last is the one that wins, so that all nodes name the same.
+async fn last_of(control: &Control, document: Document) -> Result<(HistoryEntry, Vec<String>), StatusError> {
     let requested = document.clone();
     let history = control.read(move |held| held.history(&requested)).await?.map_err(StatusError::internal)?;
     let mut history = whole_writes(history);
-    let effective = history.iter().rposition(|entry| entry.effect.is_effective());
+    history.sort_by_key(|entry| Stamp::of(&entry.event));
+    let rollouts = rollouts_since_edit(&history);
+    let effective =
+        history.iter().rposition(|entry| entry.effect.is_effective() && !is_rollout_step(&entry.event));
     match effective.or(history.len().checked_sub(1)) {
-        Some(at) => Ok(history.swap_remove(at)),
+        Some(at) => Ok((history.swap_remove(at), rollouts)),
         None => Err(StatusError::not_found(named(&document))),
     }
 }
@@ -177,6 +188,8 @@ fn describe(held: &NodeReplica, entry: HistoryEntry) -> Result<TracedChange, Sto
         fate,
         resource: held.get(document)?.map(|view| view.resource),
         event: entry.event,
+        is_newest: false,
+        rollouts_since_edit: vec![],
     })
 }
 

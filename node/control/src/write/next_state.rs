@@ -6,7 +6,7 @@ use driftless_core::name::Document;
 use driftless_core::replica::{PlannedResource, View, merge_patch};
 use driftless_core::schema;
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_fleet::rollout::keep_status;
+use driftless_fleet::rollout::{DELETING, defer_deletion, keep_status};
 use driftless_format::time::rfc3339;
 use driftless_model::decode;
 use driftless_model::meta::{
@@ -48,12 +48,20 @@ pub(super) fn next_state(
     }
     let (mut resource, owners) = match (&request.operation, before, &live) {
         (WriteOperation::Delete, Some(before), Some(live)) => {
-            return Ok((deleted(before, live, &known, &now)?, vec![]));
+            let mut marked = live.clone();
+            if RawMetadata::of(live).finalizers().is_some() || !defer_deletion(before, &mut marked, &now) {
+                return Ok((deleted(before, live, &known, &now)?, vec![]));
+            }
+            (marked, None)
         }
         (WriteOperation::Apply { config, is_forced }, _, live) => {
             let mut owners = known.clone();
             let live = before.zip(live.as_ref());
-            let resource = applied(request, live, &mut owners, (config, *is_forced), &now, control)?;
+            let mut resource = applied(request, live, &mut owners, (config, *is_forced), &now, control)?;
+            // Applying a manifest cancels a deletion in waves, whichever manager began it.
+            if RawMetadata::of(config).annotation(DELETING).is_none() {
+                MetadataMut::of(&mut resource).remove_annotation(DELETING);
+            }
             (resource, Some(owners))
         }
         (WriteOperation::Create(resource) | WriteOperation::Replace(resource), ..) => {
@@ -87,6 +95,11 @@ pub(super) fn next_state(
     {
         MetadataMut::of(&mut resource).set(MetadataField::DeletionTimestamp, mark.clone());
     }
+    if let Some(before) = before.filter(|_| is_released_for_deletion(&resource))
+        && defer_deletion(before, &mut resource, &now)
+    {
+        MetadataMut::of(&mut resource).remove(MetadataField::DeletionTimestamp);
+    }
     let owners = owners.unwrap_or_else(|| {
         let mut owners = sent_owners(managed.as_ref()).unwrap_or(known);
         owners.update(live.as_ref(), &resource, &request.manager, &now);
@@ -105,10 +118,9 @@ fn into_stored(
     owners: &Ownership,
 ) -> Result<NextState, StatusError> {
     let document = &request.document;
-    let is_marked = RawMetadata::of(&resource).deletion_timestamp().is_some();
-    let has_finalizers = RawMetadata::of(&resource).finalizers().is_some();
+    let is_gone = is_released_for_deletion(&resource);
     let mut resource = metadata::to_stored(resource, owners, before.map(|view| &*view.resource));
-    if is_marked && !has_finalizers {
+    if is_gone {
         return Ok(NextState::Gone(resource));
     }
     if let Some(error) = keep_status(held, document, before, &mut resource).map_err(StatusError::internal)? {
@@ -122,6 +134,12 @@ fn into_stored(
     };
     let planned = planned.map_err(|error| refusal(document, error))?;
     Ok(NextState::Resource(Box::new(planned)))
+}
+
+/// Returns whether a resource is marked for deletion, and no finalizer blocks that any more.
+fn is_released_for_deletion(resource: &Value) -> bool {
+    let metadata = RawMetadata::of(resource);
+    metadata.deletion_timestamp().is_some() && metadata.finalizers().is_none()
 }
 
 fn can_refer_to_managers(operation: &WriteOperation) -> bool {

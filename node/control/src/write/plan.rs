@@ -4,9 +4,9 @@
 //! state it was based on has not changed.
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, DocumentWrite, Precondition, View};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, Precondition, View, WriteError};
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_fleet::rollout::RolloutWriter;
+use driftless_fleet::rollout::{Rollout, RolloutWriter};
 use driftless_format::time::rfc3339;
 use driftless_model::meta::{
     MetadataField, MetadataMut, RawMetadata, RawResource, ResourceField, ResourceMut,
@@ -99,7 +99,7 @@ impl WritePlan {
             return Ok(self.preview());
         }
         let last = matches!(self.after, NextState::Gone(_)).then(|| self.preview().view);
-        let Self { request, before, after, limits, warnings } = self;
+        let Self { request, before, after, limits, mut warnings } = self;
         let WriteRequest { document, caller, reason, batch, time_ms, .. } = request;
         let write = DocumentWrite {
             document: document.clone(),
@@ -110,31 +110,34 @@ impl WritePlan {
             by: caller.name.clone(),
             reason: match limits.record() {
                 Some(permit) => reason_with(&reason, &permit),
-                None => reason,
+                None => reason.clone(),
             },
             time_ms,
             author: None,
             precondition: Precondition::None,
         };
         let written = held.write_in(batch, write).map_err(|error| refusal(&document, error))?;
-        if document.kind() == Kind::Rollout {
-            // Update the rollout's subject in the same commit, so that a client that gets its response knows that the
-            // rollout has stopped.
+        let mut view = written.view;
+        if matches!(document.kind(), Kind::Rollout | Kind::Profile | Kind::App) {
             let mut writer = RolloutWriter {
                 replica: held,
                 hub: &control.local().node,
                 by: &caller.name,
                 now_ms: time_ms,
             };
-            writer.follow(&document).map_err(|error| {
+            let followed =
+                follow_with_rollouts(&mut writer, &document, before.as_ref(), view.as_ref(), &reason);
+            warnings.extend(followed.map_err(|error| {
                 StatusError::internal(format!(
-                    "the Rollout was written, but writing its subject failed: {error}"
+                    "{document} was written, but updating its rollout failed: {error}"
                 ))
-            })?;
+            })?);
+            if document.kind() != Kind::Rollout {
+                view = held.get(&document).map_err(StatusError::internal)?.or(view);
+            }
         }
         let deleted = last.is_some();
-        let view =
-            written.view.or(last).ok_or_else(|| StatusError::internal("the written document is gone"))?;
+        let view = view.or(last).ok_or_else(|| StatusError::internal("the written document is gone"))?;
         Ok(WriteOutcome { view, created: before.is_none(), deleted, warnings })
     }
 
@@ -168,6 +171,31 @@ impl WritePlan {
         let deleted = matches!(self.after, NextState::Gone(_));
         WriteOutcome { view, created: before.is_none(), deleted, warnings: self.warnings.clone() }
     }
+}
+
+/// Starts or stops the rollouts that a write calls for, and returns warnings about them.
+///
+/// This happens in the write's own commit, so a client that has its response knows that a rollout has stopped.
+fn follow_with_rollouts(
+    writer: &mut RolloutWriter<'_>,
+    document: &Document,
+    before: Option<&View>,
+    after: Option<&View>,
+    reason: &str,
+) -> Result<Vec<String>, WriteError> {
+    match (document.kind(), before, after) {
+        (Kind::Rollout, Some(deleted), None) => {
+            if let Some(subject) = Rollout::of(writer.replica, deleted.clone())?.subject {
+                writer.follow_subject(&subject.document)?;
+            }
+        }
+        (Kind::Rollout, ..) => writer.follow(document)?,
+        (_, _, Some(subject)) => {
+            return writer.follow_write(subject, before.map_or(&Value::Null, |view| &view.resource), reason);
+        }
+        (_, _, None) => {}
+    }
+    Ok(vec![])
 }
 
 fn check_preconditions(request: &WriteRequest, current: Option<&View>) -> Result<(), StatusError> {

@@ -32,4 +32,5 @@ struct ProfileTargeting {
     selector: Value,
     lifecycle: Value,
     revision: Value,
+    rollout: Value,
 }

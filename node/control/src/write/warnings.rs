@@ -6,9 +6,8 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
 use driftless_core::resolve::{SelectorReach, unprotected};
 use driftless_core::store::StoreError;
-use driftless_fleet::inputs::pin;
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_fleet::rollout::Rollout;
+use driftless_fleet::rollout::{Rollout, RolloutIntent, strategy};
 use driftless_model::decode;
 use driftless_model::meta::RawResource;
 use driftless_model::resources::internal_profile::ProfileLifecycleView;
@@ -62,7 +61,7 @@ pub fn of_resource(
     resource: &Value,
     status: Option<&str>,
     of_sites: &[String],
-    ignored: Option<WarningCode>,
+    ignored: &[WarningCode],
 ) -> Vec<String> {
     // A site may write any status, so treat a malformed one as having no conditions.
     let raw = RawResource::new(resource);
@@ -79,9 +78,39 @@ pub fn of_resource(
         });
     let idle = of_profile(document, resource).into_iter().chain(is_unmatched.then(|| NO_SITE.to_owned()));
     let name = format!("{}/{}", ServedKind::by_kind(document.kind()).singular, document.name());
-    let all = of_sites.iter().cloned().chain(bad).chain(idle);
-    let wanted = all.filter(|warning| ignored != Some(WarningCode::NothingMatched) || warning != NO_SITE);
+    let undelivered =
+        if ignored.contains(&WarningCode::Undelivered) { vec![] } else { of_undelivered(document, resource) };
+    let all = of_sites.iter().cloned().chain(bad).chain(undelivered).chain(idle);
+    let wanted = all.filter(|warning| !ignored.contains(&WarningCode::NothingMatched) || warning != NO_SITE);
     wanted.map(|warning| format!("{name}: {warning}")).collect()
+}
+
+/// Returns warnings about content of a profile or app that a pin or a stopped rollout keeps from its sites.
+pub fn of_undelivered(document: &Document, resource: &Value) -> Vec<String> {
+    if !matches!(document.kind(), Kind::Profile | Kind::App) {
+        return vec![];
+    }
+    RolloutIntent::of(document.kind(), resource).warnings()
+}
+
+/// Returns a warning if an app has a rollout strategy, but the change is not one that rollouts deliver.
+pub(super) fn of_immediate_change(
+    document: &Document,
+    before: Option<&Value>,
+    after: Option<&Value>,
+) -> Option<String> {
+    let before = before.filter(|app| document.kind() == Kind::App && strategy(app).is_some())?;
+    let settings = |app: &Value| {
+        let mut spec = RawResource::new(app).spec().as_object().cloned().unwrap_or_default();
+        spec.retain(|field, _| {
+            !["channels", "rollout", "description", "follow", "source"].contains(&field.as_str())
+        });
+        spec
+    };
+    (after.map(settings) != Some(settings(before))).then(|| {
+        "spec.rollout covers the versions of its channels; this other change reaches all sites at once"
+            .to_owned()
+    })
 }
 
 /// Returns the warning about a previewed profile whose selector would match no site.
@@ -135,17 +164,12 @@ fn of_profile(document: &Document, profile: &Value) -> Vec<String> {
     if document.kind() != Kind::Profile {
         return vec![];
     }
-    let pinned = pin(profile).map(|pin| {
-        format!(
-            "it is pinned to revision {pin}, and sites stay there until a rollout or spec.revision moves them"
-        )
-    });
     let unprotected = unprotected(RawResource::new(profile).spec());
     let unprotected = (!unprotected.is_empty()).then(|| {
         let paths = unprotected.join(", ");
         format!("spec.enforced does not protect an empty map: write {{$replace: {{}}}} at {paths}")
     });
-    pinned.into_iter().chain(unprotected).collect()
+    unprotected.into_iter().collect()
 }
 
 /// Returns warnings about variables that a site or an override sets, but no profile declares.
@@ -183,6 +207,8 @@ pub fn of_provisional(held: &NodeReplica, document: &Document) -> Result<Option<
 pub enum WarningCode {
     /// The selector of a profile or an override matches no site.
     NothingMatched,
+    /// A pin or a stopped rollout keeps the content from sites. A client that starts a rollout next turns it off.
+    Undelivered,
     /// A code of a later release.
     #[serde(other)]
     Unknown,

@@ -290,7 +290,7 @@ impl Edge {
             ..Default::default()
         });
         let reason = reason.to_owned();
-        let node = AgentBackend(&*self.backend);
+        let node = AgentBackend::of(&*self.backend);
         let written = write(&node, move |held| {
             if let Some(why) = catch_up::write_block_reason(held)? {
                 return Err(EdgeError::NotYet(why));
@@ -320,7 +320,7 @@ impl Edge {
         let document = Document::new(Kind::Machine, &self.place.namespace, &name)?;
         let change = ChangeRequest::Put(resource);
         let report = DocumentWrite::new(document, change, &self.place.by(), self.backend.now_ms());
-        write(&AgentBackend(&*self.backend), move |held| held.write(report)).await??;
+        write(&AgentBackend::of(&*self.backend), move |held| held.write(report)).await??;
         Ok(())
     }
 
@@ -328,7 +328,7 @@ impl Edge {
     /// `namespace`, `node` and `api`.
     pub async fn status(&self) -> Result<Value, EdgeError> {
         let document = Document::new(Kind::SiteStatus, &self.place.namespace, &self.place.site)?;
-        let view = read(&AgentBackend(&*self.backend), move |held| held.get(&document)).await??;
+        let view = read(&AgentBackend::of(&*self.backend), move |held| held.get(&document)).await??;
         let mut status = view.map_or(Value::Null, |view| view.status().clone());
         if status.is_null() {
             status = json!({});

@@ -45,7 +45,10 @@ pub(crate) async fn deliveries(
     let here = owner.read_async(move |node| {
         let hubs = node.engine.deliveries(&asked, PeerKind::is_hub, true, &node.replica);
         let holds = node.replica.vector(&asked.scope).covers(&asked.chain, asked.seq);
-        hubs.map(|hubs| (holds, hubs))
+        hubs.map(|mut hubs| {
+            hubs.retain(|hub| !node.replica.authority().is_revoked(&hub.key));
+            (holds, hubs)
+        })
     });
     let (holds, hubs) = here.await??;
     let question = PropagationQuery::Deliveries { place, site, after: Default::default() };
@@ -140,13 +143,15 @@ async fn query_hub<T>(
 }
 
 /// Returns the other hubs of the fleet, each with its session or the reason why it has none. Empty at an edge.
+///
+/// A revoked hub is not among them: no site can be connected there, so its silence makes no site unknown.
 fn other_hubs(node: &DaemonNode, own: &str) -> Vec<(HubName, Result<SessionId, HubUnavailable>)> {
     if !node.engine.is_hub() {
         return vec![];
     }
     let mut hubs: BTreeMap<HubName, Result<SessionId, HubUnavailable>> = BTreeMap::new();
     for hub in crate::known_hubs(&node.replica) {
-        if hub.name != own {
+        if hub.name != own && hub.key.is_none_or(|key| !node.replica.authority().is_revoked(&key)) {
             let kind = PeerKind::Hub { name: hub.name.clone(), region: hub.region.clone() };
             let reason = "no session since this node started".to_owned();
             let silence =

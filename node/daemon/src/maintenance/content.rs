@@ -20,6 +20,7 @@ use driftless_content::plan::{
 use driftless_content::release::{AppVersion, ReleaseContent};
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::hubs;
+use driftless_format::size::human_size;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -32,6 +33,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(5);
 /// Time budget for scrubbing per round; no further blob is started after it.
 const SCRUB_STEP: Duration = Duration::from_secs(1);
+/// Maximum number of releases that a message about a lack of space names.
+const RELEASES_NAMED_MAX: usize = 3;
 
 /// Runs the content management loop until the node stops. Evicts nothing until the desired content is known.
 pub(crate) async fn run(
@@ -60,6 +63,7 @@ pub(crate) async fn run(
             (planner, planned) = on_disk(move || {
                 scrub_some(&blobs, scrub);
                 planner.set_unreadable(now.unreadable.clone());
+                planner.set_rollback(now.rollback.clone());
                 let planned = planner.plan_admitting(&now.wishes, &now.admitted, now_ms());
                 (planner, planned)
             })
@@ -75,6 +79,7 @@ pub(crate) async fn run(
         };
         fetcher.update(&now, links);
         let due = mark_obstacles(&runtime, &mut holdings, &now, &fetcher);
+        explain_no_room(&content.blobs, &mut holdings);
         let holdings = Arc::new(holdings);
         let shown = Some(Arc::clone(&holdings));
         content.holdings.send_if_modified(|last| std::mem::replace(last, shown) != *last);
@@ -160,6 +165,36 @@ fn mark_obstacles(
         };
     }
     due
+}
+
+/// Names the largest releases that take the space of each needed release that does not fit. A prefetch that will fit
+/// once it may evict a previous version merely waits.
+fn explain_no_room(blobs: &BlobStore, holdings: &mut [ReleaseContentStatus]) {
+    for at in 0..holdings.len() {
+        let holding = &holdings[at];
+        let Some(Obstacle::NoRoom(why)) = holding.obstacle.as_ref().filter(|_| holding.is_pinned()) else {
+            continue;
+        };
+        let mut pinned: Vec<&ReleaseContentStatus> = holdings.iter().collect();
+        pinned.retain(|other| {
+            other.is_pinned()
+                && other.is_complete()
+                && other.release.version.namespace == holding.release.version.namespace
+        });
+        pinned.sort_by_key(|other| std::cmp::Reverse(other.bytes()));
+        let named = pinned.iter().take(RELEASES_NAMED_MAX).map(|other| {
+            format!("{} ({:?}, {})", other.release.name, other.need, human_size(other.bytes().0))
+        });
+        let named = named.collect::<Vec<_>>().join(", ");
+        let obstacle = if holding.need == ReleaseNeed::Next && holding.could_fit(blobs, now_ms()) {
+            Obstacle::Waits("it will evict a previous version once the site's wave begins".to_owned())
+        } else if named.is_empty() {
+            continue;
+        } else {
+            Obstacle::NoRoom(format!("{why}; the node keeps {named}"))
+        };
+        holdings[at].obstacle = Some(obstacle);
+    }
 }
 
 /// At a hub, records in each Release whether this hub stores its complete content. Does nothing at an edge.

@@ -125,11 +125,14 @@ impl MetricsFleet {
 async fn pause_a_rollout(hub: &Daemon) {
     let step = json!({"id": "a1", "number": 1, "slot": "stable", "from": "1", "to": "2", "state": "Pause",
         "generation": 1, "steps": 1, "waves": []});
-    let app = json!({"spec": {"channels": {"stable": "1"}}, "status": {"moves": {"pos-2": {"hub-2": [step]}}}});
+    let app =
+        json!({"spec": {"channels": {"stable": "1"}}, "status": {"moves": {"pos-2": {"hub-2": [step]}}}});
     put(hub, Kind::App, "pos", app).await;
     let subject = json!({"kind": "App", "name": "pos", "channel": "stable", "to": "2"});
-    let spec = json!({"subject": subject, "coordinator": "hub-2", "state": "Pause", "waves": [{"name": "all"}]});
-    let status = json!({"phase": "Paused", "id": "a1", "from": "1", "to": "2", "failure": "store-09: pos fails"});
+    let spec =
+        json!({"subject": subject, "coordinator": "hub-2", "state": "Pause", "waves": [{"name": "all"}]});
+    let status =
+        json!({"phase": "Paused", "id": "a1", "from": "1", "to": "2", "failure": "store-09: pos fails"});
     put(hub, Kind::Rollout, "pos-2", json!({"spec": spec, "status": status})).await;
 }
 

@@ -1,5 +1,8 @@
 //! Tracks which hubs store a release's content. Each hub reports this in its own register of the release's status.
 
+mod lost;
+mod rollouts;
+
 use std::collections::BTreeSet;
 
 use driftless_content::Digest;
@@ -11,6 +14,9 @@ use driftless_core::replica::{
 use driftless_core::store::StoreError;
 use driftless_model::resources::release::ReleaseResourceStatus;
 use serde_json::{Value, json};
+
+pub use lost::lost_content_warnings;
+pub use rollouts::RolloutVersions;
 
 #[doc(hidden)]
 pub use crate::compat::hubs_content::*;
@@ -30,12 +36,16 @@ pub fn names(replica: &Replica) -> Result<BTreeSet<String>, StoreError> {
 /// Returns the replication state of a release's content, and which of `hubs` store it.
 pub fn replication<'r>(release: &'r ReleaseContent, hubs: &BTreeSet<String>) -> (&'static str, Vec<&'r str>) {
     let holders: Vec<&str> = release.holders().filter(|hub| hubs.contains(*hub)).collect();
-    let state = match holders.len() {
+    (replication_state(holders.len(), hubs.len()), holders)
+}
+
+/// Returns the replication state of content that `holders` of the fleet's `hubs` store.
+pub fn replication_state(holders: usize, hubs: usize) -> &'static str {
+    match holders {
         0 => LOST,
-        1 if hubs.len() > 1 => UNDER_REPLICATED,
+        1 if hubs > 1 => UNDER_REPLICATED,
         _ => REPLICATED,
-    };
-    (state, holders)
+    }
 }
 
 /// Returns a message if an app version's content is under-replicated or lost. Versions whose content was never uploaded
@@ -46,15 +56,27 @@ pub fn shortage(
     app: &str,
     version: &str,
 ) -> Result<Option<String>, StoreError> {
+    Ok(replication_wait(replica, namespace, app, version)?.map(|(_, message)| message))
+}
+
+/// Like [`shortage`], but also returns the replication state.
+pub(crate) fn replication_wait(
+    replica: &Replica,
+    namespace: &str,
+    app: &str,
+    version: &str,
+) -> Result<Option<(&'static str, String)>, StoreError> {
     let hubs = names(replica)?;
     let releases = with_content(replica, namespace, |document| document.owner() == Some(app))?;
     let short = releases.iter().filter(|release| release.version.version == version).find_map(|release| {
         match replication(release, &hubs) {
             (REPLICATED, _) => None,
-            (_, holders) => Some(holders.first().map_or("no hub".to_owned(), |hub| format!("only {hub}"))),
+            (state, holders) => {
+                Some((state, holders.first().map_or("no hub".to_owned(), |hub| format!("only {hub}"))))
+            }
         }
     });
-    Ok(short.map(|holders| format!("{holders} holds the content of {app} {version}")))
+    Ok(short.map(|(state, holders)| (state, format!("{holders} holds the content of {app} {version}"))))
 }
 
 /// Returns a reason to reject a new release if it reuses an earlier release's image tag for a different image.

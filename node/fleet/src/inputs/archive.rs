@@ -5,7 +5,7 @@
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::{REVISION_SHORT_DIGITS, revision};
-use driftless_model::meta::RawResource;
+use driftless_model::meta::{RawResource, ResourceMut};
 use driftless_model::resources::profile::{ProfileLifecycle, ProfileSpecMut};
 use serde_json::{Value, json};
 
@@ -27,8 +27,14 @@ pub(crate) fn origin(archive: &Document) -> Option<(Document, &str)> {
 pub(crate) fn packed(spec: &Value) -> Value {
     let mut spec = spec.as_object().cloned().unwrap_or_default();
     spec.remove("revision");
+    spec.remove("rollout");
     spec.insert("lifecycle".to_owned(), json!(ProfileLifecycle::Archived));
     json!({"spec": spec})
+}
+
+/// Returns a spec with the lifecycle `Archived`, which is the target of a profile's deletion in waves.
+pub(crate) fn retired(spec: &Value) -> Value {
+    ResourceMut::new(&mut packed(spec)).spec().take()
 }
 
 /// Returns the spec in an archive if it hashes to the `wanted` revision. The original lifecycle is recovered by trying

@@ -15,6 +15,7 @@ use driftless_model::resources::profile::{ProfileSpecMut, ProfileSpecView};
 use serde_json::{Value, json};
 
 use super::SiteFacts;
+use super::pinned_revisions::deletion_target;
 
 #[derive(Debug, Clone)]
 pub(super) struct InputObject {
@@ -60,7 +61,9 @@ impl InputObject {
         }
         let mut at = |wanted: &str| {
             if !wanted.is_empty() && !revision(view.spec()).starts_with(wanted) {
-                return find(wanted);
+                let Some(mut retired) = deletion_target(view, wanted) else { return find(wanted) };
+                ProfileSpecMut::new(&mut retired).pin(wanted);
+                return Ok(Arc::new(json!({"spec": retired})));
             }
             let mut own = Arc::clone(&view.resource);
             if ProfileSpecView::of(&own).revision != wanted {
@@ -71,6 +74,10 @@ impl InputObject {
         let moves = RolloutMoves::of(&view.resource);
         if kind == Kind::Profile {
             object.root = at(moves.base(REVISION_SLOT))?;
+        } else {
+            for channel in moves.slots_in_status() {
+                RawAppChannels::set(Arc::make_mut(&mut object.root), channel, moves.base(channel));
+            }
         }
         let mut targets = BTreeMap::new();
         for found in moves.counting() {

@@ -9,15 +9,16 @@ use std::sync::Arc;
 use driftless_core::document::{DocumentState, view};
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{HistoryEntry, Replica, ReplicaView, View, attributed, each_state};
+use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoves};
 use driftless_core::resolve::{UNKNOWN_REVISION, revision};
 use driftless_core::store::StoreError;
-use driftless_model::decode;
-use driftless_model::meta::RawResource;
 use driftless_model::meta::ResourceMut;
-use driftless_model::resources::profile::{ProfileSpecMut, ProfileSpecView};
+use driftless_model::meta::{RawMetadata, RawResource};
+use driftless_model::resources::profile::ProfileSpecMut;
 use serde_json::{Value, json};
 
 use super::{InputObject, archive};
+use crate::rollout::DELETING;
 
 /// Maximum number of cached pinned revisions.
 const PINS_MAX: usize = 1_024;
@@ -124,10 +125,20 @@ pub(crate) fn spec_at(replica: &Replica, profile: &View, wanted: &str) -> Result
     if revision(profile.spec()).starts_with(wanted) {
         return Ok(Some(profile.spec().clone()));
     }
+    if let Some(spec) = deletion_target(profile, wanted) {
+        return Ok(Some(spec));
+    }
     match archived(&replica.latest(), document, wanted)? {
         Some((spec, _)) => Ok(Some(spec)),
         None => Ok(at_revision(document, &replica.history(document)?, wanted).map(|(spec, _)| spec)),
     }
+}
+
+/// Returns the spec to which a profile's deletion moves its sites, if that has the `wanted` revision. No state in the
+/// history has it.
+pub(super) fn deletion_target(profile: &View, wanted: &str) -> Option<Value> {
+    RawMetadata::of(&profile.resource).annotation(DELETING)?;
+    Some(archive::retired(profile.spec())).filter(|spec| revision(spec).starts_with(wanted))
 }
 
 /// Returns the spec in the archive of a revision, and the version of that archive.
@@ -140,10 +151,11 @@ fn archived(
     Ok(replica.get(&name)?.and_then(|view| Some((archive::unpacked(&view.resource, wanted)?, view.version))))
 }
 
-/// Returns the revision that a profile pins, unless it is the profile's current revision.
+/// Returns the base revision of a profile, which a pin or a rollout strategy sets, unless it is the profile's current revision.
 pub fn pin(profile: &Value) -> Option<String> {
     let spec = RawResource::new(profile).spec();
-    let pin = decode::<ProfileSpecView<'_>>(spec).revision;
+    let moves = RolloutMoves::of(profile);
+    let pin = moves.base(REVISION_SLOT);
     let is_own = pin.is_empty() || revision(spec).starts_with(pin);
     (!is_own).then(|| pin.to_owned())
 }

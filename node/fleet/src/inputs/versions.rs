@@ -1,16 +1,18 @@
 //! Determines the app versions that sites run or soon will, whose content nodes must retain.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use driftless_content::signatures::TrustedSigningKeys;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::Replica;
+use driftless_core::resolve::moves::{RolloutMoveState, RolloutMoves};
+use driftless_core::resolve::{Inputs, Resolution, resolve};
 use driftless_core::store::StoreError;
 use driftless_model::resources::app::{AppResourceSpec, LayerAppsView};
 use serde_json::Value;
 
-use super::{InputObject, NamespaceInputs, SiteFacts};
+use super::{InputObject, NamespaceInputs, SiteFacts, archive};
 
 /// A set of `(app, version)` pairs.
 type AppVersionSet = BTreeSet<(String, String)>;
@@ -36,21 +38,58 @@ impl NamespaceInputs {
 
     /// Returns every app version that a channel, rollout, profile or override references.
     pub fn named_versions(&self) -> AppVersionSet {
-        let mut named = AppVersionSet::new();
+        &self.base_versions() | &self.target_versions()
+    }
+
+    /// Returns the app versions that channels, profiles and overrides reference for sites outside any rollout.
+    pub fn base_versions(&self) -> AppVersionSet {
+        let overrides = self.overrides().flat_map(|layer| fixed_versions(layer.spec()));
+        self.selected_versions().into_values().chain(overrides).collect()
+    }
+
+    /// Returns the app versions that the targets of started rollouts reference, unless they are undone.
+    pub fn target_versions(&self) -> AppVersionSet {
+        // For an app, the `spec` of a rollout target is the version string.
+        let of_apps = self.apps.iter().flat_map(|app| {
+            app.specs().filter_map(Value::as_str).map(|version| (app.name.to_string(), version.to_owned()))
+        });
+        let targets = self.profiles.iter().flat_map(|profile| profile.specs().skip(1));
+        of_apps.chain(targets.flat_map(fixed_versions)).collect()
+    }
+
+    /// Returns the base version of each channel and of each profile's app entry, under a key that names its place.
+    ///
+    /// Omits stored revisions, which would keep the target of an undone rollout in use.
+    pub fn selected_versions(&self) -> BTreeMap<String, (String, String)> {
+        let mut selected = BTreeMap::new();
         for app in &self.apps {
-            let channels = AppResourceSpec::of(&app.root).channels.into_values();
-            // For an app, the `spec` of a rollout target is the version string.
-            let targets = app.specs().filter_map(Value::as_str).map(str::to_owned);
-            named.extend(channels.chain(targets).map(|version| (app.name.to_string(), version)));
+            for (channel, version) in AppResourceSpec::of(&app.root).channels {
+                selected.insert(format!("app/{}/{channel}", app.name), (app.name.to_string(), version));
+            }
         }
-        let layers = self
-            .profiles
-            .iter()
-            .chain(&self.selector_overrides)
-            .chain(self.site_overrides.values().flatten());
-        let entries = layers.flat_map(InputObject::specs).flat_map(LayerAppsView::entries);
-        named.extend(entries.filter_map(|entry| Some((entry.app.to_owned(), entry.version?.to_owned()))));
-        named
+        for profile in self.profiles.iter().filter(|profile| !self.is_stored_revision(profile)) {
+            for (app, version) in fixed_versions(profile.spec()) {
+                selected.insert(format!("profile/{}/{app}", profile.name), (app, version));
+            }
+        }
+        selected
+    }
+
+    /// Returns the apps for which an override among a site's inputs has an entry.
+    pub fn overridden_apps(&self, site: &SiteFacts) -> BTreeSet<String> {
+        let entries =
+            self.inputs(site).overrides.into_iter().flat_map(|layer| LayerAppsView::entries(layer.spec));
+        entries.map(|entry| entry.app.to_owned()).collect()
+    }
+
+    /// Resolves a site as if all its unfinished rollouts were undone. Returns `None` if there are none.
+    pub fn after_undo(&self, site: &SiteFacts) -> Option<Resolution> {
+        let mut steps = self.moving().flat_map(|(.., moves)| moves.counting());
+        steps.any(|found| found.state != RolloutMoveState::Undo).then(|| {
+            let [profiles, apps] =
+                [&self.profiles, &self.apps].map(|objects| objects.iter().map(InputObject::input).collect());
+            resolve(&Inputs { profiles, apps, ..self.inputs(site) })
+        })
     }
 
     /// Returns the site as it will be after the next wave of each rollout, or `None` if none of them changes it.
@@ -66,6 +105,21 @@ impl NamespaceInputs {
         }
         later
     }
+
+    fn overrides(&self) -> impl Iterator<Item = &InputObject> {
+        self.selector_overrides.iter().chain(self.site_overrides.values().flatten())
+    }
+
+    fn is_stored_revision(&self, profile: &InputObject) -> bool {
+        let Ok(document) = Document::new(Kind::Profile, &self.namespace, &profile.name) else { return false };
+        archive::origin(&document)
+            .is_some_and(|(_, revision)| archive::unpacked(&profile.written, revision).is_some())
+    }
+}
+
+/// Returns the app versions that a profile or override spec references directly.
+fn fixed_versions(spec: &Value) -> impl Iterator<Item = (String, String)> {
+    LayerAppsView::entries(spec).filter_map(|entry| Some((entry.app.to_owned(), entry.version?.to_owned())))
 }
 
 /// Returns the app versions that a profile spec references, directly or through a channel.
@@ -78,7 +132,9 @@ pub(crate) fn versions_in(
     for entry in LayerAppsView::entries(spec) {
         let version = match (entry.channel, Document::new(Kind::App, namespace, entry.app)) {
             (Some(channel), Ok(app)) => {
-                replica.get(&app)?.and_then(|app| AppResourceSpec::of(&app.resource).channels.remove(channel))
+                let base =
+                    replica.get(&app)?.map(|app| RolloutMoves::of(&app.resource).base(channel).to_owned());
+                base.filter(|base| !base.is_empty())
             }
             _ => entry.version.map(str::to_owned),
         };

@@ -1,21 +1,30 @@
 //! Validates client writes to rollouts, their subjects and releases. Clients cannot write status, so it is carried over
 //! from the stored resource.
 
+pub(super) mod bases;
+
+use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, View};
-use driftless_core::resolve::moves::{RolloutMoveState, RolloutMoves};
+use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoveState, RolloutMoves};
+use driftless_core::resolve::revision;
 use driftless_core::schema::FieldError;
+use driftless_core::schema::specs::{Lifecycle, ProfileSpec};
 use driftless_core::store::StoreError;
-use driftless_model::meta::RawResource;
-use driftless_model::meta::ResourceField;
-use driftless_model::meta::ResourceMut;
-use driftless_model::resources::profile::ProfileSpecMut;
+use driftless_model::meta::{
+    LAST_APPLIED_ANNOTATION, MetadataMut, RawMetadata, RawResource, ResourceField, ResourceMut,
+};
+use driftless_model::resources::profile::{ProfileSpecMut, ProfileSpecView};
 use driftless_model::resources::rollout::{RawRolloutSpec, RolloutStatus, RolloutStatusPhase};
 use serde_json::{Value, json};
 
-use super::record::{Rollout, active_rollout};
+use super::intent::{DELETING, strategy};
+use super::record::{Rollout, active_rollouts};
 use super::spec::{PROMOTED_ALL, RolloutSpec};
 use crate::hubs;
+use crate::hubs::capabilities::{lacking, other_hubs};
+use crate::inputs::archive;
+use bases::SubjectWrite;
 
 /// Copies the hub-written status of `before` into the `resource` that will replace it.
 ///
@@ -31,6 +40,17 @@ pub fn keep_status(
         return Ok(None);
     }
     let kept = before.filter(|before| before.status().is_object());
+    if let Some(before) = kept {
+        ResourceMut::new(resource).set(ResourceField::Status, before.status().clone());
+    }
+    if matches!(document.kind(), Kind::Profile | Kind::App) {
+        return check_subject_write(
+            replica,
+            document,
+            before.map_or(&Value::Null, |view| &view.resource),
+            resource,
+        );
+    }
     let Some(before) = kept else {
         // Older releases stored rollouts without running them. Those have no status, and must not start merely because
         // of an upgrade.
@@ -42,32 +62,116 @@ pub fn keep_status(
         }
         return Ok(None);
     };
-    ResourceMut::new(resource).set(ResourceField::Status, before.status().clone());
-    match document.kind() {
-        Kind::Rollout => {
-            let spec = ResourceMut::new(resource).spec();
-            let refused = check_rollout_write(&Rollout::of(replica, before.clone())?, spec);
-            Ok(refused.or(check_coordinator(replica, before.spec(), spec)?))
-        }
-        Kind::Release => Ok(None),
-        _ => check_subject_write(replica, before, resource),
+    if document.kind() != Kind::Rollout {
+        return Ok(None);
     }
+    let spec = ResourceMut::new(resource).spec();
+    let refused = check_rollout_write(&Rollout::of(replica, before.clone())?, spec);
+    Ok(refused.or(check_coordinator(replica, before.spec(), spec)?))
 }
 
-/// Validates a write to a rollout's subject. A new base reaches all sites at once, so it supersedes ended rollouts and
-/// is rejected during active ones.
+/// Marks `resource` for a deletion in waves if the stored profile `before` has a strategy and applies to sites. Returns
+/// whether it did; otherwise the deletion takes effect at once.
+pub fn defer_deletion(before: &View, resource: &mut Value, now: &str) -> bool {
+    if before.document.kind() != Kind::Profile || strategy(&before.resource).is_none() {
+        return false;
+    }
+    let moves = RolloutMoves::of(&before.resource);
+    let is_base = |spec: &Value| revision(spec).starts_with(moves.base(REVISION_SLOT));
+    let is_unpublished = ProfileSpec::read_lifecycle(before.spec()) != Ok(Lifecycle::Published);
+    let is_idle = moves.counting().all(|moved| moved.state == RolloutMoveState::Undo);
+    if is_idle && (is_base(&archive::retired(before.spec())) || (is_unpublished && is_base(before.spec()))) {
+        return false;
+    }
+    if RawMetadata::of(resource).annotation(DELETING).is_none() {
+        // With the mark in the last applied manifest too, applying any manifest removes it and so cancels the deletion.
+        let mut manifest = last_applied(resource);
+        MetadataMut::of(&mut manifest).annotations().insert(DELETING.to_owned(), json!(now));
+        let mut metadata = MetadataMut::of(resource);
+        metadata.annotations().insert(DELETING.to_owned(), json!(now));
+        metadata.annotations().insert(LAST_APPLIED_ANNOTATION.to_owned(), json!(format!("{manifest}\n")));
+    }
+    true
+}
+
+/// Returns the manifest that `apply` last sent for a resource, or null.
+pub(super) fn last_applied(resource: &Value) -> Value {
+    let text = RawMetadata::of(resource).annotation(LAST_APPLIED_ANNOTATION);
+    text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+/// Validates a write to a profile or app, and records in its status what the write stages or releases. `before` is null
+/// for a creation.
 fn check_subject_write(
     replica: &Replica,
-    before: &View,
+    document: &Document,
+    before: &Value,
     resource: &mut Value,
 ) -> Result<Option<FieldError>, StoreError> {
-    let moves = RolloutMoves::of(&before.resource);
+    let kind = document.kind();
+    let is_plain =
+        |resource: &Value| strategy(resource).is_none() && RawResource::new(resource).status().is_null();
+    if is_plain(before) && is_plain(resource) && ![before, resource].into_iter().any(is_pinned) {
+        return Ok(None);
+    }
+    if before.is_null() && RawMetadata::of(resource).annotation(DELETING).is_some() {
+        // A revert that recreates a profile copies the mark of its deletion.
+        MetadataMut::of(resource).remove_annotation(DELETING);
+    }
+    let own = hubs::enrolled(replica)?.into_iter().find(|(_, key)| *key == Some(replica.author()));
+    let hub = own.map(|(name, _)| name).unwrap_or_default();
+    let write = SubjectWrite { kind, before, hub: &hub };
+    let refused = match (strategy(before), strategy(resource)) {
+        (earlier, Some(wanted)) => {
+            if earlier != Some(wanted)
+                && let Some(refused) = check_strategy(replica, wanted)?
+            {
+                return Ok(Some(refused));
+            }
+            write.hold(resource);
+            check_base_change(replica, document, before, resource)?
+        }
+        (Some(_), None) => write.release(resource),
+        (None, None) => {
+            write.restore_spec(resource);
+            let refused = check_base_change(replica, document, before, resource)?;
+            write.follow_pin(resource);
+            refused
+        }
+    };
+    Ok(refused)
+}
+
+fn is_pinned(resource: &Value) -> bool {
+    !ProfileSpecView::of(resource).revision.is_empty()
+}
+
+/// Rejects a strategy from which no rollout could be made, or that some hub would ignore.
+fn check_strategy(replica: &Replica, strategy: &Value) -> Result<Option<FieldError>, StoreError> {
+    if let Err(why) = RolloutSpec::read(strategy) {
+        return Ok(refusal("spec.rollout", why));
+    }
+    let older = lacking(other_hubs(replica)?, Capability::RolloutStrategies);
+    Ok(older.and_then(|hubs| {
+        refusal("spec.rollout", format!("not all hubs implement it: {hubs}; upgrade first"))
+    }))
+}
+
+/// Validates the bases that a write sets. A new base reaches all sites at once, so it supersedes ended rollouts and is
+/// rejected during active ones.
+fn check_base_change(
+    replica: &Replica,
+    document: &Document,
+    before: &Value,
+    resource: &mut Value,
+) -> Result<Option<FieldError>, StoreError> {
+    let moves = RolloutMoves::of(before);
     let wanted = RolloutMoves::of(resource);
-    let is_profile = before.document.kind() == Kind::Profile;
+    let is_profile = document.kind() == Kind::Profile;
     for moved in moves.all().iter().filter(|moved| moves.written(&moved.slot) != wanted.written(&moved.slot))
     {
         let slot = &moved.slot;
-        match active_rollout(replica, before.document.namespace(), &moves, slot)? {
+        match active_rollouts(replica, document.namespace(), &moves, slot)?.first() {
             // A manifest need not include the revision pin that the rollout has set.
             Some(_) if is_profile && wanted.written(slot).is_empty() => {
                 ProfileSpecMut::new(ResourceMut::new(resource).spec()).pin(moves.written(slot));

@@ -1,10 +1,11 @@
 //! The rollout coordinator, which decides from site reports whether a rollout waits, advances, stops or finishes.
 //!
 //! Its state is in memory only and uses a monotonic clock, so the soak time restarts after a restart, takeover or
-//! pause.
+//! pause. So does the progress deadline. Which sites are unconfirmed is in their reports, and survives all three.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use driftless_core::name::Kind;
 use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState, selects};
 
 use super::MOVES_MAX;
@@ -14,8 +15,12 @@ use super::step::{RolloutStepPlanner, SKIPPED_MAX};
 
 /// Number of steps that earlier waves reserve for the last one, for sites held back by disruption budgets.
 const MOVES_RESERVED: usize = 16;
-/// Maximum number of characters of a site's failure message quoted in the rollout's status.
-const QUOTED_CHARS_MAX: usize = 160;
+/// Maximum number of failed sites that the rollout's status names.
+const QUOTED_SITES_MAX: usize = 3;
+/// Maximum length of a quoted failure, in characters. It exceeds what an edge reports, and keeps the status in one value.
+const QUOTED_CHARS_MAX: usize = 2_000;
+/// Time that a step gives a site that was already failing to accept the target, in milliseconds.
+const ACCEPTANCE_MS: u64 = 5_000;
 /// Hint appended to messages about waits that only an operator can end.
 const PROMOTE_FULL: &str = "`rollout promote --full` moves all sites now";
 
@@ -31,9 +36,13 @@ pub struct Coordinator {
 #[derive(Debug)]
 struct StepObservations {
     moved: RolloutMove,
+    began_ms: u64,
     /// Sites admitted at this step that do not run the target yet. Sites that join later do not delay the rollout.
     awaited: BTreeSet<String>,
+    /// Sites without a result, with the start of their progress deadline. It continues through later steps.
     updating_since_ms: BTreeMap<String, u64>,
+    /// Sites that were seen to run the target at any step. The reports of older edges do not keep that fact.
+    confirmed: BTreeSet<String>,
     soaks_since_ms: Option<u64>,
     /// Failed sites with their reasons. A failure during the soak time counts even if the site recovers.
     failed: BTreeMap<String, String>,
@@ -77,18 +86,12 @@ impl Coordinator {
             return RolloutDecision::Finish;
         }
         let admitted: Vec<&RolloutSite<'_>> = sites.iter().filter(|site| site.is_admitted(moved)).collect();
-        self.step.take_if(|step| step.moved != *moved);
-        let step = self.step.get_or_insert_with(|| StepObservations::after(moved, &admitted));
+        let last = self.step.take_if(|step| step.moved != *moved).filter(|step| step.moved.id == moved.id);
+        let step = self.step.get_or_insert_with(|| StepObservations::after(last, moved, &admitted, now_ms));
         step.observe(spec, &admitted, now_ms);
         let allowed = spec.failures_max(admitted.len());
-        if let Some((site, why)) = step.failed.first_key_value().filter(|_| step.failed.len() > allowed) {
-            let why: String = why.chars().take(QUOTED_CHARS_MAX).collect();
-            let count = format!(
-                "{} of {} admitted sites failed, and {allowed} may",
-                step.failed.len(),
-                admitted.len()
-            );
-            return RolloutDecision::Stop(spec.state_on_failure(), format!("{count}; {site}: {why}"));
+        if step.failed.len() > allowed {
+            return RolloutDecision::Stop(spec.state_on_failure(), step.stop_message(spec, admitted.len()));
         }
         if moved.state != RolloutMoveState::Run {
             return RolloutDecision::Move(Box::new(RolloutMove {
@@ -131,11 +134,15 @@ impl Coordinator {
 }
 
 impl StepObservations {
-    fn after(moved: &RolloutMove, admitted: &[&RolloutSite<'_>]) -> Self {
+    fn after(last: Option<Self>, moved: &RolloutMove, admitted: &[&RolloutSite<'_>], now_ms: u64) -> Self {
+        let (updating_since_ms, confirmed) =
+            last.map(|last| (last.updating_since_ms, last.confirmed)).unwrap_or_default();
         Self {
             moved: moved.clone(),
+            began_ms: now_ms,
             awaited: admitted.iter().map(|site| site.subject.name().to_owned()).collect(),
-            updating_since_ms: BTreeMap::new(),
+            updating_since_ms,
+            confirmed,
             soaks_since_ms: None,
             failed: BTreeMap::new(),
         }
@@ -145,22 +152,65 @@ impl StepObservations {
     fn observe(&mut self, spec: &RolloutSpec, admitted: &[&RolloutSite<'_>], now_ms: u64) {
         let mut failed = std::mem::take(&mut self.failed);
         let updating_since_ms = std::mem::take(&mut self.updating_since_ms);
-        for site in admitted.iter().filter(|site| site.is_online || site.is_updated()) {
+        for site in admitted {
+            let is_unconfirmed = self.is_unconfirmed(spec, site);
+            if !(site.is_online || site.is_updated() || is_unconfirmed) {
+                continue;
+            }
             let name = site.subject.name();
             let earlier = failed.remove(name).filter(|_| self.soaks_since_ms.is_some() && site.is_online);
             let mut why = site.failure().map(str::to_owned).or(earlier);
             if site.is_updated() {
                 self.awaited.remove(name);
-            } else if matches!(site.progress, SiteRolloutProgress::Updating | SiteRolloutProgress::Healthy) {
+                if !self.confirmed.contains(name) {
+                    self.confirmed.insert(name.to_owned());
+                }
+            } else if is_unconfirmed
+                || matches!(site.progress, SiteRolloutProgress::Updating | SiteRolloutProgress::Healthy)
+            {
                 let since_ms = updating_since_ms.get(name).copied().unwrap_or(now_ms);
                 self.updating_since_ms.insert(name.to_owned(), since_ms);
                 if now_ms - since_ms > spec.deadline_ms() {
-                    why = Some(
-                        "a node of the site has reported no result within the progressDeadline".to_owned(),
-                    );
+                    let what = match is_unconfirmed {
+                        true => {
+                            "Unconfirmed: the site accepted the change, went offline, and has reported no result"
+                        }
+                        false => "a node of the site has reported no result",
+                    };
+                    why = Some(format!("{what} within the progressDeadline"));
                 }
             }
             self.failed.extend(why.map(|why| (name.to_owned(), why)));
+        }
+    }
+
+    /// Returns whether a site fell silent while applying the target, and no operator has promoted its wave.
+    fn is_unconfirmed(&self, spec: &RolloutSpec, site: &RolloutSite<'_>) -> bool {
+        let wave = || {
+            let mut waves = self.moved.waves.iter();
+            waves
+                .position(|wave| site.rank < wave.threshold && selects(wave.selector.as_ref(), &site.subject))
+        };
+        site.progress == SiteRolloutProgress::Unconfirmed
+            && !self.confirmed.contains(site.subject.name())
+            && !spec.is_promoted(wave().unwrap_or_default())
+    }
+
+    /// Returns the reason of a stop: the exceeded budget, and the first failed sites with their causes.
+    fn stop_message(&self, spec: &RolloutSpec, admitted: usize) -> String {
+        // Only the subject's kind and name are needed, so any namespace will do.
+        let app = spec.subject("default").filter(|subject| subject.kind() == Kind::App);
+        let mut message =
+            app.map_or_else(String::new, |app| format!("app {} {}: ", app.name(), self.moved.to));
+        let allowed = spec.failures_max(admitted);
+        message += &format!("{} of {admitted} admitted sites failed, and {allowed} may", self.failed.len());
+        for (site, why) in self.failed.iter().take(QUOTED_SITES_MAX) {
+            message += &format!("; {site}: ");
+            message.extend(why.chars().take(QUOTED_CHARS_MAX));
+        }
+        match self.failed.len().saturating_sub(QUOTED_SITES_MAX) {
+            0 => message,
+            more => format!("{message}; and {more} more"),
         }
     }
 
@@ -183,8 +233,9 @@ impl StepObservations {
         };
         let is_promoted = spec.is_promoted(wave);
         if self.soaks_since_ms.is_none() {
-            self.await_sites(steps, is_promoted)?;
+            self.await_sites(steps, is_promoted, now_ms)?;
         }
+        self.await_confirmations(steps)?;
         if !is_promoted && !has_evidence(steps, wave) {
             self.soaks_since_ms = None;
             return seek_evidence(steps, wave);
@@ -215,12 +266,22 @@ impl StepObservations {
 
     /// Returns a wait while sites of the last step have not updated. A promoted wave waits only for sites that are
     /// actively updating.
-    fn await_sites(&self, steps: &RolloutStepPlanner<'_>, is_promoted: bool) -> Result<(), RolloutWait> {
+    fn await_sites(
+        &self,
+        steps: &RolloutStepPlanner<'_>,
+        is_promoted: bool,
+        now_ms: u64,
+    ) -> Result<(), RolloutWait> {
+        let is_recent = now_ms - self.began_ms < ACCEPTANCE_MS;
         let is_open = |name: &str| self.awaited.contains(name) && !self.failed.contains_key(name);
         let open =
             steps.sites.iter().filter(|site| is_open(site.subject.name()) && site.is_admitted(steps.moved));
         let waits = open.filter_map(|site| match (site.is_online, &site.progress) {
             (true, SiteRolloutProgress::Updating | SiteRolloutProgress::Healthy) => {
+                Some((0, "Updating", "apply the change", site))
+            }
+            // Its report is older than the step. If the target replaces the rollout that failed there, a failure counts.
+            (true, SiteRolloutProgress::Inconclusive(_)) if !site.has_taken_up && is_recent => {
                 Some((0, "Updating", "apply the change", site))
             }
             _ if is_promoted => None,
@@ -238,24 +299,43 @@ impl StepObservations {
             None => Ok(()),
         }
     }
+
+    /// Returns a wait while a site that the change may have cut off has neither reported nor missed its deadline.
+    fn await_confirmations(&self, steps: &RolloutStepPlanner<'_>) -> Result<(), RolloutWait> {
+        let mut silent = steps.sites.iter().filter(|site| {
+            self.is_unconfirmed(steps.spec, site)
+                && site.is_admitted(steps.moved)
+                && !self.failed.contains_key(site.subject.name())
+        });
+        let Some(site) = silent.next() else { return Ok(()) };
+        let message = format!(
+            "sites accepted the change and went offline without a result, such as {}; they fail at the \
+             progressDeadline, and `rollout promote` goes on without them",
+            site.subject.name()
+        );
+        Err(RolloutWait::new("Unconfirmed", message))
+    }
 }
 
 /// Returns whether a connected site is running the target successfully. Offline sites prove nothing, because the change
-/// may have disconnected them.
+/// may have disconnected them. A wave whose connected sites hide the result relies on the earlier waves.
 fn has_evidence(steps: &RolloutStepPlanner<'_>, wave: usize) -> bool {
     let members = steps.members(&steps.spec.waves[wave]);
     let shows = |site: &RolloutSite<'_>| site.is_online && site.is_updated();
     if members.is_empty() {
         return steps.sites.iter().any(shows) || !steps.sites.iter().any(|site| site.is_affected);
     }
-    members.into_iter().any(shows)
+    let hides = |site: &&RolloutSite<'_>| site.is_online && site.inconclusive().is_some();
+    members.iter().any(|site| shows(site)) || (members.iter().any(hides) && steps.sites.iter().any(shows))
 }
 
-/// Admits another site if a wave's few sites went offline before activating the target. Otherwise the rollout waits.
+/// Admits another site if a wave's few sites went offline before activating the target, or have failures that hide its
+/// result. Otherwise the rollout waits.
 fn seek_evidence(steps: &RolloutStepPlanner<'_>, wave: usize) -> Result<RolloutDecision, RolloutWait> {
     let members = steps.members(&steps.spec.waves[wave]);
     let admitted = |moved: &RolloutMove| members.iter().filter(|site| site.is_admitted(moved)).count();
-    if admitted(steps.moved) <= SKIPPED_MAX && !members.iter().any(|site| site.has_taken_up) {
+    let has_tried = |site: &&RolloutSite<'_>| site.has_taken_up && site.inconclusive().is_none();
+    if admitted(steps.moved) <= SKIPPED_MAX && !members.iter().any(has_tried) {
         let mut reopened = steps.moved.clone();
         reopened.waves[wave].is_whole = false;
         if let Ok(RolloutDecision::Move(next)) =
@@ -268,10 +348,16 @@ fn seek_evidence(steps: &RolloutStepPlanner<'_>, wave: usize) -> Result<RolloutD
             return Err(held_back(steps.moved));
         }
     }
-    Err(RolloutWait::new(
-        "NoEvidence",
-        "no connected site of the wave runs the change; `rollout promote` goes on without one",
-    ))
+    let hidden =
+        members.iter().filter(|site| site.is_online).find_map(|site| Some((site, site.inconclusive()?)));
+    let what = match hidden {
+        Some((site, why)) => format!(
+            "no site of the wave shows that the change works, because {} fails for another reason ({why})",
+            site.subject.name()
+        ),
+        None => "no connected site of the wave runs the change".to_owned(),
+    };
+    Err(RolloutWait::new("NoEvidence", format!("{what}; `rollout promote` goes on without one")))
 }
 
 fn admit(steps: &RolloutStepPlanner<'_>, wave: usize) -> Result<RolloutDecision, RolloutWait> {

@@ -4,6 +4,8 @@
 //! Its phase is derived from the step and from write-once timestamps, so hubs that act concurrently agree on it.
 
 mod begin;
+mod converge;
+mod pinned_edits;
 mod writes;
 
 use driftless_core::name::{Document, Kind};
@@ -12,8 +14,8 @@ use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState, RolloutMoves
 use driftless_core::store::StoreError;
 use driftless_model::decode;
 use driftless_model::meta::ObjectMeta;
-use driftless_model::meta::RawResource;
-use driftless_model::resources::rollout::{RolloutResourceSpec, RolloutStatus, RolloutStatusPhase};
+use driftless_model::meta::{RawMetadata, RawResource};
+use driftless_model::resources::rollout::{REPLACES, RolloutResourceSpec, RolloutStatus, RolloutStatusPhase};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -156,6 +158,15 @@ impl Rollout {
         (base != moved.from).then(|| RolloutWait::new("BaseMoved", message))
     }
 
+    /// Returns the names of the rollouts that this one aborts instead of waiting for them.
+    fn replaced(&self) -> impl Iterator<Item = &str> {
+        RawMetadata::of(&self.view.resource)
+            .annotation(REPLACES)
+            .unwrap_or_default()
+            .split(',')
+            .map(str::trim)
+    }
+
     fn status_json(&self) -> &Value {
         self.view.status()
     }
@@ -190,20 +201,21 @@ impl From<RolloutPhase> for RolloutStatusPhase {
     }
 }
 
-/// Returns the name of the `Rollout` that is in progress in `slot`. Steps whose `Rollout` was deleted are ignored.
-pub(super) fn active_rollout(
+/// Returns the names of the `Rollout`s that are in progress in `slot`. Steps whose `Rollout` was deleted are ignored.
+pub(super) fn active_rollouts(
     replica: &Replica,
     namespace: &str,
     moves: &RolloutMoves,
     slot: &str,
-) -> Result<Option<String>, StoreError> {
+) -> Result<Vec<String>, StoreError> {
+    let mut names = vec![];
     for moved in moves.under_way(slot) {
         let Ok(document) = Document::new(Kind::Rollout, namespace, &moved.rollout) else { continue };
         if replica.get(&document)?.is_some_and(|rollout| status_of(&rollout.resource).id == moved.id) {
-            return Ok(Some(moved.rollout.clone()));
+            names.push(moved.rollout.clone());
         }
     }
-    Ok(None)
+    Ok(names)
 }
 
 fn status_of(rollout: &Value) -> RolloutStatus {

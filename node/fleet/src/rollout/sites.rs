@@ -6,7 +6,11 @@ use driftless_model::decode;
 use driftless_model::resources::node_report::ConditionView;
 use serde_json::Value;
 
+use crate::site_reports::rollouts::{NodeRolloutOutcome, NodeRolloutResult, NodeRolloutStage};
 use crate::site_reports::{HEALTHY, OUTSIDE_WINDOW, PREFETCHING, SiteNodeReport, reports};
+
+/// Reasons for which a node refuses a change before it accepts it.
+const REFUSALS: [&str; 4] = ["NoRoomForContent", "InvalidContent", "InvalidWindow", "StoreFailed"];
 
 /// The state of one site in a rollout's namespace, as the coordinator sees it.
 #[derive(Debug, Clone)]
@@ -34,6 +38,9 @@ pub enum SiteRolloutProgress {
     Older,
     /// The site runs the configuration and its health check passes.
     Healthy,
+    /// The site has this failure, which is older than the rollout or came with another change. It neither counts against
+    /// the rollout nor is evidence for it.
+    Inconclusive(String),
     /// The site's configuration is frozen by a hold.
     Held,
     /// The site waits for its maintenance window.
@@ -44,6 +51,8 @@ pub enum SiteRolloutProgress {
     Updating,
     /// The site cannot resolve or apply the configuration, or its check fails.
     Failed(String),
+    /// The site accepted the target, and went offline without reporting a result.
+    Unconfirmed,
 }
 
 impl RolloutSite<'_> {
@@ -63,7 +72,21 @@ impl RolloutSite<'_> {
         self.has_taken_up && self.progress == SiteRolloutProgress::Healthy
     }
 
-    /// Returns the site's failure message. An offline site never counts as failed.
+    /// Returns whether the site is connected and fails, whatever the cause.
+    pub(super) fn is_failing(&self) -> bool {
+        self.is_online
+            && matches!(self.progress, SiteRolloutProgress::Failed(_) | SiteRolloutProgress::Inconclusive(_))
+    }
+
+    /// Returns the failure that hides the result of the target, if the site has accepted it.
+    pub(super) fn inconclusive(&self) -> Option<&str> {
+        match &self.progress {
+            SiteRolloutProgress::Inconclusive(why) if self.has_taken_up => Some(why),
+            _ => None,
+        }
+    }
+
+    /// Returns the failure that a connected site reports. The coordinator also fails sites that miss their deadline.
     pub fn failure(&self) -> Option<&str> {
         match &self.progress {
             SiteRolloutProgress::Failed(why) if self.is_online => Some(why),
@@ -79,6 +102,55 @@ impl SiteRolloutProgress {
     /// ignored, because it may still be replicating an app.
     pub fn of(status: &Value, desired: Result<&str, &str>) -> Option<Self> {
         reports(status).map(|report| Self::of_node(&report, desired)).max()
+    }
+
+    /// Like [`Self::of`], but for the rollout with this id: only failures that came with its target are `Failed`.
+    pub fn of_rollout(
+        status: &Value,
+        desired: Result<&str, &str>,
+        id: &str,
+        has_taken_up: bool,
+        is_online: bool,
+    ) -> Option<Self> {
+        let of_node = |report: SiteNodeReport<'_>| {
+            let (overall, result) = (Self::of_node(&report, desired), report.rollout_result(id));
+            let lacks_result = match &result {
+                Some(result) => result.stage == NodeRolloutStage::Accepted,
+                None => matches!(overall, Self::Updating | Self::OutsideWindow | Self::Prefetching),
+            };
+            match (overall, result) {
+                _ if has_taken_up && !is_online && lacks_result => Self::Unconfirmed,
+                (overall @ (Self::Older | Self::Held), _) => overall,
+                (overall, Some(result)) => overall.attributed(&report, result, desired),
+                (Self::Failed(why), None) if !has_taken_up && failed_before(&report, desired) => {
+                    Self::Inconclusive(why)
+                }
+                (overall, None) => overall,
+            }
+        };
+        reports(status).map(of_node).max()
+    }
+
+    /// Replaces a node's overall progress with its result for one rollout, unless the report is outdated.
+    fn attributed(
+        self,
+        report: &SiteNodeReport<'_>,
+        result: NodeRolloutResult,
+        desired: Result<&str, &str>,
+    ) -> Self {
+        let message = match desired {
+            Ok(hash) if report.view().desired.config_hash != Some(hash) => return self,
+            Ok(_) => result.message,
+            Err(_) if result.outcome == NodeRolloutOutcome::Healthy => return Self::Updating,
+            Err(why) => why.to_owned(),
+        };
+        match result.outcome {
+            NodeRolloutOutcome::Healthy => Self::Healthy,
+            NodeRolloutOutcome::Failed => Self::Failed(message),
+            NodeRolloutOutcome::Inconclusive => Self::Inconclusive(message),
+            NodeRolloutOutcome::Pending if matches!(self, Self::OutsideWindow | Self::Prefetching) => self,
+            NodeRolloutOutcome::Pending => Self::Updating,
+        }
     }
 
     fn of_node(report: &SiteNodeReport<'_>, desired: Result<&str, &str>) -> Self {
@@ -104,5 +176,14 @@ impl SiteRolloutProgress {
             PREFETCHING => Self::Prefetching,
             _ => failed(&applied),
         }
+    }
+}
+
+/// Returns whether the failure of a node that has not accepted the target cannot be due to the target.
+fn failed_before(report: &SiteNodeReport<'_>, desired: Result<&str, &str>) -> bool {
+    let applied: ConditionView<'_> = report.condition("Applied").map(decode).unwrap_or_default();
+    match desired {
+        Ok(_) => !REFUSALS.contains(&applied.reason),
+        Err(_) => report.condition("ResolutionFailed").is_some(),
     }
 }

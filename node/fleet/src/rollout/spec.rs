@@ -23,6 +23,7 @@ pub struct RolloutSpec {
     pub previous_coordinator: Option<String>,
     takeover_after: Option<Span>,
     progress_deadline: Option<Span>,
+    confirm_within: Option<Span>,
     pub(super) selector: Option<Value>,
     pub(super) waves: Vec<Wave>,
     budget: Budget,
@@ -116,6 +117,11 @@ impl RolloutSpec {
 
     pub(super) fn takeover_after_ms(&self) -> Option<u64> {
         self.takeover_after.map(|span| span.0)
+    }
+
+    /// Returns the time within which an edge must confirm the change or else revert it, if there is one.
+    pub fn confirm_within_ms(&self) -> Option<u64> {
+        self.confirm_within.map(|span| span.0)
     }
 
     pub(super) fn deadline_ms(&self) -> u64 {

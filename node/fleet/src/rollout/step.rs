@@ -143,11 +143,13 @@ fn size(wave: &Wave, members: usize) -> usize {
 }
 
 /// Increases `count` so that the first `count` sites include one that can try the target now, because a lone canary may
-/// be offline.
+/// be offline, or have a failure that hides the result.
 fn include_online_canary(sites: &[&RolloutSite<'_>], count: usize) -> usize {
     let mut near = sites.iter().take(count.saturating_add(SKIPPED_MAX));
-    near.position(|site| site.is_online && site.progress != SiteRolloutProgress::Held)
-        .map_or(count, |at| count.max(at + 1))
+    near.position(|site| {
+        site.is_online && site.progress != SiteRolloutProgress::Held && site.inconclusive().is_none()
+    })
+    .map_or(count, |at| count.max(at + 1))
 }
 
 /// Identifies a disruption group: the budget's index in the spec, and the values of its `groupBy` labels.
@@ -189,7 +191,7 @@ impl<'a> DisruptionHeadroom<'a> {
     /// remaining sites must satisfy the budget without it.
     fn try_reserve(&mut self, site: &'a RolloutSite<'a>) -> bool {
         let cost = isize::from(is_up(site));
-        if site.failure().is_none() && groups(self.budgets, site).any(|group| self.groups[&group] < cost) {
+        if !site.is_failing() && groups(self.budgets, site).any(|group| self.groups[&group] < cost) {
             return false;
         }
         for group in groups(self.budgets, site) {
@@ -200,7 +202,7 @@ impl<'a> DisruptionHeadroom<'a> {
 }
 
 fn is_up(site: &RolloutSite<'_>) -> bool {
-    site.is_online && !matches!(site.progress, SiteRolloutProgress::Updating | SiteRolloutProgress::Failed(_))
+    site.is_online && !site.is_failing() && site.progress != SiteRolloutProgress::Updating
 }
 
 /// Returns a site's disruption groups. A budget does not cover sites that lack one of its labels.

@@ -114,6 +114,10 @@ fn impact_fields(resource: &Value) -> Value {
     if let Some(spec) = raw.get(ResourceField::Spec) {
         ResourceMut::new(&mut reduced).set(ResourceField::Spec, spec.clone());
     }
+    // An empty status asks for the effect after all rollouts.
+    if raw.status().as_object().is_some_and(Map::is_empty) {
+        ResourceMut::new(&mut reduced).set(ResourceField::Status, Map::new());
+    }
     MetadataMut::of(&mut reduced)
         .set(MetadataField::Namespace, raw.metadata().namespace())
         .set(MetadataField::Name, raw.metadata().name())

@@ -41,21 +41,10 @@ impl ApplierLoop {
     /// Persists and publishes the desired cluster state unless it is delayed. Rules from profile annotations take
     /// effect even during a delay.
     pub(in crate::apply) async fn publish_cluster_state(&mut self) -> Result<(), Stopping> {
-        let Some(desired) = self.wanted.goal.clone().filter(|_| self.has_cluster) else { return Ok(()) };
-        let is_same = self.goal.as_ref().is_some_and(|goal| goal.hash() == desired.hash());
-        let keeper = self.applier.keeper.as_ref();
-        self.goal_delay =
-            self.wanted.delay(self.goal.as_ref(), Some(&desired), keeper, self.backend.now_ms());
-        if is_same {
-            self.goal_delay = None;
-        } else if self.goal_delay.is_none() {
-            self.goal_delay = self.record_rollouts().await?;
+        if !self.has_cluster {
+            return Ok(());
         }
-        let new = match (&self.goal_delay, &self.goal) {
-            (None, _) => self.with_local_context(desired),
-            (Some(_), Some(goal)) => goal.with_rules_of(&desired),
-            (Some(_), None) => return Ok(()),
-        };
+        let Some(new) = self.next_cluster_state().await? else { return Ok(()) };
         // Only the hash and the rules warrant a write: replication progress changes often, and the next resolution
         // recomputes it.
         let is_stored = |goal: &SiteConfig| goal.hash() == new.hash() && goal.rules() == new.rules();
@@ -71,6 +60,32 @@ impl ApplierLoop {
             self.goal = Some(new);
         }
         Ok(())
+    }
+
+    /// Returns the state that the cluster should have now. A revert ignores holds and maintenance windows.
+    async fn next_cluster_state(&mut self) -> Result<Option<SiteConfig>, Stopping> {
+        let desired = self.wanted.goal.clone();
+        if let Some(desired) = &desired {
+            let is_same = self.goal.as_ref().is_some_and(|goal| goal.hash() == desired.hash());
+            let keeper = self.applier.keeper.as_ref();
+            self.goal_delay =
+                self.wanted.delay(self.goal.as_ref(), Some(desired), keeper, self.backend.now_ms());
+            if is_same {
+                self.goal_delay = None;
+            } else if self.goal_delay.is_none() {
+                self.goal_delay = self.accept_desired().await?;
+            }
+        }
+        if let Some(trial) = self.rollouts.reverted() {
+            self.goal_delay = None;
+            let newest = desired.as_ref().or(self.goal.as_ref());
+            let good = trial.good_goal.as_ref().map(|good| good.with_progress_of(newest.unwrap_or(good)));
+            return Ok(good.map(|good| self.with_local_context(good)));
+        }
+        Ok(desired.and_then(|desired| match &self.goal_delay {
+            None => Some(self.with_local_context(desired)),
+            Some(_) => self.goal.as_ref().map(|goal| goal.with_rules_of(&desired)),
+        }))
     }
 
     /// Adds what resolution cannot know: whether the maintenance window is open, and each app as last applied to the

@@ -7,7 +7,7 @@ use super::*;
 
 /// Delivers a cluster report to the edge as its API would, and runs a round. `apps` refers to the current desired
 /// cluster state.
-async fn send_report(edge: &mut ApplierLoop, state: &str, apps: Value) {
+pub(super) async fn send_report(edge: &mut ApplierLoop, state: &str, apps: Value) {
     let report = json!({"status": {"goal": goal(edge)["configHash"].as_str().unwrap_or_default(), "state": state, "apps": apps}});
     edge.applier.line.heard.send_modify(|heard| {
         (heard.is_used, heard.at) = (true, Some(Instant::now()));
@@ -20,7 +20,7 @@ fn goal(edge: &ApplierLoop) -> Value {
     edge.applier.line.goal.borrow().as_deref().cloned().unwrap_or_default()
 }
 
-fn replicas(edge: &ApplierLoop) -> Value {
+pub(super) fn replicas(edge: &ApplierLoop) -> Value {
     goal(edge)["objects"]["apps/Deployment/pos/till"]["replicas"].clone()
 }
 

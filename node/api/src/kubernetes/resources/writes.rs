@@ -225,7 +225,7 @@ pub(crate) async fn delete(change: MutatingRequest) -> WriteResponse {
         ..ApiStatusDetails::default()
     };
     let deleted = Json(encode(&ApiStatus::new(ApiStatusOutcome::Success, Some(details))));
-    let warning_texts = warnings::of_resource(&document, &Value::Null, None, &outcome.warnings, None);
+    let warning_texts = warnings::of_resource(&document, &Value::Null, None, &outcome.warnings, &[]);
     Ok(http::warnings::with(deleted.into_response(), &warning_texts))
 }
 
@@ -300,15 +300,16 @@ async fn respond(
     let after = after_write(api, &view, is_dry_run).instrument(trace_span!("answer")).await?;
     let is_profile_preview = is_dry_run && view.document.kind() == Kind::Profile;
     let ignored_in_status =
-        if is_profile_preview { Some(warnings::WarningCode::NothingMatched) } else { ignored };
+        if is_profile_preview { Some(warnings::WarningCode::NothingMatched) } else { None };
+    let ignored_codes: Vec<warnings::WarningCode> = ignored.into_iter().chain(ignored_in_status).collect();
     let mut warning_texts = warnings::of_resource(
         &view.document,
         &view.resource,
         after.status.as_deref(),
         &warnings,
-        ignored_in_status,
+        &ignored_codes,
     );
-    if is_profile_preview && ignored.is_none() {
+    if is_profile_preview && ignored != Some(warnings::WarningCode::NothingMatched) {
         warning_texts.extend(warnings::of_previewed_profile(api, &view).await?);
     }
     warning_texts.extend(body_warnings);

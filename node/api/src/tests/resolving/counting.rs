@@ -46,9 +46,12 @@ async fn cached_sites_and_statuses_match_uncached_resolution() {
             if answer.status == StatusCode::OK {
                 let mut profile = answer.json();
                 let status = profile["status"].take();
-                profile["status"] = json!({"moves": status["moves"]});
-                let counted = reaches(&rig.api, &expected, vec![name.clone()])[&name]
-                    .status(&ProfileStatusSource::of(&profile));
+                profile["status"] =
+                    json!({"moves": status["moves"], "since": status["since"], "base": status["base"]});
+                let document = Document::new(Kind::Profile, "acme", &name).unwrap();
+                let source = ProfileStatusSource::of(&document, &profile);
+                let checks = [(name.clone(), source.newest())].into();
+                let counted = reaches(&rig.api, &expected, &checks)[&name].status(&source);
                 assert_eq!(status, counted, "seed {seed}, step {step}");
             }
             shared += cached.values().filter(|site| Arc::strong_count(&site.outcome) > 1).count();

@@ -8,11 +8,8 @@ use axum::http::Uri;
 use axum::{Extension, Json};
 use driftless_control::authorization::check_reading_in;
 use driftless_control::error::StatusError;
-use driftless_control::selector::ListLabelSelector;
 use driftless_core::event::Event;
 use driftless_core::ids::EventId;
-use driftless_core::name::Kind;
-use driftless_fleet::inputs::is_archive_name;
 use driftless_model::encode;
 use driftless_model::v1::progress::{ChangeProgress, NamespaceActivity, NamespaceActivityRequest};
 use serde_json::Value;
@@ -44,11 +41,7 @@ pub(crate) async fn activity(
     check_reading_in(&caller, Some(&namespace))?;
     let is_shown = |event: &Arc<Event>| {
         let document = &event.header().document;
-        let is_step = || event.operations().iter().all(|operation| operation.path().starts_with("/status/"));
-        let is_of_rollout = document.kind() == Kind::Rollout || is_archive_name(document) || is_step();
-        document.namespace() == namespace
-            && !is_of_rollout
-            && caller.may_read_document(api.local(), document).is_ok()
+        document.namespace() == namespace && caller.may_read_document(api.local(), document).is_ok()
     };
     let open = rollouts::unfinished(&api).await?.into_iter().filter(|open| open.namespace == namespace);
     let rollouts = open.map(|open| open.name).take(SHOWN_MAX).collect();
@@ -77,7 +70,7 @@ pub(super) async fn shared_count(
         }
         _ => {
             let begun = Instant::now();
-            let counted = count(api, events, &ListLabelSelector::default()).await?;
+            let counted = count(api, events).await?;
             let changes: Vec<ChangeProgress> =
                 counted.iter().map(|progress| progress.at(api.now_ms())).collect();
             // An unresponsive hub makes counting slow. Date a slow result from its end, so that waiting requests reuse

@@ -23,7 +23,7 @@ async fn hub(dir: &std::path::Path) -> (Daemon, PathBuf) {
 }
 
 async fn put(hub: &Daemon, kind: Kind, name: &'static str, resource: Value) {
-    write(&AgentBackend(hub.runtime() as &dyn Backend), move |held| {
+    write(&AgentBackend::of(hub.runtime() as &dyn Backend), move |held| {
         drop(rig::put(held, kind, "default", name, resource))
     })
     .await

@@ -1,20 +1,22 @@
 //! Derives a hub's desired content from the replica: all releases, with priority for those that a site may run. Also
 //! keeps the content quotas up to date.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_api::{Api, StatusError};
 use driftless_content::BlobId;
 use driftless_content::blobs::{BlobStore, Quotas};
-use driftless_content::plan::PlanInputs;
+use driftless_content::plan::{PlanInputs, RollbackInputs};
 use driftless_content::release::{AppVersion, ReleaseContent};
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::LabelSelector;
 use driftless_core::store::StoreError;
 use driftless_fleet::follower::ChangeCursor;
+use driftless_fleet::hubs::content::RolloutVersions;
 use driftless_fleet::hubs::content_quota;
+use driftless_fleet::inputs::NamespaceInputs;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_model::resources::release::ReleaseResourceSpec;
 use serde_json::Value;
@@ -38,6 +40,8 @@ struct CatalogScanner {
     unreadable: BTreeSet<String>,
     /// The desired releases from the last scan, which are carried over for unreadable namespaces.
     wishes: Arc<PlanInputs>,
+    /// What the rollouts of each namespace needed in the last scan.
+    rollouts: BTreeMap<String, Arc<RolloutVersions>>,
 }
 
 /// Follows the replica and publishes the hub's desired content, until the node stops.
@@ -51,13 +55,14 @@ pub(crate) async fn follow(runtime: Runtime, api: Api, wanted: watch::Sender<Opt
         positions.mark_unchanged();
         let has_blobs_changed = blobs_changed.borrow_and_update().has_changed();
         match catalog.scan(&api, blobs, has_blobs_changed).await {
-            Ok(Some(wishes)) => {
+            Ok(Some((wishes, rollback))) => {
                 let admitted = wishes.releases.clone();
                 let unreadable = catalog.unreadable.clone();
                 let now = Some(Arc::new(DesiredContent {
                     wishes,
                     admitted,
                     unreadable,
+                    rollback,
                     ..DesiredContent::default()
                 }));
                 wanted.send_if_modified(|last| std::mem::replace(last, now) != *last);
@@ -87,7 +92,7 @@ impl CatalogScanner {
         api: &Api,
         blobs: &BlobStore,
         has_blobs_changed: bool,
-    ) -> Result<Option<PlanInputs>, StatusError> {
+    ) -> Result<Option<(PlanInputs, RollbackInputs)>, StatusError> {
         let mut next = self.clone();
         let read = api.read(move |held| next.take_changes(held).map(|matters| (next, matters)));
         let matters;
@@ -97,10 +102,11 @@ impl CatalogScanner {
             return Ok(None);
         }
         self.namespaces.extend(blobs.namespaces());
-        let mut wishes = PlanInputs::default();
+        let (mut wishes, mut rollback) = (PlanInputs::default(), RollbackInputs::default());
         for namespace in &self.namespaces {
-            let inputs = match api.desired(namespace).await {
-                Ok(inputs) => inputs,
+            let last = self.rollouts.get(namespace).cloned().unwrap_or_default();
+            let (inputs, rollouts) = match read_namespace(api, namespace, last).await {
+                Ok(read) => read,
                 Err(error) => {
                     if self.unreadable.insert(namespace.clone()) {
                         tracing::warn!(namespace, %error, "the hub cannot read this catalog, and keeps all of its content");
@@ -115,27 +121,12 @@ impl CatalogScanner {
                 }
             };
             self.unreadable.remove(namespace);
-            // A push uploads the blobs before it writes the release, so the hub may already store them.
-            let is_here = |resource: &Value| {
-                let spec = ReleaseResourceSpec::of(resource);
-                let first = spec.artifacts.first().map_or(&spec.digest, |artifact| &artifact.digest);
-                let first = first.parse().ok().and_then(|digest| BlobId::new(namespace, digest));
-                ReleaseContent::has_content(resource) || first.is_some_and(|id| blobs.size(&id).is_some())
-            };
-            let releases = inputs.releases().filter(|resource| is_here(resource));
-            let mut releases: Vec<ReleaseContent> =
-                releases.filter_map(|resource| ReleaseContent::read(resource)).collect();
-            break_ties(&mut releases);
-            wishes.releases.extend(releases.into_iter().map(Arc::new));
-            let named = inputs.named_versions().into_iter();
-            wishes.runs.extend(named.map(|(app, version)| AppVersion {
-                namespace: namespace.clone(),
-                app,
-                version,
-            }));
+            wishes.releases.extend(releases_with_content(namespace, &inputs, blobs));
+            add_versions(namespace, (&inputs, &rollouts), &mut wishes, &mut rollback);
+            self.rollouts.insert(namespace.clone(), Arc::new(rollouts));
         }
         self.wishes = Arc::new(wishes.clone());
-        Ok(Some(wishes))
+        Ok(Some((wishes, rollback)))
     }
 
     /// Updates the quotas and the set of namespaces with content. Returns whether the desired releases may have
@@ -156,7 +147,8 @@ impl CatalogScanner {
         if changed.iter().any(affects_quotas) {
             self.quotas = read_quotas(held)?;
         }
-        let decides = |kind| matches!(kind, Kind::Release | Kind::App | Kind::Profile | Kind::Override);
+        let decides =
+            |kind| matches!(kind, Kind::Release | Kind::App | Kind::Profile | Kind::Override | Kind::Rollout);
         changed.retain(|document| decides(document.kind()));
         let releases = changed.iter().filter(|document| document.kind() == Kind::Release);
         self.find_content(held, releases.map(|document| (*document).clone()).collect())?;
@@ -176,6 +168,55 @@ impl CatalogScanner {
         }
         Ok(())
     }
+}
+
+/// Reads a namespace's catalog and then its rollouts, so that a finish in the catalog always comes with its base.
+async fn read_namespace(
+    api: &Api,
+    namespace: &str,
+    last: Arc<RolloutVersions>,
+) -> Result<(Arc<NamespaceInputs>, RolloutVersions), StatusError> {
+    let inputs = api.desired(namespace).await?;
+    let namespace = namespace.to_owned();
+    let rollouts = api.read(move |held| RolloutVersions::read(held, &namespace, &last)).await?;
+    Ok((inputs, rollouts.map_err(StatusError::internal)?))
+}
+
+fn releases_with_content(
+    namespace: &str,
+    inputs: &NamespaceInputs,
+    blobs: &BlobStore,
+) -> Vec<Arc<ReleaseContent>> {
+    // A push uploads the blobs before it writes the release, so the hub may already store them.
+    let is_here = |resource: &Value| {
+        let spec = ReleaseResourceSpec::of(resource);
+        let first = spec.artifacts.first().map_or(&spec.digest, |artifact| &artifact.digest);
+        let first = first.parse().ok().and_then(|digest| BlobId::new(namespace, digest));
+        ReleaseContent::has_content(resource) || first.is_some_and(|id| blobs.size(&id).is_some())
+    };
+    let releases = inputs.releases().filter(|resource| is_here(resource));
+    let mut releases: Vec<ReleaseContent> =
+        releases.filter_map(|resource| ReleaseContent::read(resource)).collect();
+    break_ties(&mut releases);
+    releases.into_iter().map(Arc::new).collect()
+}
+
+/// Adds the versions that the sites of a namespace may run, and those that an undo would need.
+fn add_versions(
+    namespace: &str,
+    (inputs, rollouts): (&NamespaceInputs, &RolloutVersions),
+    wishes: &mut PlanInputs,
+    rollback: &mut RollbackInputs,
+) {
+    let qualified = |(app, version)| AppVersion { namespace: namespace.to_owned(), app, version };
+    let (bases, targets) = (inputs.base_versions(), &inputs.target_versions() | &rollouts.pending);
+    rollback.targets.extend((&targets - &bases).into_iter().map(qualified));
+    rollback.bases.extend(rollouts.undoable.iter().cloned().map(qualified));
+    let selected = inputs.selected_versions().into_iter();
+    rollback
+        .selected
+        .extend(selected.map(|(key, version)| (format!("{namespace}/{key}"), qualified(version))));
+    wishes.runs.extend(bases.into_iter().chain(targets).map(qualified));
 }
 
 /// Orders releases created in the same second by version, so that every hub lets the later push evict the earlier one.

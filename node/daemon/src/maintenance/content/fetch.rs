@@ -63,7 +63,12 @@ impl Fetcher {
     /// Updates the desired content and the links. If the desired releases changed, new sources may have them, so all
     /// backoffs end.
     pub(super) fn update(&mut self, wanted: &Arc<DesiredContent>, links: BTreeMap<SessionId, BlobLink>) {
-        if self.wanted.wishes != wanted.wishes {
+        let (old, new) = (&self.wanted.wishes, &wanted.wishes);
+        // Other content may be evictable now, and a stale lack of space would fail a rollout.
+        if (&old.runs, &old.desired, &self.wanted.rollback) != (&new.runs, &new.desired, &wanted.rollback) {
+            self.backoffs.retain(|_, rest| !matches!(rest.why, Obstacle::NoRoom(_)));
+        }
+        if old != new {
             let now = Instant::now();
             self.backoffs
                 .retain(|_, rest| std::mem::replace(&mut rest.until, now) + BACKOFF_MAX_MISSING > now);
@@ -101,7 +106,7 @@ impl Fetcher {
     ) -> bool {
         let mut until = None;
         for holding in holdings {
-            let mut has_grown = false;
+            let (mut has_grown, mut claim) = (false, None);
             for (id, size) in holding.missing() {
                 if until.is_some_and(|until| Instant::now() >= until) {
                     return true;
@@ -113,7 +118,9 @@ impl Fetcher {
                 let round_trip = self.links[&session].connection.stats().path.min_rtt;
                 let until =
                     *until.get_or_insert_with(|| Instant::now() + SLICE.max(round_trip * SLICE_ROUND_TRIPS));
-                let job = FetchJob { id, size, claim: holding.claim() };
+                // Computed once, because `holding` does not reflect the blobs that arrive during this slice.
+                let claim = *claim.get_or_insert_with(|| holding.fetch_claim(&content.blobs, now_ms()));
+                let job = FetchJob { id, size, claim };
                 match self.fetch_blob(content, session, &job, (round_trip, until)).await {
                     Ok(()) => {
                         has_grown = true;

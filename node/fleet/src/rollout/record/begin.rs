@@ -8,18 +8,20 @@ use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState};
 use driftless_core::resolve::{revision, short};
 use driftless_core::store::StoreError;
 use driftless_model::encode;
-use driftless_model::meta::ObjectMeta;
+use driftless_model::meta::{ObjectMeta, RawMetadata};
 use driftless_model::resources::release::ReleaseIdentityView;
+use driftless_model::resources::rollout::RETRY_OF;
 use serde_json::Value;
 
-use super::{Rollout, active_rollout};
+use super::{Rollout, active_rollouts};
 use crate::hubs;
 use crate::hubs::capabilities::{lacking, other_hubs};
 use crate::inputs::{spec_at, versions_in};
 use crate::rollout::coordinator::RolloutWait;
+use crate::rollout::intent::RolloutIntent;
 
 /// Maximum number of aborted rollouts per subject whose targets sites may still be running.
-const ABORTED_MAX: usize = 16;
+pub(super) const ABORTED_MAX: usize = 16;
 
 /// The first step of a rollout, and the profile specs to archive for it.
 pub(super) struct RolloutStartPlan {
@@ -37,7 +39,8 @@ impl Rollout {
         }
         let Some(subject) = &self.subject else { return refused("NoSubject", "its subject does not exist") };
         let slot = self.programme.slot();
-        if let Some(other) = active_rollout(replica, subject.document.namespace(), &self.moves, slot)? {
+        let active = active_rollouts(replica, subject.document.namespace(), &self.moves, slot)?;
+        if let Some(other) = active.iter().find(|other| !self.replaced().any(|name| name == *other)) {
             return refused("Queued", format!("rollout {other} is still in progress for its subject"));
         }
         let ends = if subject.document.kind() == Kind::App {
@@ -49,12 +52,23 @@ impl Rollout {
             Ok(ends) => ends,
             Err(wait) => return Ok(Err(wait)),
         };
+        let intent = RolloutIntent::of(subject.document.kind(), &subject.resource);
+        let newest = intent.strategy.and(intent.target(slot)).filter(|newest| !intent.is_same(newest, &to));
+        if let Some(newest) = newest {
+            return refused(
+                "NotNewest",
+                format!(
+                    "its subject has spec.rollout, so the target is always its newest content, {newest}; change that"
+                ),
+            );
+        }
         let aborted = self
             .moves
             .counting()
             .filter(|found| found.slot == slot && found.state != RolloutMoveState::Undo)
             .count();
-        if from == to && aborted == 0 {
+        let is_retry = RawMetadata::of(&self.view.resource).annotation(RETRY_OF).is_some();
+        if from == to && aborted == 0 && !is_retry {
             return refused(
                 "NoChange",
                 format!("the sites run {to} already; `apply --rollout` makes a change and rolls it out"),
@@ -66,9 +80,14 @@ impl Rollout {
                 format!("sites run the targets of {aborted} aborted rollouts; undo some"),
             );
         }
-        if let Some(why) = self.under_replicated(replica, subject, &to, &specs)? {
-            let way = "wait, or give a reason with --allow-under-replicated (spec.allowUnderReplicated)";
-            return refused(hubs::content::UNDER_REPLICATED, format!("{why}; {way}"));
+        if let Some((state, why)) = self.under_replicated(replica, subject, &to, &specs)? {
+            let remedy = if state == hubs::content::LOST {
+                "push it again"
+            } else {
+                "it starts once a second hub does"
+            };
+            let way = "to start now, give a reason with --allow-under-replicated (spec.allowUnderReplicated)";
+            return refused(state, format!("{why}; {remedy}; {way}"));
         }
         // Derive the id deterministically, so that two hubs that start the same rollout with the same base and target
         // create the same step.
@@ -128,6 +147,7 @@ impl Rollout {
             to: self.status.to.clone(),
             state: self.programme.state,
             selector: self.programme.selector.clone(),
+            confirm_within_ms: self.programme.confirm_within_ms(),
             ..RolloutMove::default()
         }
     }
@@ -166,7 +186,7 @@ impl Rollout {
         subject: &View,
         to: &str,
         specs: &[Value],
-    ) -> Result<Option<String>, StoreError> {
+    ) -> Result<Option<(&'static str, String)>, StoreError> {
         if self.programme.allow_under_replicated.is_some() {
             return Ok(None);
         }
@@ -176,7 +196,7 @@ impl Rollout {
             _ => [(subject.document.name().to_owned(), to.to_owned())].into(),
         };
         for (app, version) in new {
-            if let Some(why) = hubs::content::shortage(replica, namespace, &app, &version)? {
+            if let Some(why) = hubs::content::replication_wait(replica, namespace, &app, &version)? {
                 return Ok(Some(why));
             }
         }
@@ -208,7 +228,10 @@ impl Rollout {
         profile: &View,
     ) -> RolloutStartResult<(String, String, Vec<Value>)> {
         let mut specs = vec![];
-        for wanted in [self.moves.base(self.programme.slot()), &self.programme.subject.to_revision] {
+        let slot = self.programme.slot();
+        let intent = RolloutIntent::of(Kind::Profile, &profile.resource);
+        let named = Some(self.programme.subject.to_revision.as_str()).filter(|named| !named.is_empty());
+        for wanted in [self.moves.base(slot), named.or(intent.target(slot)).unwrap_or_default()] {
             match spec_at(replica, profile, wanted)? {
                 Some(spec) => specs.push(spec),
                 None => {

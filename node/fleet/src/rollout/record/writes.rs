@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use driftless_core::event::NOTE_BYTES_MAX;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, DocumentWrite, LabelSelector, Replica, WriteError};
+use driftless_core::replica::{ChangeRequest, DocumentWrite, LabelSelector, Replica, View, WriteError};
 use driftless_core::resolve::moves::{RolloutMove, RolloutMoveState};
 use driftless_core::resolve::revision;
 use driftless_format::time::rfc3339;
@@ -16,8 +16,11 @@ use serde_json::{Value, json};
 
 use super::begin::RolloutStartPlan;
 use super::{Rollout, RolloutPhase, status_of};
+use crate::hubs::content::UNDER_REPLICATED;
 use crate::inputs::archive;
+use crate::rollout::client_writes::bases::StoredBases;
 use crate::rollout::coordinator::RolloutDecision;
+use crate::rollout::intent::strategy;
 
 /// Maximum number of undone steps that a subject retains when a rollout starts. They are kept so that an undo wins over
 /// a finish that arrives later.
@@ -70,7 +73,13 @@ impl RolloutWriter<'_> {
             }
             _ if !is_coordinator => return Ok(()),
             None if rollout.phase() == RolloutPhase::Pending => {
-                let Ok(plan) = rollout.plan(self.replica)? else { return Ok(()) };
+                let plan = rollout.plan(self.replica)?;
+                // The replaced rollouts must not go on while this one waits for a copy of its content.
+                let will_start = plan.as_ref().err().is_none_or(|wait| wait.reason == UNDER_REPLICATED);
+                if will_start && self.abort_replaced(&rollout)? {
+                    return self.follow(document);
+                }
+                let Ok(plan) = plan else { return Ok(()) };
                 status = self.begin(&rollout, plan)?;
             }
             None => {
@@ -138,6 +147,26 @@ impl RolloutWriter<'_> {
         self.patch(&rollout.view.document, patch, &format!("hub {previous} does not answer"))
     }
 
+    /// Aborts the open rollouts that a new one replaces, and returns whether there were any.
+    fn abort_replaced(&mut self, new: &Rollout) -> Result<bool, WriteError> {
+        let own = &new.view.document;
+        let slot = |rollout: &Rollout| {
+            (rollout.programme.subject(own.namespace()), rollout.programme.slot().to_owned())
+        };
+        let mut has_aborted = false;
+        for document in
+            new.replaced().filter_map(|name| Document::new(Kind::Rollout, own.namespace(), name).ok())
+        {
+            let is_open =
+                |old: &Rollout| document != *own && slot(old) == slot(new) && !old.phase().is_over();
+            if let Some(old) = Rollout::read(self.replica, &document)?.filter(is_open) {
+                self.request(&old, RolloutMoveState::Abort, &format!("rollout {} replaces it", own.name()))?;
+                has_aborted = true;
+            }
+        }
+        Ok(has_aborted)
+    }
+
     /// Starts a rollout: archives the base and target revisions, pins the base, and writes a step that admits no sites
     /// yet. Returns the new status.
     fn begin(
@@ -173,7 +202,7 @@ impl RolloutWriter<'_> {
     }
 
     /// Archives these profile specs, and deletes the archives that no rollout step needs.
-    fn archive(
+    pub(super) fn archive(
         &mut self,
         profile: &Document,
         specs: &[Value],
@@ -270,8 +299,10 @@ impl RolloutWriter<'_> {
         let own = format!("/status/moves/{}/", document.name());
         for document in rollout.subject.iter().map(|subject| &subject.document).chain([document]) {
             let conflicts = self.replica.state(document)?.map(|state| state.conflicts()).unwrap_or_default();
-            let paths =
-                conflicts.into_iter().map(|found| found.path).filter(|path| path.starts_with("/status/"));
+            // Two bases stay in conflict, because the sites of one side lose what their rollout delivered.
+            let is_merged =
+                |path: &String| path.starts_with("/status/") && !path.starts_with("/status/base/");
+            let paths = conflicts.into_iter().map(|found| found.path).filter(is_merged);
             let (moves, others): (Vec<String>, _) =
                 paths.partition(|path| path.starts_with("/status/moves/"));
             // Never write another hub's register, which may by now contain an undo.
@@ -286,11 +317,21 @@ impl RolloutWriter<'_> {
         Ok(())
     }
 
-    fn patch(&mut self, document: &Document, patch: Value, reason: &str) -> Result<(), WriteError> {
+    pub(super) fn patch(
+        &mut self,
+        document: &Document,
+        patch: Value,
+        reason: &str,
+    ) -> Result<(), WriteError> {
         self.write(document, ChangeRequest::MergePatch(patch), reason)
     }
 
-    fn write(&mut self, document: &Document, change: ChangeRequest, reason: &str) -> Result<(), WriteError> {
+    pub(super) fn write(
+        &mut self,
+        document: &Document,
+        change: ChangeRequest,
+        reason: &str,
+    ) -> Result<(), WriteError> {
         let fitting = reason.char_indices().take_while(|(at, c)| at + c.len_utf8() <= NOTE_BYTES_MAX);
         let reason: String = fitting.map(|(_, c)| c).collect();
         self.replica
@@ -314,18 +355,31 @@ impl RolloutStatusPatch {
 fn with(rollout: &Rollout, moved: RolloutMove) -> Vec<RolloutMove> {
     let mut all: Vec<RolloutMove> =
         rollout.moves.all().iter().filter(|other| other.id != moved.id).cloned().collect();
-    all.push(RolloutMove { generation: rollout.generation().max(moved.generation), ..moved });
+    let generation = rollout.generation().max(moved.generation);
+    all.push(RolloutMove { generation, confirm_within_ms: rollout.programme.confirm_within_ms(), ..moved });
     all
 }
 
 /// Returns a step in a terminal state. It admits no more sites, so its waves are dropped.
-fn ended(moved: RolloutMove, state: RolloutMoveState) -> RolloutMove {
+pub(super) fn ended(moved: RolloutMove, state: RolloutMoveState) -> RolloutMove {
     RolloutMove { state, waves: vec![], held_back: BTreeSet::new(), ..moved }
 }
 
 /// Returns the patch that sets the base of the rollout's slot.
 fn base_patch(rollout: &Rollout, base: &str) -> Value {
-    let slot = json!({rollout.programme.slot(): base});
-    let is_app = rollout.subject.as_ref().is_some_and(|subject| subject.document.kind() == Kind::App);
-    if is_app { json!({"spec": {"channels": slot}}) } else { json!({"spec": slot}) }
+    rollout.subject.as_ref().map_or(json!({}), |subject| slot_patch(subject, rollout.programme.slot(), base))
+}
+
+/// Returns the patch that sets a base: in the status of a subject with a strategy, and otherwise in its spec.
+pub(super) fn slot_patch(subject: &View, slot: &str, base: &str) -> Value {
+    let value = json!({slot: base});
+    if strategy(&subject.resource).is_some() {
+        return json!({"status": {"base": value}});
+    }
+    let is_app = subject.document.kind() == Kind::App;
+    let mut patch = if is_app { json!({"spec": {"channels": value}}) } else { json!({"spec": value}) };
+    if StoredBases::of(&subject.resource).base.contains_key(slot) {
+        *ResourceMut::new(&mut patch).status() = json!({"base": {slot: null}});
+    }
+    patch
 }

@@ -61,6 +61,62 @@ fn a_wave_waits_for_windows_and_by_policy_for_offline_sites_but_not_for_holds() 
 }
 
 #[test]
+fn unconfirmed_site_holds_its_wave_until_the_deadline_or_a_promotion() {
+    for (more, expected) in [
+        (json!({}), ["Unconfirmed", "Pause", "Pause"]),
+        (json!({"promoted": "a"}), ["40 admitted", "finished", "finished"]),
+        (json!({"budget": {"maxFailed": 1}}), ["Unconfirmed", "40 admitted", "finished"]),
+    ] {
+        let mut run = CoordinatorFixture::of(json!({"waves": [{"name": "a", "upTo": 3}]}));
+        run.after(0);
+        run.arrive();
+        (run.sites[1].is_online, run.sites[1].progress) = (false, SiteRolloutProgress::Unconfirmed);
+        driftless_core::replica::merge_patch(&mut run.spec, &more);
+        run.coordinator = Coordinator::default();
+        let decisions = [0, 11, 0].map(|minutes| {
+            run.arrive();
+            run.after(minutes)
+        });
+        assert_eq!(decisions, expected, "{more}");
+    }
+}
+
+#[test]
+fn failure_with_another_cause_is_neither_counted_nor_evidence() {
+    let failing = SiteRolloutProgress::Inconclusive("the scale is unplugged".to_owned());
+    let mut run = CoordinatorFixture::of(json!({"waves": [{"name": "a", "upTo": 1}]}));
+    run.sites[0].progress = failing.clone();
+    assert_eq!([run.after(0), run.after(0)], ["1 admitted", "Updating"], "the change may mend it");
+    run.arrive();
+    assert_eq!(run.after(0), "2 admitted", "another canary has to show the result");
+    run.arrive();
+    assert_eq!(run.after(0), "40 admitted");
+
+    let mut run = CoordinatorFixture::of(json!({"waves": [{"name": "a", "upTo": 1}]}));
+    run.sites.iter_mut().for_each(|site| site.progress = failing.clone());
+    run.after(0);
+    run.arrive();
+    assert_eq!([run.after(0), run.after(60)], ["NoEvidence", "NoEvidence"]);
+}
+
+#[test]
+fn stop_names_the_app_the_sites_and_their_whole_causes() {
+    let mut run =
+        CoordinatorFixture::of(json!({"subject": {"kind": "App", "name": "pos", "channel": "stable"}}));
+    run.moved.to = "2.4.0".to_owned();
+    run.after(0);
+    let cause = format!("{}the end", "a long cause, ".repeat(50));
+    run.sites[..5].iter_mut().for_each(|site| site.progress = SiteRolloutProgress::Failed(cause.clone()));
+    let decision = run.coordinator.decide(&RolloutSpec::read(&run.spec).unwrap(), &run.moved, &run.sites, 0);
+    let RolloutDecision::Stop(_, message) = decision else { panic!("{decision:?}") };
+    assert!(
+        message.starts_with("app pos 2.4.0: 5 of 40 admitted sites failed, and 0 may; store-"),
+        "{message}"
+    );
+    assert!(message.matches(&cause).count() == 3 && message.ends_with("and 2 more"), "{message}");
+}
+
+#[test]
 fn sites_that_join_or_leave_delay_nothing() {
     let mut run =
         CoordinatorFixture::of(json!({"waves": [{"name": "a", "upTo": "50%", "approval": "Manual"}]}));

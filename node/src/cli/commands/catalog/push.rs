@@ -129,7 +129,7 @@ impl Push {
             human_size(sent)
         ))?;
         if stored.replication == UNDER_REPLICATED {
-            note::note("Only this hub holds it yet. `driftless catalog list` shows when another one does.");
+            note::note("Only this hub holds it yet. A rollout to it starts once a second hub does.");
         }
         Ok(())
     }

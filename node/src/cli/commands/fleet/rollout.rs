@@ -1,6 +1,9 @@
 //! `rollout` starts, watches and controls rollouts. Each control command is a patch of the `Rollout` that kubectl could
 //! also send.
 
+mod create;
+pub(in crate::cli) mod deliver;
+mod retry;
 pub(in crate::cli) mod start;
 mod status;
 
@@ -11,8 +14,8 @@ use driftless_model::decode;
 use driftless_model::meta::ResourceList;
 use driftless_model::request::Decoded;
 use driftless_model::resources::rollout::{
-    CountOrPercent, RolloutDesiredState, RolloutFailureBudget, RolloutResource, RolloutResourceSpec,
-    RolloutStatusPhase, RolloutSubject,
+    CHANGE_CAUSE, CountOrPercent, RolloutDesiredState, RolloutFailureBudget, RolloutResource,
+    RolloutResourceSpec, RolloutStatusPhase, RolloutSubject,
 };
 use driftless_model::v1::access::WhoamiRequest;
 use driftless_model::v1::rollouts::{RolloutProgress, RolloutProgressRequest};
@@ -27,8 +30,8 @@ use crate::cli::output::{note, print};
 
 /// Roll out a change in waves, watch it, and roll it back
 ///
-/// A rollout moves a profile to another revision, or an app's channel to another version. `apply --rollout` makes the
-/// change and starts the rollout in one step.
+/// A rollout moves a profile to another revision, or an app's channel to another version. If the profile or app has
+/// spec.rollout, every change of it starts one. Otherwise `apply --rollout` makes the change and starts the rollout.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -45,6 +48,9 @@ Examples:
   driftless rollout start app/pos --channel stable --to 2.4.0 --group-by store --min-available 2")]
     Start(Box<start::Start>),
     /// Watch the progress until the rollout finishes or stops; exits with 1 unless it finishes
+    ///
+    /// For profile/NAME or app/NAME, the command follows a rollout that replaces the watched one. If the subject was edited
+    /// after its latest rollout began, or has none, it waits for the newest content as `wait` does.
     #[command(after_help = "\
 Examples:
   driftless rollout status profile/base --timeout 1h
@@ -91,6 +97,13 @@ Examples:
 Examples:
   driftless rollout undo profile/base --reason 'tills are slow'")]
     Undo(RolloutControlArgs),
+    /// Deliver a change that failed or was stopped again, from the first wave
+    ///
+    /// After a rollout that finished, this makes the sites that reverted the change by themselves try it again.
+    #[command(after_help = "\
+Examples:
+  driftless rollout retry profile/base --reason 'the registry is back'")]
+    Retry(RolloutControlArgs),
     /// Make the hub that this command connects to the rollout's coordinator
     #[command(after_help = "\
 Examples:
@@ -123,6 +136,7 @@ impl Rollouts {
         let (steer, mut spec, outcome) = match self {
             Self::Start(start) => return start.run(session).await,
             Self::Status(status) => return status.run(session).await,
+            Self::Retry(args) => return retry::run(session, args).await,
             Self::History { subject } => return history(session, subject.as_deref()).await,
             Self::Pause(steer) => (steer, in_state(RolloutDesiredState::Pause), "paused"),
             Self::Resume { steer, max_failed } => {
@@ -188,7 +202,7 @@ async fn history(session: &CliSession, subject: Option<&str>) -> Result<(), CliE
         vec![["NAME", "SUBJECT", "FROM", "TO", "PHASE", "STARTED", "REASON"].map(str::to_owned).to_vec()];
     for RolloutResource { mut metadata, spec, status, .. } in rollouts {
         let status = status.unwrap_or_default();
-        let reason = metadata.annotations.remove(start::CHANGE_CAUSE).unwrap_or_default();
+        let reason = metadata.annotations.remove(CHANGE_CAUSE).unwrap_or_default();
         lines.push(vec![
             metadata.name,
             title(spec.subject.as_ref()),
@@ -204,8 +218,13 @@ async fn history(session: &CliSession, subject: Option<&str>) -> Result<(), CliE
 
 /// Resolves an argument to a rollout's name. A profile or app selects its running rollout, or else its latest.
 async fn find(session: &CliSession, argument: &str) -> Result<String, CliError> {
+    latest(session, argument).await?.ok_or_else(|| CliError::Refused(format!("{argument} has no rollout")))
+}
+
+/// Like [`find`], but returns `None` for a profile or app without rollouts.
+async fn latest(session: &CliSession, argument: &str) -> Result<Option<String>, CliError> {
     if let Ok(name) = parse_of_kind(argument, Kind::Rollout) {
-        return Ok(name);
+        return Ok(Some(name));
     }
     let all = listed(session, Some(argument)).await?;
     let name = |rollout: &RolloutResource| rollout.metadata.name.clone();
@@ -214,8 +233,8 @@ async fn find(session: &CliSession, argument: &str) -> Result<String, CliError> 
     };
     let open: Vec<String> = all.iter().filter(is_in_progress).map(name).collect();
     match &open[..] {
-        [] => all.last().map(name).ok_or_else(|| CliError::Refused(format!("{argument} has no rollout"))),
-        [one] => Ok(one.clone()),
+        [] => Ok(all.last().map(name)),
+        [one] => Ok(Some(one.clone())),
         _ => {
             Err(CliError::Refused(format!("{argument} has several rollouts; name one: {}", open.join(", "))))
         }
@@ -225,15 +244,60 @@ async fn find(session: &CliSession, argument: &str) -> Result<String, CliError> 
 /// Returns the rollouts of one subject or of all, oldest first.
 async fn listed(session: &CliSession, of: Option<&str>) -> Result<Vec<RolloutResource>, CliError> {
     let wanted = of.map(subject).transpose()?;
-    let list = session
-        .list(&CliResourceType::of_kind(Kind::Rollout).path(Some(&session.namespace), None), false)
-        .await?;
-    let mut all = decode::<ResourceList<RolloutResource>>(&list).items;
+    let mut all = rollouts_in(session, &session.namespace).await?;
     all.retain(|rollout| wanted.is_none() || title(wanted.as_ref()) == title(rollout.spec.subject.as_ref()));
+    Ok(all)
+}
+
+/// Returns the rollouts of the profile or the channel that `subject` names, oldest first.
+async fn rollouts_of(
+    session: &CliSession,
+    namespace: &str,
+    subject: &RolloutSubject,
+) -> Result<Vec<RolloutResource>, CliError> {
+    let slot = |subject: &RolloutSubject| (subject.to_string(), subject.channel.clone());
+    let mut all = rollouts_in(session, namespace).await?;
+    all.retain(|rollout| rollout.spec.subject.as_ref().map(slot) == Some(slot(subject)));
+    Ok(all)
+}
+
+async fn open_rollouts(
+    session: &CliSession,
+    namespace: &str,
+    subject: &RolloutSubject,
+) -> Result<Vec<RolloutResource>, CliError> {
+    let mut all = rollouts_of(session, namespace, subject).await?;
+    all.retain(|rollout| phase(rollout).is_open());
+    Ok(all)
+}
+
+/// Returns the rollouts of a namespace, oldest first.
+async fn rollouts_in(session: &CliSession, namespace: &str) -> Result<Vec<RolloutResource>, CliError> {
+    let list =
+        session.list(&CliResourceType::of_kind(Kind::Rollout).path(Some(namespace), None), false).await?;
+    let mut all = decode::<ResourceList<RolloutResource>>(&list).items;
     all.sort_by_key(|rollout| {
-        rollout.status.as_ref().map(|status| (status.started_at.clone(), status.number)).unwrap_or_default()
+        let status = rollout.status.clone().unwrap_or_default();
+        // A rollout that has not begun counts from its creation, after those that began in the same second.
+        let begun = Some(status.started_at).filter(|time| !time.is_empty());
+        (begun.or_else(|| rollout.metadata.creation_timestamp.clone()), status.number.unwrap_or(u64::MAX))
     });
     Ok(all)
+}
+
+fn phase(rollout: &RolloutResource) -> RolloutStatusPhase {
+    rollout.status.as_ref().map(|status| status.phase.clone()).unwrap_or_default()
+}
+
+/// Returns the revision or version to which a rollout moves sites; empty if it has not begun and names none.
+fn target(rollout: &RolloutResource) -> &str {
+    let begun = rollout.status.as_ref().map(|status| status.to.as_str()).filter(|to| !to.is_empty());
+    let named = rollout
+        .spec
+        .subject
+        .as_ref()
+        .and_then(|subject| subject.to.as_deref().or(subject.to_revision.as_deref()));
+    begun.or(named).unwrap_or_default()
 }
 
 /// Parses `profile/NAME` or `app/NAME`.

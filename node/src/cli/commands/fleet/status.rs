@@ -146,7 +146,8 @@ fn rollout_lines(status: &NodeStatus) -> Vec<String> {
         open.and_then(|open| open.wave.as_ref()).map_or_else(String::new, |wave| format!(" at {wave}"))
     };
     let stopped = stops.iter().map(|stop| {
-        let wave = at_wave(open.iter().find(|open| open.namespace == stop.namespace && open.name == stop.name));
+        let wave =
+            at_wave(open.iter().find(|open| open.namespace == stop.namespace && open.name == stop.name));
         let StoppedRolloutSummary { namespace, name, subject, phase, message, .. } = stop;
         printable(&format!("{name} in {namespace}: {phase}{wave} ({subject}): {message}"))
     });
@@ -174,7 +175,7 @@ fn change_line(change: &RecentChangeSummary) -> String {
         namespace => format!(" in {namespace}"),
     };
     format!(
-        "{}/{}{namespace} {} written {age} ago by {}: held by {} of {} sites, applied by {}{unknown}",
+        "{}/{}{namespace} {} written {age} ago by {}: held by {} of {} sites, applied by {}{}{unknown}",
         change.kind.to_lowercase(),
         change.name,
         short(&change.event),
@@ -182,6 +183,7 @@ fn change_line(change: &RecentChangeSummary) -> String {
         change.durable,
         change.interested,
         change.applied,
+        change.states.exceptions(),
     )
 }
 

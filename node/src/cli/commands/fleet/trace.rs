@@ -27,7 +27,7 @@ Examples:
   driftless trace 3f9c2b7a10de -o json
 
 Identify an event by a prefix of its id, as `driftless history` shows it. KIND/NAME means the last effective \
-change of that resource. A site's state advances through Unknown, NotConnected, Waiting, InFlight, Durable (stored \
+change of that resource by an operator. A site's state advances through Unknown, NotConnected, Waiting, InFlight, Durable (stored \
 but not applied) and Applied. OutsideInterest means that the change does not concern the site.")]
 pub struct Trace {
     /// EVENT, KIND/NAME or KIND NAME
@@ -109,9 +109,17 @@ fn text(trace: &ChangeTrace, now: u64) -> String {
     }
     let counts = &trace.counts;
     out.push_str(&format!(
-        "Sites:   {} concerned, {} hold it, {} run what they should, {} unknown\n\n",
-        counts.interested, counts.durable, counts.applied, counts.unknown_sites
+        "Sites:   {} concerned, {} hold it, {} applied{}, {} unknown\n",
+        counts.interested,
+        counts.durable,
+        counts.applied,
+        trace.states.exceptions(),
+        counts.unknown_sites
     ));
+    if let Some(obstacle) = trace.obstacle.as_ref().filter(|_| trace.void.is_none()) {
+        out.push_str(&format!("State:   {}: {}\n", obstacle.reason, obstacle.message));
+    }
+    out.push('\n');
     let header = ["HOP", "REGION", "VIA", "STATE", "REASON", "SINCE", "WHY"].map(str::to_owned);
     let mut lines = vec![header.to_vec()];
     for hub in &trace.hubs {
@@ -173,7 +181,7 @@ mod tests {
         let shown = text(&driftless_model::decode(&trace), now);
         assert!(shown.starts_with("Change:  0123456789ab of profile/base\n"), "{shown}");
         assert!(shown.contains("by mia at eu-1: INC-42\n"), "{shown}");
-        assert!(shown.contains("3 concerned, 1 hold it, 1 run what they should, 2 unknown\n"), "{shown}");
+        assert!(shown.contains("3 concerned, 1 hold it, 1 applied, 2 unknown\n"), "{shown}");
         let line = shown.lines().find(|line| line.starts_with("site/store-1")).unwrap_or_default();
         let words: Vec<&str> = line.split_whitespace().collect();
         assert_eq!(words[..6], ["site/store-1", "us", "-", "Unknown", "HubCannotBeAsked", "60s"]);

@@ -1,7 +1,9 @@
 //! `wait` blocks until a condition holds.
 
-mod change;
+pub(super) mod change;
+mod manifests;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,13 +15,14 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use self::change::PropagationStage;
+use self::change::{ChangeGoal, ChangeWait, PropagationStage};
 use super::trace::{is_event, last_change};
+use crate::cli::arguments::ManifestFiles;
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::{CliResourceType, ResourceArgument, parse_named};
 use crate::cli::failure::CliError;
-use crate::cli::manifest::IN_FLIGHT_MAX;
-use crate::cli::manifest::live::matching;
+use crate::cli::manifest::live::{ResourceKey, matching};
+use crate::cli::manifest::{IN_FLIGHT_MAX, ResourceManifest, read};
 use crate::cli::output::jsonpath::JsonPathTemplate;
 use crate::cli::output::print;
 use driftless_model::decode;
@@ -42,17 +45,28 @@ Examples:
   driftless wait site/store-17 --for=jsonpath='{.status.presence.phase}'=Fresh
   driftless wait override/store-17.replicas --for=delete
   driftless wait profile/store-base --for=condition=Applied --percent 99 --timeout 5m
+  driftless wait -f policies/ -R --timeout 1h
   driftless wait 3f9c2b7a10de --for=condition=Synced -l country=de
 
 For a site, Synced and Applied are its own conditions, which every hub knows while the site is connected to any \
 hub. For other resources they refer to the last change: the command queries every hub, and waits until the \
-affected sites have stored the change (Synced) or run their desired configuration (Applied).")]
+affected sites have stored the change (Synced) or report a configuration that contains it (Applied).
+
+For a profile or an app, Applied waits for the newest content and for its rollout to finish. It exits with 1 at once \
+if a pin holds the content back, or if the rollout is paused, blocked, aborted or undone. With -f, it also does so if \
+a resource differs from its manifest.")]
 pub struct WaitArgs {
     /// KIND/NAME…, KIND NAME…, or KIND with --all or -l; EVENT to wait for a change
-    #[arg(required = true)]
+    #[arg(required_unless_present = "filenames", conflicts_with = "filenames")]
     pub names: Vec<String>,
+    /// Wait for the resources of this manifest file, directory, or - for standard input; may be repeated
+    #[arg(long = "filename", short = 'f', value_name = "FILE", conflicts_with = "all")]
+    pub filenames: Vec<String>,
+    /// Read directories recursively
+    #[arg(long, short = 'R')]
+    pub recursive: bool,
     /// condition=NAME[=VALUE], jsonpath=TEMPLATE[=VALUE], delete or create
-    #[arg(long = "for", value_name = "WHAT")]
+    #[arg(long = "for", value_name = "WHAT", default_value = "condition=Applied")]
     pub goal: String,
     /// How long to wait; 0 checks once, and a negative value waits for a week
     #[arg(long, value_name = "TIME", default_value = "30s", allow_hyphen_values = true)]
@@ -72,32 +86,18 @@ impl WaitArgs {
     pub(in crate::cli) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let goal = WaitCondition::parse(&self.goal)?;
         let ends = Instant::now() + timeout(&self.timeout)?;
-        let stage = goal.stage();
-        let mut late = Vec::new();
-        let events = self.names.iter().all(|name| is_event(name));
-        let targets = if events { vec![] } else { self.targets(session).await? };
-        if events {
-            let stage = stage.ok_or_else(|| {
-                CliError::Usage(
-                    "for an event, wait takes only condition=Synced and condition=Applied".to_owned(),
-                )
-            })?;
-            for event in &self.names {
-                let change = ChangeReference::Event(event.clone());
-                self.change(session, change, stage, ends, format!("event/{event}"), &mut late).await?;
-            }
+        let files = ManifestFiles { filenames: self.filenames.clone(), recursive: self.recursive };
+        let manifests = if self.filenames.is_empty() { vec![] } else { read(&files, &session.namespace)? };
+        let checked = if goal.stage().is_some() { &manifests[..] } else { &[] };
+        manifests::check_stored(session, checked).await?;
+        let (changes, resources) = self.awaited(session, &manifests, goal.stage()).await?;
+        let mut late = vec![];
+        if let Some(stage) = goal.stage() {
+            let goal = ChangeGoal { stage, percent: self.percent, selector: self.site_selector()? };
+            late = goal.until_reached(session, changes, ends).await?;
         }
-        let mut open = Vec::new();
-        for (resource, name) in targets {
-            let reported = resource.reported(&name);
-            if let Some(stage) = stage.filter(|_| resource != CliResourceType::of_kind(Kind::Site)) {
-                let change = last_change(resource, &session.namespace, &name);
-                self.change(session, change, stage, ends, reported, &mut late).await?;
-                continue;
-            }
-            open.push((resource.path(Some(&session.namespace), Some(&name)), reported));
-        }
-        late.extend(until(session, open, &goal, ends).await?);
+        late.extend(until(session, resources, &goal, ends).await?);
+        manifests::check_stored(session, checked).await?;
         if late.is_empty() {
             Ok(())
         } else {
@@ -109,38 +109,70 @@ impl WaitArgs {
         }
     }
 
-    /// Waits until a change has reached the requested stage. If time runs out, it adds the change to `late`.
-    async fn change(
+    /// Returns the changes to follow to their sites, and the path and name of each resource to poll itself.
+    async fn awaited(
         &self,
         session: &CliSession,
-        change: ChangeReference,
-        stage: PropagationStage,
-        ends: Instant,
-        reported: String,
-        late: &mut Vec<String>,
-    ) -> Result<(), CliError> {
-        // For a collection, the labels select resources. For a named resource or event, they select sites.
-        let is_named = self.names.iter().all(|name| is_event(name))
-            || parse_named(&self.names)?.iter().all(|named| matches!(named, ResourceArgument::One(..)));
-        let selector = self.selector.as_deref().filter(|_| is_named);
-        let wait = change::ChangeWait { stage, percent: self.percent, selector, ends };
-        match wait.until_reached(session, change, &reported).await? {
-            None => print::out(&format!("{reported} condition met\n")),
-            Some(left) => {
-                late.push(format!("{reported} ({left})"));
-                Ok(())
+        manifests: &[ResourceManifest],
+        stage: Option<PropagationStage>,
+    ) -> Result<(Vec<ChangeWait>, Vec<(RequestPath, String)>), CliError> {
+        let (mut changes, mut resources) = (vec![], vec![]);
+        let targets: Vec<(ResourceKey, BTreeMap<String, String>)> = match stage {
+            Some(PropagationStage::Applied) if !manifests.is_empty() => {
+                manifests.iter().map(manifests::changed_resource).collect()
+            }
+            _ if !manifests.is_empty() => {
+                manifests.iter().map(|manifest| (manifest.target(), BTreeMap::new())).collect()
+            }
+            None if self.names_events() => {
+                let message = "for an event, wait takes only condition=Synced and condition=Applied";
+                return Err(CliError::Usage(message.to_owned()));
+            }
+            Some(_) if self.names_events() => {
+                changes.extend(self.names.iter().map(|event| ChangeWait {
+                    change: ChangeReference::Event(event.clone()),
+                    reported: format!("event/{event}"),
+                    versions: BTreeMap::new(),
+                }));
+                vec![]
+            }
+            _ => self.targets(session).await?.into_iter().map(|target| (target, BTreeMap::new())).collect(),
+        };
+        for ((resource, namespace, name), versions) in targets {
+            let reported = resource.reported(&name);
+            if stage.is_some() && resource != CliResourceType::of_kind(Kind::Site) {
+                changes.push(ChangeWait {
+                    change: last_change(resource, &namespace, &name),
+                    reported,
+                    versions,
+                });
+            } else {
+                resources.push((resource.path(Some(&namespace), Some(&name)), reported));
             }
         }
+        Ok((changes, resources))
     }
 
-    async fn targets(&self, session: &CliSession) -> Result<Vec<(CliResourceType, String)>, CliError> {
+    fn names_events(&self) -> bool {
+        self.names.iter().all(|name| is_event(name))
+    }
+
+    /// Returns the selector of the sites to wait for. For a collection, the labels select resources instead.
+    fn site_selector(&self) -> Result<Option<&str>, CliError> {
+        let is_named = self.names_events()
+            || parse_named(&self.names)?.iter().all(|named| matches!(named, ResourceArgument::One(..)));
+        Ok(self.selector.as_deref().filter(|_| is_named))
+    }
+
+    async fn targets(&self, session: &CliSession) -> Result<Vec<ResourceKey>, CliError> {
         let mut targets = Vec::new();
         for named in parse_named(&self.names)? {
             match named {
-                ResourceArgument::One(resource, name) => targets.push((resource, name)),
+                ResourceArgument::One(resource, name) => {
+                    targets.push((resource, session.namespace.clone(), name))
+                }
                 ResourceArgument::All(resource) if self.all || self.selector.is_some() => {
-                    let found = matching(session, resource, self.selector.as_deref()).await?;
-                    targets.extend(found.into_iter().map(|(resource, _, name)| (resource, name)));
+                    targets.extend(matching(session, resource, self.selector.as_deref()).await?);
                 }
                 ResourceArgument::All(resource) => {
                     return Err(CliError::Usage(format!(

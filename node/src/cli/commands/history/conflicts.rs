@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use driftless_model::request::Decoded;
-use driftless_model::v1::conflicts::{AcknowledgeConflictsRequest, ConflictsRequest, ConflictsResponse};
+use driftless_model::v1::conflicts::{
+    AcknowledgeConflictsRequest, AttributedConflictKind, ConflictsRequest, ConflictsResponse,
+};
 use driftless_model::v1::provenance::AttributedWrite;
 use driftless_model::{decode, encode};
 use serde_json::Value;
@@ -222,7 +224,12 @@ pub(in crate::cli::commands) async fn lost_paths(
         let request = request_for(*resource, namespace, one.copied());
         for item in all_pages(session, request).await?.body.items {
             if let Some(target) = of_kind.get(item.name.as_str()) {
-                let paths = item.conflicts.into_iter().map(|conflict| conflict.path).collect();
+                // A held-back value is still in the spec, so writing it again would resolve nothing.
+                let lost = item
+                    .conflicts
+                    .into_iter()
+                    .filter(|conflict| conflict.kind != AttributedConflictKind::HeldBack);
+                let paths = lost.map(|conflict| conflict.path).collect();
                 found.insert((*target).clone(), paths);
             }
         }

@@ -122,6 +122,10 @@ impl Revert {
 
     /// Prints the result of reverting one resource, with a diff in a dry run.
     fn print_result(&self, response: &RevertResponse) -> Result<(), CliError> {
+        response
+            .warnings
+            .iter()
+            .for_each(|warning| note(&format!("Warning: {}: {warning}", named(response))));
         if self.intent.dry_run().is_some() {
             let [before, after] = [&response.before, &response.after]
                 .map(|resource| comparable_yaml(resource.as_ref().unwrap_or(&Value::Null)));

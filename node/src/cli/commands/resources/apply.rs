@@ -1,9 +1,13 @@
 //! `apply` creates and updates resources from manifests by three-way merge, like `kubectl apply`.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use driftless_core::json::pointer;
 use driftless_core::name::Kind;
 use driftless_core::replica::merge_patch;
+use driftless_core::resolve::moves::RolloutMoves;
+use driftless_fleet::rollout::strategy;
 use driftless_model::meta::{
     MetadataField, MetadataMut, RawMetadata, RawResource, ResourceField, ResourceMut,
 };
@@ -16,12 +20,14 @@ use crate::cli::arguments::{Intent, Limit, ManifestFiles};
 use crate::cli::client::context::CliSession;
 use crate::cli::client::query::batch;
 use crate::cli::client::resource_names::CliResourceType;
-use crate::cli::commands::fleet::rollout::start::{Pace, keep_base};
+use crate::cli::commands::fleet::rollout::deliver::{ManifestTarget, keep_base};
+use crate::cli::commands::fleet::rollout::start::Pace;
 use crate::cli::commands::history::conflicts::{confirm, lost_paths};
 use crate::cli::failure::CliError;
 use crate::cli::manifest::live::fetch_live;
 use crate::cli::manifest::preview::PlannedChanges;
 use crate::cli::manifest::{ResourceManifest, read, send_manifests, three_way};
+use crate::cli::output::note::note;
 
 /// Maximum number of manifests for which unchanged resources are listed. Above it, they are only counted.
 const LISTED_MAX: usize = 100;
@@ -56,7 +62,7 @@ pub struct Apply {
     /// Limit on the number of affected sites.
     #[command(flatten)]
     pub limit: Limit,
-    /// Roll out changes to profiles and app channels in waves; other changes take effect immediately
+    /// Roll out changes to profiles and app channels in waves, even without spec.rollout; other changes take effect immediately
     #[arg(long, help_heading = "Rollout")]
     pub rollout: bool,
     /// Waves and budgets of the rollouts that `--rollout` starts.
@@ -78,6 +84,7 @@ impl Apply {
         });
         let total = manifests.len();
         let mut steps = steps(session, manifests).await?;
+        self.check_rollouts(session, &steps).await?;
         planned(&steps, self.rollout).check(session, self.limit.max_sites()).await?;
         if total > LISTED_MAX {
             steps.retain(|step| !step.is_unchanged || (self.rollout && step.can_roll_out()));
@@ -91,68 +98,93 @@ impl Apply {
             max_sites: self.limit.max_sites(),
         };
         let outcome = send_manifests(&steps, &self.limit, async |step| {
-            if self.rollout && step.can_roll_out() {
-                return self.roll_out(session, step, write_parameters).await;
-            }
-            let (outcome, _) = apply_to_live(
-                session,
-                &step.manifest,
-                step.live.clone(),
-                &step.conflicts,
-                write_parameters,
-                false,
-            )
-            .await?;
-            Ok(format!("{} {}{}", step.manifest.display_name(), outcome.as_str(), self.intent.suffix()))
+            self.send(session, step, write_parameters).await
         })
         .await;
         if steps.len() < total {
-            crate::cli::output::note::note(&format!(
-                "{} of {total} unchanged{}",
-                total - steps.len(),
-                self.intent.suffix()
-            ));
+            note(&format!("{} of {total} unchanged{}", total - steps.len(), self.intent.suffix()));
         }
         outcome
     }
 
-    /// Applies a manifest while keeping sites on the current revision, then starts the rollouts that deliver the
-    /// change.
-    async fn roll_out(
+    /// Applies one manifest, and returns the lines for the operator.
+    async fn send(
         &self,
         session: &CliSession,
         step: &ApplyStep,
-        write_parameters: WriteParameters<'_>,
+        parameters: WriteParameters<'_>,
     ) -> Result<String, CliError> {
         let ApplyStep { manifest, conflicts, .. } = step;
-        let mut live = session.find(&manifest.path()).await?;
-        let is_new = live.is_none();
-        if is_new {
-            // Create a new profile as a draft first. A draft applies to no site, so it can be the rollout's base
-            // revision.
-            let mut draft = manifest.clone();
-            let mut patch = Value::Null;
-            let spec = ManifestLifecycle { lifecycle: Some("Draft") };
-            ResourceMut::new(&mut patch).set(ResourceField::Spec, encode(&spec));
-            merge_patch(&mut draft.value, &patch);
-            apply(session, &draft, write_parameters).await?;
-            live = session.find(&manifest.path()).await?;
-        }
-        let (outcome, subjects) = match live {
-            Some(_) => apply_to_live(session, manifest, live, conflicts, write_parameters, true).await?,
-            None => (ManifestOutcome::Created, vec![Value::Null]),
-        };
-        let outcome = if is_new { ManifestOutcome::Created } else { outcome };
+        let in_waves = self.rollout && step.can_roll_out();
+        let live =
+            if in_waves { live_or_draft(session, manifest, parameters).await? } else { step.live.clone() };
+        let keeps_base = in_waves && live.is_some() && !step.has_strategy();
+        let applied = apply_to_live(session, manifest, live, conflicts, parameters, keeps_base).await?;
+        let outcome =
+            if in_waves && step.live.is_none() { ManifestOutcome::Created } else { applied.outcome };
         let mut lines =
             vec![format!("{} {}{}", manifest.display_name(), outcome.as_str(), self.intent.suffix())];
-        for subject in subjects {
-            lines.push(match write_parameters.dry_run {
-                Some(_) => "a rollout would start".to_owned(),
-                None => self.pace.start(session, &manifest.namespace, subject, &self.intent).await?,
-            });
+        if parameters.dry_run.is_some() {
+            let moving = applied.targets.iter().filter(|target| target.leaves_base).count();
+            let starts = moving + usize::from(in_waves && step.live.is_none());
+            lines.extend(std::iter::repeat_n("a rollout would start".to_owned(), starts));
+            return Ok(lines.join("\n"));
+        }
+        let rollouts = CliResourceType::of_kind(Kind::Rollout);
+        lines.extend(applied.started.iter().map(|name| format!("{} started", rollouts.reported(name))));
+        for target in &applied.targets {
+            lines.extend(self.pace.deliver(session, &manifest.namespace, target, &self.intent).await?);
         }
         Ok(lines.join("\n"))
     }
+
+    /// Checks the flags of `--rollout` before anything is written, and warns of content that sites will not get.
+    async fn check_rollouts(&self, session: &CliSession, steps: &[ApplyStep]) -> Result<(), CliError> {
+        let mut namespaces = BTreeSet::new();
+        for step in steps {
+            let (name, in_waves) = (step.manifest.display_name(), self.rollout && step.can_roll_out());
+            if in_waves && !step.has_strategy() {
+                namespaces.insert(&step.manifest.namespace);
+                continue;
+            }
+            if in_waves && self.pace != Pace::default() {
+                note(&format!("Warning: {name}: it has spec.rollout, which takes precedence over the flags"));
+            }
+            // The hub warns of the resources that are written.
+            if let Some(live) = step.live.as_ref().filter(|_| step.is_unchanged) {
+                step.manifest
+                    .undelivered(live)
+                    .iter()
+                    .for_each(|warning| note(&format!("Warning: {name}: {warning}")));
+            }
+        }
+        for namespace in namespaces {
+            self.pace.check_groups(session, namespace).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads a resource, and creates a missing profile as a draft. A draft applies to no site, so it can be the base of a
+/// rollout.
+async fn live_or_draft(
+    session: &CliSession,
+    manifest: &ResourceManifest,
+    parameters: WriteParameters<'_>,
+) -> Result<Option<Value>, CliError> {
+    if let Some(live) = session.find(&manifest.path()).await? {
+        return Ok(Some(live));
+    }
+    if parameters.dry_run.is_some() {
+        return Ok(None);
+    }
+    let mut draft = manifest.clone();
+    let mut patch = Value::Null;
+    ResourceMut::new(&mut patch)
+        .set(ResourceField::Spec, encode(&ManifestLifecycle { lifecycle: Some("Draft") }));
+    merge_patch(&mut draft.value, &patch);
+    apply(session, &draft, parameters).await?;
+    session.get(&manifest.path()).await.map(Some)
 }
 
 /// A manifest to apply, with the current state of its resource.
@@ -166,6 +198,12 @@ struct ApplyStep {
 }
 
 impl ApplyStep {
+    /// Returns whether the resource will have `spec.rollout`, so that the hub starts its rollouts.
+    fn has_strategy(&self) -> bool {
+        let Some(live) = &self.live else { return strategy(&self.manifest.value).is_some() };
+        strategy(&merged(live, &self.manifest)).is_some()
+    }
+
     /// Returns whether the manifest can be delivered by a rollout. A new app cannot, because no site runs it yet.
     fn can_roll_out(&self) -> bool {
         match self.manifest.resource.kind {
@@ -224,6 +262,15 @@ impl ManifestOutcome {
     }
 }
 
+/// What the write of one manifest did, and left to do.
+struct AppliedManifest {
+    outcome: ManifestOutcome,
+    /// What the manifest asks for, if the write kept sites on their base.
+    targets: Vec<ManifestTarget>,
+    /// The rollouts that the hub started because of `spec.rollout`.
+    started: Vec<String>,
+}
+
 /// Query parameters sent with each write.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::cli) struct WriteParameters<'a> {
@@ -240,18 +287,24 @@ fn planned(steps: &[ApplyStep], in_waves: bool) -> PlannedChanges {
     for ApplyStep { manifest, live, .. } in
         steps.iter().filter(|step| !(step.is_unchanged || in_waves && step.can_roll_out()))
     {
-        let desired = three_way::with_last_applied(&manifest.value);
         match live {
             None if manifest.resource == CliResourceType::of_kind(Kind::Site) => {}
-            None => planned.change(manifest.resource, &Value::Null, desired),
-            Some(live) => {
-                let mut would_be = live.clone();
-                merge_patch(&mut would_be, &three_way::patch(live, &desired).unwrap_or_default());
-                planned.change(manifest.resource, live, would_be);
+            None => {
+                planned.change(manifest.resource, &Value::Null, three_way::with_last_applied(&manifest.value))
             }
+            Some(live) => planned.change(manifest.resource, live, merged(live, manifest)),
         }
     }
     planned
+}
+
+/// Returns a resource as the manifest would leave it.
+fn merged(live: &Value, manifest: &ResourceManifest) -> Value {
+    let mut merged = live.clone();
+    if let Some(patch) = three_way::patch(live, &three_way::with_last_applied(&manifest.value)) {
+        merge_patch(&mut merged, &patch);
+    }
+    merged
 }
 
 /// Applies one manifest.
@@ -262,32 +315,38 @@ pub(in crate::cli) async fn apply(
 ) -> Result<ManifestOutcome, CliError> {
     Ok(apply_to_live(session, manifest, session.find(&manifest.path()).await?, &[], write_parameters, false)
         .await?
-        .0)
+        .outcome)
 }
 
 /// Applies a manifest given the resource's current state `live`, retrying on version conflicts. `conflicts` lists the
 /// conflicting paths that the manifest resolves.
 ///
-/// With `in_waves`, sites stay on their current revision, and the result includes the subjects of the rollouts to
-/// start.
+/// With `keeps_base`, sites stay on their current revision or versions.
 async fn apply_to_live(
     session: &CliSession,
     manifest: &ResourceManifest,
     live: Option<Value>,
     conflicts: &[String],
     write_parameters: WriteParameters<'_>,
-    in_waves: bool,
-) -> Result<(ManifestOutcome, Vec<Value>), CliError> {
+    keeps_base: bool,
+) -> Result<AppliedManifest, CliError> {
     let desired = three_way::with_last_applied(&manifest.value);
     let parameters = |query: RequestPath| {
         let query =
             query.with_some("reason", write_parameters.reason).with_some("dryRun", write_parameters.dry_run);
+        let query = query.with_some("ignoreWarning", keeps_base.then_some("Undelivered"));
         query.with_parameter(write_parameters.max_sites).with_some("batch", write_parameters.batch)
     };
     let mut live = match live {
         Some(live) => live,
         None => match session.post(&parameters(manifest.collection()), &desired).await {
-            Ok(_) => return Ok((ManifestOutcome::Created, vec![])),
+            Ok(_) => {
+                return Ok(AppliedManifest {
+                    outcome: ManifestOutcome::Created,
+                    targets: vec![],
+                    started: vec![],
+                });
+            }
             // Another client created the resource concurrently; patch it instead.
             Err(failure) if failure.is_already_exists() => session.get(&manifest.path()).await?,
             Err(failure) => return Err(failure),
@@ -298,14 +357,14 @@ async fn apply_to_live(
         |path: &&String| desired.pointer(path).and_then(Value::as_object).is_some_and(|map| !map.is_empty());
     let (maps, values): (Vec<&String>, Vec<&String>) = conflicts.iter().partition(is_map);
     let mut outcome = ManifestOutcome::Unchanged;
-    let mut subjects = vec![];
+    let (mut targets, mut started) = (vec![], vec![]);
     for attempt in 1.. {
         let mut patch = three_way::patch(&live, &desired).unwrap_or_default();
         for path in &values {
             force_into_patch(&mut patch, path, &desired);
         }
-        if in_waves {
-            subjects = keep_base(&live, &mut patch);
+        if keeps_base {
+            targets = keep_base(&live, &manifest.value, &mut patch);
         }
         if patch.is_null() {
             break;
@@ -316,8 +375,9 @@ async fn apply_to_live(
         MetadataMut::of(&mut patch)
             .set(MetadataField::ResourceVersion, RawMetadata::of(read_at).resource_version());
         match session.merge_patch(&parameters(manifest.path()), &patch).await {
-            Ok(_) => {
+            Ok(written) => {
                 outcome = ManifestOutcome::Configured;
+                started = started_rollouts(&live, &written);
                 break;
             }
             Err(failure) if failure.is_conflict() && !is_outdated && attempt < ATTEMPTS_MAX => {
@@ -330,7 +390,17 @@ async fn apply_to_live(
         confirm(session, &manifest.target(), &maps, write_parameters.reason).await?;
         outcome = ManifestOutcome::Configured;
     }
-    Ok((outcome, subjects))
+    Ok(AppliedManifest { outcome, targets, started })
+}
+
+/// Returns the names of the rollouts that a write began.
+fn started_rollouts(before: &Value, after: &Value) -> Vec<String> {
+    if strategy(after).is_none() {
+        return vec![];
+    }
+    let [before, after] = [before, after].map(RolloutMoves::of);
+    let new = after.all().iter().filter(|moved| before.all().iter().all(|known| known.id != moved.id));
+    new.map(|moved| moved.rollout.clone()).collect()
 }
 
 /// Adds the manifest's value at `path` to the patch even if the resource already has it, so that the write resolves a

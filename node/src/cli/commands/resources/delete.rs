@@ -1,6 +1,8 @@
 //! `delete` removes resources, by name or by manifest.
 
 use clap::Args;
+use driftless_fleet::rollout::DELETING;
+use driftless_model::meta::RawMetadata;
 
 use crate::cli::arguments::{ManifestFiles, Removal};
 use crate::cli::client::context::CliSession;
@@ -15,7 +17,8 @@ use crate::cli::output::print;
 /// Delete resources
 ///
 /// Deleting all resources of a kind, or all that match a selector, requires --yes. Nothing is deleted if that would
-/// change the desired configuration of more sites than --max-sites allows.
+/// change the desired configuration of more sites than --max-sites allows. A profile with spec.rollout leaves its sites
+/// in waves, and is gone when that rollout has finished.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -58,6 +61,11 @@ impl Delete {
         };
         let mut all_succeeded = true;
         let report = |(resource, _, name): &ResourceKey, outcome| match outcome {
+            Ok(left) if RawMetadata::of(&left).annotation(DELETING).is_some() => print::out(&format!(
+                "{} is being deleted in waves; `rollout status` follows it{}\n",
+                resource.reported(name),
+                intent.suffix()
+            )),
             Ok(_) => print::out(&format!("{} deleted{}\n", resource.reported(name), intent.suffix())),
             Err(failure @ CliError::BrokenPipe) => Err(failure),
             Err(failure) if failure.is_not_found() && self.removal.ignore_not_found => Ok(()),

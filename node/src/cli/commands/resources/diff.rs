@@ -1,9 +1,13 @@
 //! `diff` shows the changes that `apply` would make.
 
 use clap::Args;
+use driftless_core::resolve::moves::{RolloutMoveState, RolloutMoves};
+use driftless_fleet::rollout::{as_delivered, strategy};
 use driftless_format::yaml::to_yaml;
 use driftless_model::encode;
 use driftless_model::meta::{MetadataField, MetadataMut, ResourceField, ResourceMut};
+use driftless_model::resources::app::{AppResourceSpec, RawAppChannels};
+use driftless_model::resources::profile::ProfileSpecView;
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use serde_json::Value;
@@ -14,13 +18,15 @@ use crate::cli::failure::CliError;
 use crate::cli::manifest::live::fetch_live;
 use crate::cli::manifest::preview::{PlannedChanges, text};
 use crate::cli::manifest::{IN_FLIGHT_MAX, ResourceManifest, read, three_way};
+use crate::cli::output::note::note;
 use crate::cli::output::text_diff::unified;
 use crate::cli::output::{OutputFormat, print, render_objects};
 
 /// Show what apply would change, without changing anything
 ///
 /// After the diff, the command prints its impact: the number of sites whose desired configuration would change, and the
-/// changed paths. The node validates the change as a server-side dry run, so you need write permission.
+/// changed paths, once rollouts have delivered the change. Content that a pin or a stopped rollout keeps from sites counts
+/// as a difference. The node validates the change as a server-side dry run, so you need write permission.
 ///
 /// Exit code 0: no differences; 1: differences found; greater than 1: an error.
 #[derive(Debug, Args)]
@@ -59,7 +65,14 @@ impl Diff {
         });
         let mut both = std::pin::pin!(both.buffered(IN_FLIGHT_MAX));
         while let Some((manifest, live, merged)) = both.next().await.transpose()? {
-            let Some(merged) = merged else { continue };
+            // A manifest that pins a revision itself asks sites to stay there.
+            let is_pinned = !ProfileSpecView::of(&manifest.value).revision.is_empty();
+            let undelivered =
+                if merged.is_none() && !is_pinned { manifest.undelivered(&live) } else { vec![] };
+            let Some(merged) = merged.or_else(|| (!undelivered.is_empty()).then(|| live.clone())) else {
+                continue;
+            };
+            undelivered.iter().for_each(|why| note(&format!("Warning: {}: {why}", manifest.display_name())));
             let path = format!("{}/{}", manifest.namespace, manifest.display_name());
             let diff = unified(
                 &format!("live/{path}"),
@@ -70,8 +83,12 @@ impl Diff {
             if output.wants_table() {
                 print::out(&diff)?;
             }
-            if !diff.is_empty() {
-                planned.change(manifest.resource, &live, merged);
+            let would_be = match manifest.resource.kind.parse() {
+                Ok(kind) if !is_pinned => as_delivered(kind, &live, merged),
+                _ => merged,
+            };
+            if !diff.is_empty() || (!is_pinned && differs_from_sites(manifest, &live)) {
+                planned.change(manifest.resource, &live, would_be);
                 differences.push(ManifestDifference {
                     kind: manifest.resource.kind,
                     namespace: &manifest.namespace,
@@ -127,10 +144,27 @@ async fn merged(
     let Some(live) = live else {
         return session.post(&manifest.collection().with("dryRun", "All"), &wanted).await.map(Some);
     };
-    match three_way::patch(live, &wanted) {
-        None => Ok(None),
-        Some(patch) => session.merge_patch(&manifest.path().with("dryRun", "All"), &patch).await.map(Some),
-    }
+    let Some(mut patch) = three_way::patch(live, &wanted) else { return Ok(None) };
+    // A node refuses to move a channel at once while a rollout moves it, but `apply --rollout` replaces that rollout.
+    let moves = RolloutMoves::of(live);
+    let channels = AppResourceSpec::of(&patch).channels;
+    let is_moving = |channel: &str| strategy(live).is_none() && moves.under_way(channel).next().is_some();
+    let moving: Vec<_> = channels.iter().filter(|(channel, _)| is_moving(channel)).collect();
+    moving.iter().for_each(|(channel, _)| RawAppChannels::set(&mut patch, channel, moves.written(channel)));
+    let mut merged = session.merge_patch(&manifest.path().with("dryRun", "All"), &patch).await?;
+    moving.iter().for_each(|(channel, version)| RawAppChannels::set(&mut merged, channel, version));
+    Ok(Some(merged))
+}
+
+/// Returns whether sites would change although the spec stays the same: a pin or a stopped rollout holds it back, or the
+/// manifest of an app goes back to the base while sites run the target of a rollout.
+fn differs_from_sites(manifest: &ResourceManifest, live: &Value) -> bool {
+    let moves = RolloutMoves::of(live);
+    let is_left = |(channel, version): (&str, &str)| {
+        let mut delivered = moves.counting().filter(|moved| moved.state != RolloutMoveState::Undo);
+        moves.base(channel) == version && delivered.any(|moved| moved.slot == channel && moved.to != version)
+    };
+    !manifest.undelivered(live).is_empty() || RawAppChannels::of(&manifest.value).versions().any(is_left)
 }
 
 /// Formats a resource as YAML for diffing, without server-set fields and the last-applied annotation.

@@ -1,32 +1,21 @@
-//! `rollout start` and `apply --rollout` create a `Rollout` from flags.
+//! `rollout start`, and the flags with which it and `apply --rollout` describe a rollout.
 
 use clap::{Args, ValueEnum};
 use driftless_core::name::Kind;
-use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoves};
-use driftless_core::resolve::{revision, short};
 use driftless_format::time::{exact_duration, parse_duration};
-use driftless_model::meta::MetadataMut;
-use driftless_model::meta::RawResource;
-use driftless_model::meta::Resource;
-use driftless_model::meta::ResourceMut;
-use driftless_model::resources::app::RawAppChannels;
-use driftless_model::resources::profile::{ProfileSpecMut, ProfileSpecView};
 use driftless_model::resources::rollout::{
-    CountOrPercent, RolloutDisruptionBudget, RolloutFailurePolicy, RolloutOfflinePolicy, RolloutResource,
-    RolloutResourceSpec, RolloutSubject, RolloutSubjectKind, RolloutWave, WaveApproval,
+    CountOrPercent, RolloutDesiredState, RolloutDisruptionBudget, RolloutFailurePolicy, RolloutOfflinePolicy,
+    RolloutResourceSpec, RolloutStatusPhase, RolloutSubject, RolloutSubjectKind, RolloutWave, WaveApproval,
 };
-use driftless_model::{decode, encode};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{failure_budget, own_hub, subject};
+use super::create::NewRollout;
+use super::{failure_budget, open_rollouts, own_hub, phase, subject};
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::CliSession;
 use crate::cli::client::resource_names::CliResourceType;
 use crate::cli::failure::CliError;
 use crate::cli::output::print;
-
-/// Annotation with the reason for a rollout, under the name that Kubernetes uses.
-pub(super) const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
 
 /// Arguments of `rollout start`.
 #[derive(Debug, Args)]
@@ -69,6 +58,9 @@ pub struct Pace {
     /// Action when the failure budget is exceeded [default: pause]
     #[arg(long, value_enum, ignore_case = true)]
     on_failure: Option<OnFailure>,
+    /// Let an edge revert the change by itself unless it reaches a hub and passes its check within this time [default: off]
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    confirm_within: Option<u64>,
     /// Let each wave wait for its offline sites; otherwise they catch up later
     #[arg(long)]
     wait_for_offline: bool,
@@ -109,52 +101,41 @@ impl Start {
             }
             (false, to) => subject.to_revision = to,
         }
-        let message = self.pace.create(session, &session.namespace, subject, &self.intent).await?;
-        print::out(&format!("{message}\n"))
+        // A running rollout is not replaced, because another operator may be watching it.
+        let open = open_rollouts(session, &session.namespace, &subject).await?;
+        let replaced = open.iter().filter(|rollout| phase(rollout) != RolloutStatusPhase::Running);
+        let rollout = NewRollout::replacing(self.pace.spec(&subject), replaced);
+        print::out(&format!("{}\n", rollout.create(session, &session.namespace, &self.intent).await?))
     }
 }
 
 impl Pace {
-    /// Creates a rollout for one of the subjects that [`keep_base`] returns, and returns a line for the operator.
-    pub(in crate::cli) async fn start(
+    /// Lets the hub check the labels of `--group-by` before anything is written. The dry run is of an aborted rollout,
+    /// which causes no warnings.
+    pub(in crate::cli) async fn check_groups(
         &self,
         session: &CliSession,
         namespace: &str,
-        subject: Value,
-        intent: &Intent,
-    ) -> Result<String, CliError> {
-        self.create(session, namespace, decode(&subject), intent).await
+    ) -> Result<(), CliError> {
+        if self.group_by.is_empty() {
+            return Ok(());
+        }
+        let subject = RolloutSubject {
+            kind: RolloutSubjectKind::Profile,
+            name: "group-by".to_owned(),
+            ..Default::default()
+        };
+        let spec = RolloutResourceSpec {
+            state: Some(RolloutDesiredState::Abort),
+            coordinator: Some(own_hub(session).await?),
+            ..self.spec(&subject)
+        };
+        let path = CliResourceType::of_kind(Kind::Rollout).path(Some(namespace), None).with("dryRun", "All");
+        session.post(&path, &json!({"metadata": {"name": subject.name}, "spec": spec})).await.map(drop)
     }
 
-    /// Creates a rollout, and returns a line for the operator. If it cannot start immediately, deletes it so that it
-    /// does not start later.
-    async fn create(
-        &self,
-        session: &CliSession,
-        namespace: &str,
-        subject: RolloutSubject,
-        intent: &Intent,
-    ) -> Result<String, CliError> {
-        let mut metadata = json!({"generateName": format!("{}-", subject.name)});
-        if let Some(reason) = &intent.reason {
-            MetadataMut::new(&mut metadata).annotations().insert(CHANGE_CAUSE.to_owned(), json!(reason));
-        }
-        let rollouts = CliResourceType::of_kind(Kind::Rollout);
-        let wanted = json!({"metadata": metadata, "spec": self.spec(&subject, own_hub(session).await?)});
-        let created = session.post(&intent.on(rollouts.path(Some(namespace), None)), &wanted).await?;
-        let created: RolloutResource = decode(&created);
-        let name = &created.metadata.name;
-        if intent.dry_run().is_none() && created.status.is_none_or(|status| status.id.is_empty()) {
-            // The reason was already printed as a warning from the hub's response.
-            session.delete(&rollouts.path(Some(namespace), Some(name))).await?;
-            return Err(CliError::Refused(format!(
-                "no rollout of {subject} began; the sites keep what they run"
-            )));
-        }
-        Ok(format!("{} started{}", rollouts.reported(name), intent.suffix()))
-    }
-
-    fn spec(&self, subject: &RolloutSubject, coordinator: String) -> RolloutResourceSpec {
+    /// Returns the spec of a rollout, without its coordinator.
+    pub(super) fn spec(&self, subject: &RolloutSubject) -> RolloutResourceSpec {
         let one_site = self.min_available.is_none().then_some(CountOrPercent::Count(1));
         let groups = RolloutDisruptionBudget {
             group_by: self.group_by.clone(),
@@ -164,12 +145,12 @@ impl Pace {
         };
         RolloutResourceSpec {
             subject: Some(subject.clone()),
-            coordinator: Some(coordinator),
             waves: self.named_waves(),
             budget: self.max_failed.clone().map(failure_budget),
             on_failure: (self.on_failure == Some(OnFailure::Undo)).then_some(RolloutFailurePolicy::Rollback),
             offline_policy: self.wait_for_offline.then_some(RolloutOfflinePolicy::Wait),
             disruption_budgets: if self.group_by.is_empty() { vec![] } else { vec![groups] },
+            confirm_within: self.confirm_within.map(exact_duration),
             takeover_after: self.takeover_after.map(exact_duration),
             allow_under_replicated: self.allow_under_replicated.clone(),
             ..Default::default()
@@ -193,51 +174,6 @@ impl Pace {
         });
         named.collect()
     }
-}
-
-/// Rewrites the patch of a profile or app so that it keeps the current revision or version, and so changes no site.
-/// Returns the subjects of the rollouts that make the change instead.
-pub(in crate::cli) fn keep_base(live: &Value, patch: &mut Value) -> Vec<Value> {
-    let mut after = live.clone();
-    if patch.is_object() {
-        driftless_core::replica::merge_patch(&mut after, patch);
-    }
-    let moves = RolloutMoves::of(live);
-    let Resource { kind, metadata, .. }: Resource = decode(live);
-    let untargeted = RolloutSubject { kind: kind.as_str().into(), name: metadata.name, ..Default::default() };
-    // Reapplying a manifest must not start a second rollout to the same target.
-    let is_new = |slot: &str, to: &str| !moves.under_way(slot).any(|moved| moved.to == to);
-    let mut subjects = vec![];
-    if untargeted.kind == RolloutSubjectKind::Profile {
-        let [present, newest] = [live, &after].map(|profile| revision(RawResource::new(profile).spec()));
-        let base =
-            Some(moves.written(REVISION_SLOT)).filter(|pin| !pin.is_empty()).unwrap_or(short(&present));
-        let to = Some(ProfileSpecView::of(patch).revision)
-            .filter(|pin| !pin.is_empty())
-            .unwrap_or(&newest)
-            .to_owned();
-        if !to.starts_with(base) {
-            if ProfileSpecView::of(&after).revision != base {
-                ProfileSpecMut::new(ResourceMut::new(patch).spec()).pin(base);
-            }
-            let subject = RolloutSubject { to_revision: Some(short(&to).to_owned()), ..untargeted.clone() };
-            subjects.extend(is_new(REVISION_SLOT, short(&to)).then_some(subject));
-        }
-    }
-    // A version that is not a string stays in the patch, which the node then rejects.
-    for (channel, to) in RawAppChannels::of(&after).versions() {
-        let base = moves.written(channel);
-        if !base.is_empty() && to != base {
-            RawAppChannels::set(patch, channel, base);
-            let subject = RolloutSubject {
-                channel: Some(channel.to_owned()),
-                to: Some(to.to_owned()),
-                ..untargeted.clone()
-            };
-            subjects.extend(is_new(channel, to).then_some(subject));
-        }
-    }
-    subjects.iter().map(encode).collect()
 }
 
 fn wave_up_to(sites: CountOrPercent) -> RolloutWave {

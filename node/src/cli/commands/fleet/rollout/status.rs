@@ -3,14 +3,22 @@
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
+use driftless_core::name::Kind;
+use driftless_fleet::hubs::content::LOST;
 use driftless_format::time::human_duration;
 use driftless_model::resources::rollout::RolloutStatusPhase;
+use driftless_model::v1::progress::{
+    ChangeProgress, ChangeProgressQuery, ChangeProgressRequest, ChangeReference,
+};
 use driftless_model::v1::rollouts::RolloutProgress;
 use tokio::time::{Instant, sleep};
 
 use super::start::duration_ms;
-use super::{find, progress, title};
+use super::{find, latest, progress, title};
 use crate::cli::client::context::CliSession;
+use crate::cli::client::resource_names::{parse_of_kind, parse_one};
+use crate::cli::commands::fleet::trace::last_change;
+use crate::cli::commands::fleet::wait::change::{ChangeGoal, ChangeVerdict};
 use crate::cli::failure::CliError;
 use crate::cli::output::{OutputFormat, print, render_objects};
 
@@ -33,34 +41,127 @@ pub struct RolloutStatusArgs {
     pub output: Option<String>,
 }
 
+/// The state of one run of `rollout status`.
+struct RolloutWatch<'a> {
+    session: &'a CliSession,
+    /// The profile or app that the command names; `None` if it names a rollout.
+    subject: Option<ChangeReference>,
+    argument: &'a str,
+    /// The rollout being watched; `None` while the command waits for the subject's newest content instead.
+    rollout: Option<String>,
+    /// The lines printed last.
+    shown: Vec<String>,
+}
+
 impl RolloutStatusArgs {
     pub(super) async fn run(self, session: &CliSession) -> Result<(), CliError> {
         let output = OutputFormat::parse(self.output.as_deref().unwrap_or_default())?;
-        let name = find(session, &self.rollout).await?;
+        if !output.wants_table() {
+            let now = progress(session, &find(session, &self.rollout).await?).await?;
+            return print::out_as(&output, &render_objects(&[now.json], true, &output, false)?);
+        }
+        let mut watch = RolloutWatch::begin(session, &self.rollout).await?;
         let begun = Instant::now();
-        let mut shown = vec![];
         loop {
-            let now = progress(session, &name).await?;
-            if !output.wants_table() {
-                return print::out_as(&output, &render_objects(&[now.json], true, &output, false)?);
-            }
-            let lines = lines(&now);
-            lines
-                .iter()
-                .filter(|line| !shown.contains(*line))
-                .try_for_each(|line| print::out(&format!("{line}\n")))?;
-            shown = lines;
-            match &now.phase {
-                phase if *phase == RolloutStatusPhase::Finished || !self.watch => return Ok(()),
-                RolloutStatusPhase::Running | RolloutStatusPhase::Pending
+            match watch.poll(self.watch).await? {
+                _ if !self.watch => return Ok(()),
+                ChangeVerdict::Reached => return Ok(()),
+                ChangeVerdict::Stopped(cause) if cause.is_empty() => {
+                    return Err(CliError::AlreadyReported(1));
+                }
+                ChangeVerdict::Stopped(cause) => {
+                    return Err(CliError::Refused(format!("{} is not applied: {cause}", self.rollout)));
+                }
+                ChangeVerdict::Waiting
                     if self.timeout.is_some_and(|ms| begun.elapsed().as_millis() >= ms.into()) =>
                 {
-                    return Err(CliError::TimedOut(format!("rollout {name} has not finished yet")));
+                    return Err(CliError::TimedOut(match watch.rollout {
+                        Some(name) => format!("rollout {name} has not finished yet"),
+                        None => format!("not all sites have applied {} yet", self.rollout),
+                    }));
                 }
-                RolloutStatusPhase::Running | RolloutStatusPhase::Pending => sleep(POLL_INTERVAL).await,
-                _ => return Err(CliError::AlreadyReported(1)),
+                ChangeVerdict::Waiting => sleep(POLL_INTERVAL).await,
             }
         }
+    }
+}
+
+impl<'a> RolloutWatch<'a> {
+    async fn begin(session: &'a CliSession, argument: &'a str) -> Result<Self, CliError> {
+        let rollout = latest(session, argument).await?;
+        let subject = match parse_of_kind(argument, Kind::Rollout) {
+            Ok(_) => None,
+            Err(_) => parse_one(argument)
+                .map(|(resource, name)| Some(last_change(resource, &session.namespace, &name)))?,
+        };
+        Ok(Self { session, subject, argument, rollout, shown: vec![] })
+    }
+
+    /// Prints what has changed, and returns the outcome so far. The cause of a stop is empty if it has been printed.
+    async fn poll(&mut self, follows: bool) -> Result<ChangeVerdict, CliError> {
+        let Some(name) = self.rollout.clone() else { return self.poll_newest_content().await };
+        let now = progress(self.session, &name).await?.body;
+        self.show(lines(&now))?;
+        let own = match now.phase {
+            _ if now.waiting.as_ref().is_some_and(|waiting| waiting.reason == LOST) => {
+                return Ok(ChangeVerdict::Stopped(String::new()));
+            }
+            RolloutStatusPhase::Running | RolloutStatusPhase::Pending => return Ok(ChangeVerdict::Waiting),
+            RolloutStatusPhase::Finished if !now.has_lost => ChangeVerdict::Reached,
+            _ => ChangeVerdict::Stopped(String::new()),
+        };
+        if self.subject.is_none() || !follows {
+            return Ok(own);
+        }
+        let newest = self.newest_content().await?;
+        let next = newest.obstacle.as_ref().filter(|obstacle| !obstacle.reason.needs_operator());
+        let is_replaced = next.is_some_and(|next| next.rollout.as_ref() != Some(&name))
+            || (own != ChangeVerdict::Reached && newest.rollouts_since_edit.last() != Some(&name));
+        // A node of an earlier release counts no states, and cannot say whether the subject was edited.
+        let is_older_node = newest.states.sum(|_| true) != newest.counts.interested;
+        if is_older_node || (newest.rollouts_since_edit.contains(&name) && !is_replaced) {
+            return Ok(own);
+        }
+        self.rollout = None;
+        self.judge(&newest)
+    }
+
+    async fn poll_newest_content(&mut self) -> Result<ChangeVerdict, CliError> {
+        let newest = self.newest_content().await?;
+        self.judge(&newest)
+    }
+
+    /// Switches to the rollout that delivers the subject's newest content, or else judges that content as `wait` does.
+    fn judge(&mut self, newest: &ChangeProgress) -> Result<ChangeVerdict, CliError> {
+        let goal = ChangeGoal::APPLIED_EVERYWHERE;
+        let obstacle = newest.obstacle.as_ref().filter(|obstacle| !obstacle.reason.needs_operator());
+        self.rollout = obstacle.and_then(|obstacle| obstacle.rollout.clone());
+        if self.rollout.is_none() {
+            let none = if newest.counts.interested == 0 { "; it affects no site" } else { "" };
+            self.show(vec![format!(
+                "The newest content of {} is {}{none}",
+                self.argument,
+                goal.summary(newest)
+            )])?;
+        }
+        Ok(goal.verdict(newest))
+    }
+
+    async fn newest_content(&self) -> Result<ChangeProgress, CliError> {
+        let change = self.subject.clone();
+        let change = change.ok_or_else(|| CliError::Refused(format!("{} has no subject", self.argument)))?;
+        Ok(self
+            .session
+            .call(&ChangeProgressRequest { change, query: ChangeProgressQuery::default() })
+            .await?
+            .body)
+    }
+
+    fn show(&mut self, lines: Vec<String>) -> Result<(), CliError> {
+        let mut new = lines.iter().filter(|line| !self.shown.contains(*line));
+        new.try_for_each(|line| print::out(&format!("{line}\n")))?;
+        self.shown = lines;
+        Ok(())
     }
 }
 
@@ -79,9 +180,13 @@ fn lines(progress: &RolloutProgress) -> Vec<String> {
         (sites.updating, "updating"),
         (sites.failed, "failed"),
         (sites.offline, "offline"),
+        (sites.unconfirmed, "not heard since they accepted it"),
+        (sites.inconclusive, "failing for another cause"),
         (sites.held, "on hold"),
         (sites.outside_window, "outside their window"),
         (sites.prefetching, "prefetching"),
+        (sites.superseded, "superseded"),
+        (sites.no_profile, "without a profile"),
         (sites.older, "on a release without rollouts"),
     ];
     line.extend(

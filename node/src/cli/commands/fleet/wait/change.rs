@@ -1,7 +1,10 @@
-//! Waiting for a change to reach the sites that it affects. The queried node asks all hubs for its progress.
+//! Waiting for a change to reach the sites that it affects. The queried node asks all hubs for its progress, and decides
+//! the state of each site.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use driftless_model::v1::change_state::ChangeState;
 use driftless_model::v1::progress::{
     ChangeProgress, ChangeProgressQuery, ChangeProgressRequest, ChangeReference,
 };
@@ -9,6 +12,8 @@ use tokio::time::Instant;
 
 use crate::cli::client::context::CliSession;
 use crate::cli::failure::CliError;
+use crate::cli::output::note::note;
+use crate::cli::output::print;
 use crate::cli::output::short::short;
 
 /// Pause between two queries. Each query asks every hub.
@@ -16,90 +21,183 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The stage that a change must reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum PropagationStage {
+pub(in crate::cli::commands::fleet) enum PropagationStage {
     /// Sites have stored the change durably.
     Synced,
-    /// Sites have stored the change and run their desired configuration.
+    /// Sites report a configuration that contains the change, and its rollout has finished.
     Applied,
 }
 
-/// The parameters for waiting on one change.
-pub(super) struct ChangeWait<'a> {
-    pub(super) stage: PropagationStage,
+/// How much of the fleet a change must reach.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::cli::commands::fleet) struct ChangeGoal<'a> {
+    pub(in crate::cli::commands::fleet) stage: PropagationStage,
     /// The required percentage of sites, from 1 to 100.
-    pub(super) percent: u8,
-    /// The sites to wait for; all concerned sites unless given.
-    pub(super) selector: Option<&'a str>,
-    pub(super) ends: Instant,
+    pub(in crate::cli::commands::fleet) percent: u8,
+    /// The sites to wait for; all affected sites unless given.
+    pub(in crate::cli::commands::fleet) selector: Option<&'a str>,
 }
 
-impl ChangeWait<'_> {
-    /// Polls a change's progress. Returns `None` once enough sites have reached the stage, or a description of the
-    /// progress on timeout.
+/// The result of comparing the progress of a change with a goal.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::cli::commands::fleet) enum ChangeVerdict {
+    Reached,
+    Waiting,
+    /// The goal cannot be reached until an operator acts, for this cause.
+    Stopped(String),
+}
+
+/// One change that a command waits for.
+pub(super) struct ChangeWait {
+    pub(super) change: ChangeReference,
+    /// The name that the command prints.
+    pub(super) reported: String,
+    /// The versions that an app must have by channel; its newest if empty.
+    pub(super) versions: BTreeMap<String, String>,
+}
+
+impl ChangeGoal<'_> {
+    /// The goal of a pipeline: all sites have applied the change.
+    pub(in crate::cli::commands::fleet) const APPLIED_EVERYWHERE: Self =
+        Self { stage: PropagationStage::Applied, percent: 100, selector: None };
+
+    /// Polls changes until each has reached the goal, and returns descriptions of those that have not by `ends`.
     ///
-    /// The first response pins the event, so later changes of the resource do not extend the wait.
+    /// Fails as soon as any change is stopped.
     pub(super) async fn until_reached(
         &self,
         session: &CliSession,
-        change: ChangeReference,
-        reported: &str,
-    ) -> Result<Option<String>, CliError> {
-        let query = ChangeProgressQuery { label_selector: self.selector.map(str::to_owned) };
-        let mut request = ChangeProgressRequest { change, query };
-        let mut last_printed = String::new();
+        changes: Vec<ChangeWait>,
+        ends: Instant,
+    ) -> Result<Vec<String>, CliError> {
+        let mut open: Vec<(ChangeWait, String)> =
+            changes.into_iter().map(|wait| (wait, String::new())).collect();
         loop {
-            let progress = session.call(&request).await?;
-            let event = &progress.event;
-            request.change = ChangeReference::Event(event.clone());
-            let summary = progress_summary(&progress, self.stage);
-            let done = reached(&progress, self.stage);
-            let concerned = progress.counts.interested;
-            if concerned == 0 && self.selector.is_some_and(|selector| !selector.is_empty()) {
-                return Err(CliError::Refused(
-                    "no matching resources found: no such site is concerned".to_owned(),
-                ));
+            let mut late = vec![];
+            for (mut wait, shown) in std::mem::take(&mut open) {
+                let progress = self.progress(session, &mut wait).await?;
+                let (reported, event) = (&wait.reported, short(&progress.event));
+                let summary = self.summary(&progress);
+                if shown != summary {
+                    note(&format!("{reported} {event}: {summary}"));
+                }
+                match self.verdict(&progress) {
+                    ChangeVerdict::Reached => report_reached(reported, &progress)?,
+                    ChangeVerdict::Stopped(cause) => {
+                        return Err(CliError::Refused(format!("{reported} is not applied: {cause}")));
+                    }
+                    ChangeVerdict::Waiting => {
+                        late.push(format!("{reported} ({summary}; `driftless trace {event}` shows why)"));
+                        open.push((wait, summary));
+                    }
+                }
             }
-            if last_printed != summary {
-                crate::cli::output::note::note(&format!("{reported} {}: {summary}", short(event)));
-                last_printed.clone_from(&summary);
+            if open.is_empty() || Instant::now() >= ends {
+                return Ok(late);
             }
-            if is_enough(done, concerned, self.percent) {
-                return Ok(None);
-            }
-            if Instant::now() >= self.ends {
-                return Ok(Some(format!("{summary}; `driftless trace {}` shows why", short(event))));
-            }
-            tokio::time::sleep(POLL_INTERVAL.min(self.ends - Instant::now())).await;
+            tokio::time::sleep(POLL_INTERVAL.min(ends - Instant::now())).await;
         }
     }
+
+    /// Compares the progress of a change with the goal. Only a goal for part of the fleet is reached before the
+    /// change's rollout has finished.
+    pub(in crate::cli::commands::fleet) fn verdict(&self, progress: &ChangeProgress) -> ChangeVerdict {
+        let affected = progress.counts.interested;
+        let is_partial = affected > 0 && (self.percent < 100 || self.has_selector());
+        let (done, obstacle) = match self.stage {
+            PropagationStage::Synced => (progress.counts.durable, None),
+            // A node of an earlier release sends no states.
+            PropagationStage::Applied => {
+                let complete = progress.states.sum(ChangeState::is_complete);
+                (complete.max(progress.counts.applied), progress.obstacle.as_ref())
+            }
+        };
+        match obstacle {
+            Some(obstacle) if obstacle.reason.needs_operator() => {
+                ChangeVerdict::Stopped(obstacle.message.clone())
+            }
+            Some(_) if !is_partial => ChangeVerdict::Waiting,
+            _ if is_enough(done, affected, self.percent) => ChangeVerdict::Reached,
+            _ => ChangeVerdict::Waiting,
+        }
+    }
+
+    /// Describes the progress of a change in one line.
+    pub(in crate::cli::commands::fleet) fn summary(&self, progress: &ChangeProgress) -> String {
+        let counts = &progress.counts;
+        let mut text = match self.stage {
+            PropagationStage::Synced => {
+                format!("synced at {} of {} sites", counts.durable, counts.interested)
+            }
+            PropagationStage::Applied => {
+                format!(
+                    "applied at {} of {} sites{}",
+                    counts.applied,
+                    counts.interested,
+                    progress.states.exceptions()
+                )
+            }
+        };
+        if let unknown @ 1.. = counts.unknown_sites {
+            text.push_str(&format!(", {unknown} unknown"));
+        }
+        if !progress.silent.is_empty() {
+            text.push_str(&format!(", no answer from {}", progress.silent.join(", ")));
+        }
+        let rollout = progress.obstacle.as_ref().filter(|obstacle| !obstacle.reason.needs_operator());
+        if let Some(rollout) = rollout.filter(|_| self.stage == PropagationStage::Applied) {
+            text.push_str(&format!("; {}", rollout.message));
+        }
+        text
+    }
+
+    /// Queries the progress of a change.
+    ///
+    /// For `Synced`, the first response pins the event, so that later changes of the resource do not extend the wait.
+    /// `Applied` follows the newest content, because sites may never run content that has been replaced.
+    async fn progress(
+        &self,
+        session: &CliSession,
+        wait: &mut ChangeWait,
+    ) -> Result<ChangeProgress, CliError> {
+        let versions: Vec<String> =
+            wait.versions.iter().map(|(channel, version)| format!("{channel}={version}")).collect();
+        let query = ChangeProgressQuery {
+            label_selector: self.selector.map(str::to_owned),
+            channels: (!versions.is_empty()).then(|| versions.join(",")),
+        };
+        let progress =
+            session.call(&ChangeProgressRequest { change: wait.change.clone(), query }).await?.body;
+        if self.stage == PropagationStage::Synced {
+            wait.change = ChangeReference::Event(progress.event.clone());
+        }
+        if progress.counts.interested == 0 && self.has_selector() {
+            return Err(CliError::Refused(
+                "no matching resources found: no such site is concerned".to_owned(),
+            ));
+        }
+        Ok(progress)
+    }
+
+    fn has_selector(&self) -> bool {
+        self.selector.is_some_and(|selector| !selector.is_empty())
+    }
+}
+
+/// Prints that a change has reached its goal, with a warning if that is only because it affects no site.
+fn report_reached(reported: &str, progress: &ChangeProgress) -> Result<(), CliError> {
+    if progress.counts.interested == 0 {
+        note(&format!(
+            "Warning: {reported} affects no site, so there was nothing to wait for; check the namespace and the selectors"
+        ));
+    }
+    print::out(&format!("{reported} condition met\n"))
 }
 
 /// Returns whether `done` is at least the given percentage of `concerned`. A change that concerns no site is always
 /// complete.
 fn is_enough(done: usize, concerned: usize, percent: u8) -> bool {
     done * 100 >= concerned * usize::from(percent)
-}
-
-fn reached(progress: &ChangeProgress, stage: PropagationStage) -> usize {
-    match stage {
-        PropagationStage::Synced => progress.counts.durable,
-        PropagationStage::Applied => progress.counts.applied,
-    }
-}
-
-fn progress_summary(progress: &ChangeProgress, stage: PropagationStage) -> String {
-    let word = match stage {
-        PropagationStage::Synced => "synced",
-        PropagationStage::Applied => "applied",
-    };
-    let mut text = format!("{word} at {} of {} sites", reached(progress, stage), progress.counts.interested);
-    if let unknown @ 1.. = progress.counts.unknown_sites {
-        text.push_str(&format!(", {unknown} unknown"));
-    }
-    if !progress.silent.is_empty() {
-        text.push_str(&format!(", no answer from {}", progress.silent.join(", ")));
-    }
-    text
 }
 
 #[cfg(test)]
@@ -123,10 +221,22 @@ mod tests {
         }
         let progress = json!({"interested": 4, "durable": 3, "applied": 2, "unknown": 1, "silent": ["us-1"]});
         let progress: ChangeProgress = driftless_model::decode(&progress);
-        assert_eq!(
-            progress_summary(&progress, PropagationStage::Synced),
-            "synced at 3 of 4 sites, 1 unknown, no answer from us-1"
-        );
-        assert_eq!(reached(&progress, PropagationStage::Applied), 2);
+        let synced = ChangeGoal { stage: PropagationStage::Synced, ..ChangeGoal::APPLIED_EVERYWHERE };
+        assert_eq!(synced.summary(&progress), "synced at 3 of 4 sites, 1 unknown, no answer from us-1");
+        let half = ChangeGoal { percent: 50, ..ChangeGoal::APPLIED_EVERYWHERE };
+        assert_eq!(half.verdict(&progress), ChangeVerdict::Reached);
+    }
+
+    #[test]
+    fn only_a_partial_goal_is_reached_during_a_rollout_and_none_after_it_stopped() {
+        let verdict = |percent, reason: &str| {
+            let obstacle = json!({"reason": reason, "message": "the cause"});
+            let progress = json!({"interested": 2, "applied": 1, "states": {"Applied": 1, "Masked": 1}, "obstacle": obstacle});
+            ChangeGoal { percent, ..ChangeGoal::APPLIED_EVERYWHERE }
+                .verdict(&driftless_model::decode(&progress))
+        };
+        assert_eq!(verdict(100, "RollingOut"), ChangeVerdict::Waiting);
+        assert_eq!(verdict(99, "RollingOut"), ChangeVerdict::Reached);
+        assert_eq!(verdict(50, "RolloutPaused"), ChangeVerdict::Stopped("the cause".to_owned()));
     }
 }
