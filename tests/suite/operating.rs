@@ -15,5 +15,6 @@ mod provenance;
 mod rollouts;
 mod running;
 mod signals;
+mod strategies;
 mod trace;
 mod verbs;

@@ -6,7 +6,7 @@ use super::rollouts::{ROLLOUT, STRATEGY};
 use super::series::VersionSeries;
 use super::shape::FieldShape::{self, *};
 use super::shape::{Field, field, required};
-use super::specs::{check_digest, check_duration, check_time};
+use super::specs::{check_digest, check_duration, check_not_blank, check_time};
 use crate::name;
 use crate::resolve::path::ValuePath;
 
@@ -427,8 +427,4 @@ fn check_platform(text: &str) -> Result<(), String> {
         Some((os, architecture)) if is_word(os) && is_word(architecture) => Ok(()),
         _ => Err(format!("{text:?} is no platform such as linux/arm64")),
     }
-}
-
-pub(super) fn check_not_blank(text: &str) -> Result<(), String> {
-    if text.trim().is_empty() { Err("must not be empty".into()) } else { Ok(()) }
 }

@@ -1,10 +1,9 @@
 //! The schema of a `Rollout`, and of the strategy in `spec.rollout` of a profile or an app, which shares its fields.
 
-use super::kinds::check_not_blank;
 use super::names::{check_dns_label, check_label_key, check_name};
 use super::shape::FieldShape::{self, *};
 use super::shape::{Field, field, required};
-use super::specs::{check_duration, check_portion};
+use super::specs::{check_duration, check_not_blank, check_portion};
 
 pub(super) const ROLLOUT: &[Field] = &[
     required("subject", Fields(SUBJECT), "The app or profile to roll out."),

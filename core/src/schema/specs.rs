@@ -380,6 +380,10 @@ pub(super) fn check_digest(text: &str) -> Result<(), String> {
     Err(format!("{text:?} is not sha256: and 64 lowercase hex digits"))
 }
 
+pub(super) fn check_not_blank(text: &str) -> Result<(), String> {
+    if text.trim().is_empty() { Err("must not be empty".into()) } else { Ok(()) }
+}
+
 /// Checks a count, or a percentage given as a string.
 pub(super) fn check_portion(value: &Value) -> Result<(), String> {
     let percent = value.as_str().and_then(|text| text.strip_suffix('%'));

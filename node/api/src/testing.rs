@@ -49,7 +49,8 @@ impl TestBackend {
 
     /// Creates a second hub of the same fleet, with its own key. The test must enrol it.
     pub fn second_hub() -> Self {
-        Self::with_key(second_hub())
+        let hub = Self::with_key(second_hub());
+        Self { local: ServingNode { node: "hub-us-1".into(), ..hub.local }, ..hub }
     }
 
     /// Merges the events of another node that this one lacks.
@@ -66,7 +67,7 @@ impl TestBackend {
         Self::open(authority(), store)
     }
 
-    fn with_key(key: SigningKey) -> Self {
+    pub(crate) fn with_key(key: SigningKey) -> Self {
         Self::open(key, Box::new(MemoryStore::default()))
     }
 

@@ -12,6 +12,7 @@ mod past;
 mod rendering;
 mod resolving;
 mod reverting;
+mod rollouts;
 mod tracing;
 mod turns;
 mod verbs;

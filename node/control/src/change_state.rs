@@ -16,6 +16,7 @@ mod edit;
 mod load;
 mod mask;
 mod observation;
+mod reason;
 mod slot;
 
 use std::sync::Arc;
@@ -33,13 +34,13 @@ use self::mask::MaskCheck;
 use self::slot::{SubjectSlots, WantedSlot};
 use crate::read_model::resolved_site::ResolvedSite;
 use crate::selection::ChangeSelection;
-use crate::trace::TraceReason;
 
 pub(crate) use edit::{is_rollout_step, rollouts_since_edit};
-pub(crate) use load::RevisionSpecCache;
-pub use load::{check_of, checks_of, rollouts_in};
+pub(crate) use load::{ChangeLookup, RevisionSpecCache, check_of};
+pub use load::{checks_of, rollouts_in};
 pub(crate) use mask::denied;
 pub use observation::{SiteDelivery, SiteObservation};
+pub use reason::TraceReason;
 
 /// One change, prepared for testing many sites against it.
 pub struct ChangeCheck {

@@ -21,7 +21,7 @@ use driftless_sync::proto::{PeerDelivery, PeerKind};
 use serde_json::Value;
 
 use crate::Control;
-use crate::change_state::{ChangeCheck, SiteDelivery, SiteObservation, check_of};
+use crate::change_state::{ChangeCheck, SiteDelivery, SiteObservation};
 use crate::error::StatusError;
 use crate::read_model::resolved_sites::every_site;
 use crate::read_model::site_status::resolved;
@@ -33,8 +33,6 @@ use driftless_model::v1::trace::{
     ChangeTrace, PropagationState, TraceReasonCount, TraceVoidReason, TracedEffect, TracedHub, TracedSite,
 };
 use verdict::{SiteTraceInputs, TraceVerdict};
-
-pub(crate) use verdict::TraceReason;
 
 pub use subject::ChangeName;
 pub use subject::node_of;
@@ -113,7 +111,7 @@ impl Control {
             let site = SiteTraceInputs { name, reports: delivery, silent: &silent, hops: &hops, is_enrolled };
             (document.clone(), self.site_verdict(&site, &deliveries, &scope))
         });
-        let check = Arc::new(check_of(self, subject, &BTreeMap::new()).await?);
+        let check = Arc::new(subject.check(self, &BTreeMap::new()).await?);
         let mut sites = self.with_outcomes(subject, &check, judged.collect(), only.is_some()).await?;
         if only.is_none() && self.local().site.is_none() && !matches!(scope.kind(), ScopeKind::Catalog { .. })
         {

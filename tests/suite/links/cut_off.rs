@@ -38,8 +38,9 @@ fn silent_site_holds_its_wave_across_a_restart_and_fails_at_the_deadline() {
     assert_eq!(uplink(&fleet, "store-04"), "old");
 
     fleet.cli("hub-eu", &["patch", &name, "-p", r#"{"spec":{"progressDeadline":"10m"}}"#]).ok();
-    fleet.cli("hub-eu", &["rollout", "promote", "profile/base"]).ok();
     fleet.cli("hub-eu", &["rollout", "resume", "profile/base"]).ok();
+    until("the silent site holds the wave again", || holds(&fleet));
+    fleet.cli("hub-eu", &["rollout", "promote", "profile/base"]).ok();
     until("the rollout goes on without it", || progress(&fleet)["phase"] == "Finished");
 }
 
@@ -56,7 +57,6 @@ fn site_that_is_cut_off_returns_by_itself_and_takes_the_fix() {
     assert!(notes.contains("store-01: Reverted") && notes.contains("reached no hub"), "{notes}");
     assert_eq!(uplink(&fleet, "store-01"), "old");
 
-    fleet.cli("hub-eu", &["rollout", "abort", "profile/base"]).ok();
     apply(&fleet, "mended", "--rollout --confirm-within 1m");
     fleet.cli("hub-eu", &["rollout", "status", "profile/base", "--timeout", "60s"]).ok();
     assert_eq!(uplink(&fleet, "store-01"), "mended");

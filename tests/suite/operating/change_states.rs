@@ -64,6 +64,8 @@ fn site_keeps_the_changes_that_it_reported_and_a_bundle_reports_more() {
     let patch = |values: &str| {
         run(&fleet, &format!(r#"patch profile/base -p {{"spec":{{"values":{values}}}}}"#)).ok()
     };
+    // A hub tracks every change from the first request for its status on.
+    run(&fleet, "status").ok();
     patch(r#"{"tills":4}"#);
     run(&fleet, "wait profile/base").ok();
     let own = json!({"reason": "test", "permanent": true, "values": {"scales": 9}});

@@ -29,11 +29,11 @@ fn change_rolls_out_in_waves_and_rolls_back_outside_any_window() {
     fleet.cli_with("hub-eu", &["replace", "-f", "-"], &profile("new")).ok();
     run(&fleet, r#"patch profile/base -p {"spec":{"revision":"0123456789ab"}}"#)
         .refused(1, &["is in progress for it"]);
-    apply(&fleet, "newer", "--rollout").refused(1, &["still in progress", "keep what they run"]);
+    run(&fleet, "rollout resume profile/base").ok();
+    run(&fleet, "rollout start profile/base").refused(1, &["still in progress", "keep what they run"]);
     for (site, release) in [(first, "new"), (later, "old")] {
         assert_eq!(fleet.json("hub-eu", &["resolve", &format!("site/{site}")])["values"]["release"], release);
     }
-    run(&fleet, "rollout resume profile/base").ok();
     run(&fleet, "rollout promote profile/base").ok();
     until("the second wave runs the change", || running(&fleet, "new").len() == 2);
     run(&fleet, "rollout promote profile/base").ok();

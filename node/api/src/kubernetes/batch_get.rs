@@ -1,7 +1,8 @@
 //! `POST /v1/resources`: batch read of resources by name.
 //!
 //! It lets a client compare thousands of manifests with the fleet without listing everything. The response omits
-//! computed statuses, such as those of sites.
+//! computed statuses, such as those of sites. Profiles and apps have the stored state of their rollouts, without which a
+//! client cannot tell whether sites run a manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -17,7 +18,11 @@ use driftless_control::feed::ResourceType;
 use driftless_control::feed::{ReadConsistency, object};
 use driftless_control::write::warnings::of_provisional;
 use driftless_core::name::{Document, Kind};
+use driftless_core::store::StoreError;
+use driftless_fleet::node_replica::NodeReplica;
+use driftless_model::meta::{ResourceField, ResourceMut};
 use driftless_model::v1::batch_get::{BatchGetItem, BatchGetRequest, BatchGetResponse};
+use serde_json::Value;
 
 use crate::http::request;
 use crate::http::warnings;
@@ -67,17 +72,37 @@ pub(crate) async fn batch_get(
     }
     // Warn about provisional events: a client that finds its manifest unchanged sends no write, and would assume that
     // sites already run it.
-    let provisional = api.read_briefly(move |held| {
+    let read = api.read(move |held| {
         let found = valid.iter().filter_map(|document| of_provisional(held, document).transpose());
-        found.take(WARNINGS_MAX).collect::<Result<Vec<_>, _>>()
+        Ok::<_, StoreError>((
+            found.take(WARNINGS_MAX).collect::<Result<Vec<_>, _>>()?,
+            rollout_states(held, &valid)?,
+        ))
     });
-    let provisional = provisional.await?.map_err(StatusError::internal)?;
+    let (provisional, rollout_states) = read.await?.map_err(StatusError::internal)?;
     let resource = |document: &Option<Document>| {
         let document = document.as_ref()?;
         let feed = &feeds[&document.kind()];
         let object = feed.changes().object(&object::FeedKey::of(document)).cloned()?;
-        Some(object.written_json(feed, api.feeds().versions()))
+        let mut resource = object.written_json(feed, api.feeds().versions());
+        if let Some(status) = rollout_states.get(document) {
+            ResourceMut::new(&mut resource).set(ResourceField::Status, status.clone());
+        }
+        Some(resource)
     };
     let response = BatchGetResponse { resources: documents.iter().map(resource).collect() };
     Ok(warnings::with(Json(response).into_response(), &provisional))
+}
+
+/// Returns the stored statuses of the profiles and apps among `documents` that have one.
+fn rollout_states(
+    held: &NodeReplica,
+    documents: &[Document],
+) -> Result<BTreeMap<Document, Value>, StoreError> {
+    let mut states = BTreeMap::new();
+    for document in documents.iter().filter(|document| matches!(document.kind(), Kind::Profile | Kind::App)) {
+        let view = held.get(document)?.filter(|view| view.status().is_object());
+        states.extend(view.map(|view| (document.clone(), view.status().clone())));
+    }
+    Ok(states)
 }

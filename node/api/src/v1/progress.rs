@@ -16,7 +16,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use axum::Json;
 use axum::extract::{Extension, Path, State};
 use axum::http::Uri;
-use driftless_control::change_state::{check_of, checks_of};
+use driftless_control::change_state::checks_of;
 use driftless_control::documents::readable;
 use driftless_control::error::StatusError;
 use driftless_control::recent_changes::RECENT_MAX;
@@ -107,7 +107,7 @@ async fn one(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> Resu
     let selector = selector.map_err(|error| StatusError::bad_request(error.to_string()))?;
     let versions = parse_channels(query.channels.as_deref().unwrap_or_default())?;
     let change = find_readable(api, caller, change).await?;
-    let check = check_of(api, &change, &versions).await?;
+    let check = change.check(api, &versions).await?;
     let counted = counting::count(api, vec![(Arc::clone(&change.event), check)], selector).await?;
     let Some(mut progress) = counted.first().map(|counted| counted.at(api.now_ms())) else {
         return Ok(Json(Value::Null));

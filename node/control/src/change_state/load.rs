@@ -32,7 +32,6 @@ use crate::error::StatusError;
 use crate::read_model::resolved_sites::{every_site, readable_inputs};
 use crate::selection::ChangeSelection;
 use crate::threads::blocking;
-use crate::trace::TracedChange;
 
 /// Maximum number of cached earlier revisions. A full cache is emptied.
 const CACHED_REVISIONS_MAX: usize = 256;
@@ -43,6 +42,16 @@ const CACHED_REVISIONS_MAX: usize = 256;
 pub(crate) struct RevisionSpecCache(Mutex<RevisionSpecs>);
 
 type RevisionSpecs = BTreeMap<(Document, String), Arc<Value>>;
+
+/// A change that a client named, by its event or by its resource.
+pub(crate) struct ChangeLookup<'a> {
+    pub(crate) event: &'a Arc<Event>,
+    /// Whether the client named the resource, and so means its newest content.
+    pub(crate) is_newest: bool,
+    /// Whether the event has no effect at this node.
+    pub(crate) is_void: bool,
+    pub(crate) rollouts_since_edit: &'a [String],
+}
 
 /// What the replica stores for one event.
 struct StoredChange {
@@ -64,15 +73,15 @@ struct NamespaceContext {
 /// Prepares a change that was looked up. For a resource, that is its newest content; for an event, what it wrote.
 ///
 /// Non-empty `versions` replace the newest content of an app with these versions, by channel.
-pub async fn check_of(
+pub(crate) async fn check_of(
     control: &Control,
-    change: &TracedChange,
+    change: ChangeLookup<'_>,
     versions: &BTreeMap<String, String>,
 ) -> Result<ChangeCheck, StatusError> {
-    let event = Arc::clone(&change.event);
+    let event = Arc::clone(change.event);
     let stored =
         control.read(move |held| StoredChange::read(held, event)).await?.map_err(StatusError::internal)?;
-    let document = change.document();
+    let document = &change.event.header().document;
     let is_subject = matches!(document.kind(), Kind::Profile | Kind::App);
     let resource = stored.resource.clone().filter(|_| is_subject && change.is_newest);
     let profiles = (document.kind() == Kind::Profile && resource.is_none()).then(|| document.clone());
@@ -88,15 +97,15 @@ pub async fn check_of(
             });
             SubjectSlots::new(document, &resource, wanted.collect(), &context.rollouts)
         } else {
-            SubjectSlots::newest(document, &resource, &context.rollouts, &change.rollouts_since_edit)
+            SubjectSlots::newest(document, &resource, &context.rollouts, change.rollouts_since_edit)
         };
         check.content = ChangeContent::Slots(slots);
-        let edit = ResourceEdit::of(&change.event);
+        let edit = ResourceEdit::of(change.event);
         // A label or an annotation of the user's own means nothing to sites.
         if !edit.writes_own_metadata() && edit.content().next().is_none() {
             check.proof = DeliveryProof::Report;
         }
-    } else if change.void.is_some() || change.needs_version.is_some() {
+    } else if change.is_void {
         check.content = ChangeContent::Superseded;
     }
     Ok(check)

@@ -14,8 +14,8 @@ use driftless_fleet::inputs::NamespaceInputs;
 use serde_json::Value;
 
 use super::edit::RegisterWrite;
+use super::reason::TraceReason;
 use crate::read_model::resolved_site::ResolvedSite;
-use crate::trace::TraceReason;
 
 /// JSON pointers of the value trees in a profile or an override.
 const TREES: [&str; 2] = ["/spec/values", "/spec/objects"];

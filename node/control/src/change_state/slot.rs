@@ -18,8 +18,8 @@ use driftless_model::resources::rollout::{
 use driftless_model::v1::change_state::{ChangeObstacle, ChangeObstacleReason, ChangeState};
 use serde_json::Value;
 
+use super::reason::TraceReason;
 use crate::read_model::resolved_site::ResolvedSite;
-use crate::trace::TraceReason;
 
 /// The wanted content of some slots of one profile or app.
 pub(super) struct SubjectSlots {

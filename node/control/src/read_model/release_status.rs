@@ -13,7 +13,6 @@ use driftless_model::meta::{Condition, ConditionStatus};
 use driftless_model::resources::release::ReleaseResourceStatus;
 use serde_json::Value;
 
-use super::statuses::ComputedStatuses;
 use crate::Control;
 use crate::error::StatusError;
 
@@ -30,7 +29,7 @@ impl ReleaseStatuses {
         &mut self,
         control: &Control,
         views: &[View],
-    ) -> Result<ComputedStatuses, StatusError> {
+    ) -> Result<Vec<(Document, Value)>, StatusError> {
         for view in views {
             if view.status().is_object() {
                 self.stored.insert(view.document.clone(), ReleaseResourceStatus::of(&view.resource));
@@ -49,7 +48,7 @@ impl ReleaseStatuses {
     }
 
     /// Returns the statuses of all tracked releases if a hub has joined or left the fleet, and otherwise none.
-    pub(super) async fn changed(&mut self, control: &Control) -> Result<ComputedStatuses, StatusError> {
+    pub(super) async fn changed(&mut self, control: &Control) -> Result<Vec<(Document, Value)>, StatusError> {
         if self.stored.is_empty() {
             return Ok(vec![]);
         }

@@ -13,8 +13,8 @@ use driftless_model::v1::change_state::ChangeState;
 use driftless_model::v1::trace::PropagationState;
 
 use super::subject::{OperationsEffect, TracedChange, is_configuration};
-use super::verdict::{TraceReason, TraceVerdict};
-use crate::change_state::{ChangeCheck, denied};
+use super::verdict::TraceVerdict;
+use crate::change_state::{ChangeCheck, TraceReason, denied};
 use crate::read_model::resolved_site::ResolvedSite;
 
 /// Returns the verdict for a change that is durable at a site. `state` decides it, and this adds the explanation, from

@@ -1,5 +1,6 @@
 //! Looks up the change that a trace is about, and determines its current effect on its document.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use driftless_core::authority::{Authority, Enrolment};
@@ -16,9 +17,10 @@ use driftless_identity::caller::Caller;
 use driftless_sync::proto::EventLocator;
 use serde_json::Value;
 
-use super::verdict::TraceReason;
 use crate::Control;
-use crate::change_state::{is_rollout_step, rollouts_since_edit};
+use crate::change_state::{
+    ChangeCheck, ChangeLookup, TraceReason, check_of, is_rollout_step, rollouts_since_edit,
+};
 use crate::error::{ResourceName, StatusError, named};
 use crate::threads::blocking;
 
@@ -68,6 +70,22 @@ pub(crate) enum OperationsEffect {
 }
 
 impl TracedChange {
+    /// Prepares the change for testing sites against it. Non-empty `versions` replace the newest content of an app with
+    /// these versions, by channel.
+    pub async fn check(
+        &self,
+        control: &Control,
+        versions: &BTreeMap<String, String>,
+    ) -> Result<ChangeCheck, StatusError> {
+        let lookup = ChangeLookup {
+            event: &self.event,
+            is_newest: self.is_newest,
+            is_void: self.void.is_some() || self.needs_version.is_some(),
+            rollouts_since_edit: &self.rollouts_since_edit,
+        };
+        check_of(control, lookup, versions).await
+    }
+
     /// Returns the document that the change wrote.
     pub fn document(&self) -> &Document {
         &self.event.header().document

@@ -6,18 +6,7 @@ use driftless_format::time::{human_duration, rfc3339};
 use driftless_model::v1::trace::{HopStatus, PropagationState};
 use driftless_sync::proto::{Delivery, PeerDelivery, PeerKind, Reason};
 
-/// Machine-readable reason code with a one-sentence explanation.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TraceReason {
-    pub(crate) reason: &'static str,
-    pub message: String,
-}
-
-impl TraceReason {
-    pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into() }
-    }
-}
+use crate::change_state::TraceReason;
 
 /// Result of a trace for one hub or site.
 #[derive(Debug, Clone, PartialEq, Eq)]

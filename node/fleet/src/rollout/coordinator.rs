@@ -335,7 +335,11 @@ fn seek_evidence(steps: &RolloutStepPlanner<'_>, wave: usize) -> Result<RolloutD
     let members = steps.members(&steps.spec.waves[wave]);
     let admitted = |moved: &RolloutMove| members.iter().filter(|site| site.is_admitted(moved)).count();
     let has_tried = |site: &&RolloutSite<'_>| site.has_taken_up && site.inconclusive().is_none();
-    if admitted(steps.moved) <= SKIPPED_MAX && !members.iter().any(has_tried) {
+    let could_show = |site: &&RolloutSite<'_>| !site.is_admitted(steps.moved) && !site.is_failing();
+    if admitted(steps.moved) <= SKIPPED_MAX
+        && !members.iter().any(has_tried)
+        && members.iter().any(could_show)
+    {
         let mut reopened = steps.moved.clone();
         reopened.waves[wave].is_whole = false;
         if let Ok(RolloutDecision::Move(next)) =

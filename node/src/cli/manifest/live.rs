@@ -20,7 +20,7 @@ const CONCURRENT_READS_MAX: usize = 2;
 /// Kind, namespace and name of a resource.
 pub(in crate::cli) type ResourceKey = (CliResourceType, String, String);
 
-/// Fetches the current resources, without status, in the order of `targets`. A missing resource yields `None`.
+/// Fetches the current resources, without computed statuses, in the order of `targets`. A missing resource yields `None`.
 pub(in crate::cli) async fn fetch_live(
     session: &CliSession,
     targets: &[ResourceKey],

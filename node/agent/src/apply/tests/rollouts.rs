@@ -69,7 +69,7 @@ async fn override_of_the_reverted_value_gets_a_trial_of_its_own() {
     assert!(
         matches!(store.progress("first", true).await, Progress::Failed(why) if why.contains("till: Why"))
     );
-    let hotfix = json!({"reason": "INC-1", "values": {"pos": {"replicas": 3}}});
+    let hotfix = json!({"reason": "INC-1", "permanent": true, "values": {"pos": {"replicas": 3}}});
     store.put(Kind::Override, "store-17.hotfix", json!({"spec": hotfix})).await;
     edge.round().await.unwrap();
     assert_eq!(active_replicas(&edge), 3);

@@ -127,7 +127,7 @@ fn is_covered_by(rollout: &RolloutResource, is_new: bool) -> Result<bool, CliErr
     let (name, failure) =
         (&rollout.metadata.name, rollout.status.as_ref().map_or("", |status| &status.failure));
     match phase(rollout) {
-        RolloutStatusPhase::Running | RolloutStatusPhase::Pending => {}
+        RolloutStatusPhase::Running => {}
         _ if is_new => return Ok(false),
         RolloutStatusPhase::Paused | RolloutStatusPhase::Blocked => {}
         RolloutStatusPhase::Undone if !failure.is_empty() => {
