@@ -360,7 +360,8 @@ impl ApplierLoop {
                 .send_if_modified(|current| std::mem::replace(current, interest.clone()) != interest);
         }
         self.resolve_duration = looked_for;
-        self.wanted = wanted;
+        let earlier = std::mem::replace(&mut self.wanted, wanted);
+        self.wanted.admission.keep_guards_of_removed(earlier.admission);
         Ok(())
     }
 

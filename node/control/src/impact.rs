@@ -11,9 +11,10 @@ use std::sync::Arc;
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::{Inputs, ResolutionStatus, SelectorReach, impact, impact_unmasked};
 use driftless_core::store::StoreError;
-use driftless_fleet::inputs::{AffectedSites, NamespaceInputs, SiteFacts};
+use driftless_fleet::inputs::{AffectedSites, NamespaceInputs, SiteFacts, pin};
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_fleet::rollout::{keep_channel_bases, strategy};
+use driftless_fleet::rollout::{as_delivered, keep_channel_bases, strategy};
+use driftless_model::resources::profile::ProfileSpecView;
 use serde_json::Value;
 
 use crate::Control;
@@ -29,7 +30,7 @@ pub use tally::{SiteEffect, Tally};
 pub type PlannedChange = (Document, Option<Value>);
 
 /// Rejects changes that together affect too many sites of a namespace. Returns the effective limits and the number of
-/// affected sites.
+/// affected sites, which includes those that change in waves.
 pub async fn check_together(
     control: &Control,
     namespace: &str,
@@ -38,10 +39,31 @@ pub async fn check_together(
 ) -> Result<(BlastRadiusLimits, usize), StatusError> {
     let resources = planned.iter().filter_map(|(_, resource)| resource.as_ref());
     let limits = resources.fold(limits, BlastRadiusLimits::permitted_by);
-    let comparison =
-        ImpactComparison::collect(control, namespace, immediate(control, planned).await?).await?;
+    let at_once = immediate(control, planned.clone()).await?;
+    let delivered: Vec<PlannedChange> = planned.into_iter().map(after_rollouts).collect();
+    let later = match delivered == at_once {
+        true => None,
+        false => Some(ImpactComparison::collect(control, namespace, delivered).await?),
+    };
+    let comparison = ImpactComparison::collect(control, namespace, at_once).await?;
     let own = control.clone();
-    blocking(move || Ok((limits, comparison.within(&own, limits)?.len()))).await?
+    blocking(move || {
+        let changed = comparison.within(&own, limits)?.len();
+        Ok((limits, later.map_or(changed, |later| later.changed(&own).len())))
+    })
+    .await?
+}
+
+/// Returns a planned change as it applies once the rollouts that it starts or undoes have ended.
+fn after_rollouts((document, mut resource): PlannedChange) -> PlannedChange {
+    let is_at_base =
+        |profile: &Value| !ProfileSpecView::of(profile).revision.is_empty() && pin(profile).is_none();
+    if let Some(resource) =
+        resource.as_mut().filter(|resource| strategy(resource).is_some() || is_at_base(resource))
+    {
+        *resource = as_delivered(document.kind(), &Value::Null, resource.take());
+    }
+    (document, resource)
 }
 
 /// Reduces planned changes to what reaches sites at once. The site limits do not apply to what `spec.rollout` delivers

@@ -95,10 +95,19 @@ pub async fn with_sites<T: Send + 'static>(
             }
             let desired = outcome.failed.as_ref().map_or(Ok(&*outcome.config_hash), |(_, why)| Err(&**why));
             let is_online = control.node().presence(name.namespace(), name.name()).is_connected;
-            let (report, id) =
-                (RawResource::new(site.facts.report.as_deref()?).status(), &rollout.status().id);
+            let report = RawResource::new(site.facts.report.as_deref()?).status();
+            let progress = |id: &str, has_activated| {
+                SiteRolloutProgress::of_rollout(report, desired, id, has_activated, is_online)
+            };
+            // A site that fell silent on the same target in an earlier rollout has not confirmed it for this one either.
+            let accepted = rollout
+                .earlier_attempts()
+                .filter(|id| !has_activated && site.facts.taken_up().contains_key(*id));
+            let silent = accepted
+                .filter_map(|id| progress(id, true))
+                .find(|earlier| *earlier == SiteRolloutProgress::Unconfirmed);
             Some(RolloutSite {
-                progress: SiteRolloutProgress::of_rollout(report, desired, id, has_activated, is_online)?,
+                progress: silent.or_else(|| progress(&rollout.status().id, has_activated))?,
                 is_online,
                 rank: SiteRank::of(name.name()),
                 subject,

@@ -28,7 +28,7 @@ mod spec;
 mod step;
 
 pub use admission::RolloutAdmission;
-pub use client_writes::{defer_deletion, keep_status};
+pub use client_writes::{defer_deletion, keep_pin_of_stopped, keep_status};
 pub use coordinator::{Coordinator, RolloutDecision, RolloutWait};
 pub use held_back::{HeldBackValue, held_back};
 pub use intent::{

@@ -38,8 +38,8 @@ fn silent_site_holds_its_wave_across_a_restart_and_fails_at_the_deadline() {
     assert_eq!(uplink(&fleet, "store-04"), "old");
 
     fleet.cli("hub-eu", &["patch", &name, "-p", r#"{"spec":{"progressDeadline":"10m"}}"#]).ok();
-    fleet.cli("hub-eu", &["rollout", "resume", "profile/base"]).ok();
-    until("the silent site holds the wave again", || holds(&fleet));
+    fleet.cli("hub-eu", &["rollout", "retry", "profile/base"]).ok();
+    until("the silent site holds the retry too", || holds(&fleet));
     fleet.cli("hub-eu", &["rollout", "promote", "profile/base"]).ok();
     until("the rollout goes on without it", || progress(&fleet)["phase"] == "Finished");
 }

@@ -63,6 +63,9 @@ fn failed_content_stays_blocked_until_it_is_retried() {
         run(&fleet, "rollout promote profile/base").ok();
         run(&fleet, "wait profile/base --timeout 60s").ok();
         assert_eq!(phases(&fleet), ["Undone", "Finished"]);
+        run(&fleet, "rollout retry profile/base").ok();
+        run(&fleet, "rollout undo profile/base").ok();
+        runs(&fleet, ["spring", "spring"]);
     }
 }
 
@@ -84,6 +87,30 @@ fn edit_staged_under_a_pin_waits_for_its_rollout_and_a_strategy_replaces_the_pin
     apply(&fleet, &profile("winter", true), "").ok();
     runs(&fleet, ["winter", "autumn"]);
     assert_eq!(phases(&fleet), ["Aborted", "Finished", "Finished", "Running"]);
+}
+
+#[test]
+fn undo_of_a_fix_returns_to_the_base_and_undone_content_stays_blocked() {
+    const FLAGS: &str = "--rollout --waves canary=true --manual";
+    let fleet = stores();
+    apply(&fleet, &profile("spring", false), "").ok();
+    // More fixes than a profile keeps aborted rollouts.
+    for menu in (0..18).map(|attempt| format!("summer-{attempt}")) {
+        apply(&fleet, &profile(&menu, false), FLAGS).ok();
+        runs(&fleet, [&menu, "spring"]);
+    }
+    run(&fleet, "rollout undo profile/base").ok();
+    runs(&fleet, ["spring", "spring"]);
+    assert!(with_file(&fleet, &profile("summer-17", false), "replace").ok().stderr.contains("is pinned"));
+
+    let mut floor = profile("none", false);
+    (floor["metadata"]["name"], floor["spec"]["priority"]) = (json!("floor"), json!(3));
+    let both = json!({"apiVersion": "v1", "kind": "List", "items": [profile("autumn", false), floor]});
+    apply(&fleet, &both, FLAGS).ok();
+    runs(&fleet, ["none", "spring"]);
+    let event = fleet.json("hub-eu", &["status"])["changes"][0]["event"].as_str().unwrap().to_owned();
+    assert!(run(&fleet, &format!("revert {event} --all")).ok().stdout.contains("2 of 2"));
+    runs(&fleet, ["spring", "spring"]);
 }
 
 /// Starts two sites, of which the first is the canary. Another profile gives both the menu `none`.

@@ -96,7 +96,7 @@ open_enum! {
         Shadowed,
         /// The document was deleted concurrently.
         DeletedUnder,
-        /// Sites ran the value until a concurrent pin or rollout of another hub withheld it from them.
+        /// Sites ran the value until a concurrent pin, rollout or recreation at another hub withheld it from them.
         HeldBack,
     }
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::active::SiteConfig;
-use super::hook::environment;
+use super::hook::{end_of, environment};
 use super::target::{ApplyObstacle, Health, Observation};
 use crate::command::{self, CommandSpec, StdoutCapture};
 
@@ -102,6 +102,12 @@ impl CheckSchedule {
             }
             Ok(finished) => (format!("the --check command ended with {}", finished.status), finished.stderr),
             Err(error) => (format!("--check: {error}"), String::new()),
+        };
+        // The output may differ in each run, and each new message would be an event.
+        let why = match (&self.last.health, end_of(stderr.trim())) {
+            (Health::Unhealthy(_, first), _) if first.starts_with(&why) => first.clone(),
+            (_, printed) if printed.is_empty() => why,
+            (_, printed) => format!("{why}; its error output ends with: {printed}"),
         };
         let health = Health::Unhealthy("CheckFailed", why.clone());
         if self.last.health != health {

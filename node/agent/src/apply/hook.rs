@@ -115,7 +115,7 @@ impl Hook {
 }
 
 /// Returns the end of an output as one line without control characters.
-fn end_of(output: &str) -> String {
+pub(super) fn end_of(output: &str) -> String {
     let skipped = output.chars().count().saturating_sub(REPORTED_CHARS_MAX);
     output.chars().skip(skipped).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

@@ -29,12 +29,14 @@ use super::target::{ApplyObstacle, Health};
 use crate::status::EdgeStatusReport;
 use crate::{AgentNode, HubContact, hub_contact, status, write};
 use attribution::{NodeFindings, NodeProblem, ProblemAttribution, ProblemSource, SuspectChange};
-use trial::{ConfigTrial, TrialDecision, TrialObservation, TrialProgress};
+use trial::{ConfigTrial, TrialDecision, TrialObservation, TrialProgress, remaining};
 
 /// Key of the node-local record of a [`ConfigTrial`].
 const TRIAL: &str = "rollout-trial";
 /// Key of the node-local record of the [`ProblemAttribution`]. It is absent while the node has no problem.
 const PROBLEMS: &str = "rollout-problems";
+/// Key of the node-local record of [`RolloutTracker::overridden`]. It is absent while that is empty.
+const OVERRIDDEN: &str = "rollout-overridden";
 /// Maximum wait for a hub to acknowledge that the site has accepted a target. It normally takes one round trip.
 const ACCEPTANCE_WITHIN: Duration = Duration::from_secs(2);
 /// The same before a trial, where a slow link must not be mistaken for a dead one. A dead session ends sooner.
@@ -56,6 +58,9 @@ pub(super) struct RolloutTracker {
     follows_plain_change: bool,
     trial: Option<ConfigTrial>,
     progress: TrialProgress,
+    /// Reverted changes that are still desired, although another layer hides their values. Any later change may uncover
+    /// them, so each gets a trial.
+    overridden: Vec<GuardedChange>,
 }
 
 impl RolloutTracker {
@@ -73,6 +78,7 @@ impl RolloutTracker {
             desired,
             trial,
             progress: progress.unwrap_or_default(),
+            overridden: or_empty(load(held, OVERRIDDEN)).unwrap_or_default(),
             ..Self::default()
         }
     }
@@ -205,6 +211,15 @@ impl ApplierLoop {
         if last.is_some_and(|last| last.rejects(desired, admission) || last.is_trying(desired, admission)) {
             return Ok(Ok(false));
         }
+        let reverted = self.rollouts.reverted().map_or(&self.rollouts.overridden, |trial| &trial.changes);
+        let overridden = remaining(reverted, desired, admission);
+        if overridden != self.rollouts.overridden {
+            let record = Some(&overridden).filter(|changes| !changes.is_empty());
+            if let Err(error) = store(&*self.backend, OVERRIDDEN, record).await? {
+                return Ok(Err(error));
+            }
+            self.rollouts.overridden = overridden;
+        }
         // An unconfirmed configuration is no way back.
         let open = last.filter(|_| !self.rollouts.progress.is_confirmed);
         let (good, good_goal) = match open {
@@ -214,9 +229,12 @@ impl ApplierLoop {
         let good = good.filter(|good| good.hash() != desired.hash());
         let mut changes =
             good.map(|good| admission.guarded_changes(good.value(), desired.value())).unwrap_or_default();
-        let mut remaining = open.map(|open| open.remaining(desired, admission)).unwrap_or_default();
-        remaining.retain(|old| !changes.iter().any(|new| new.subject == old.subject));
-        changes.extend(remaining);
+        let unconfirmed = open.map(|open| open.remaining(desired, admission)).unwrap_or_default();
+        for old in unconfirmed.into_iter().chain(self.rollouts.overridden.iter().cloned()) {
+            if !changes.iter().any(|new| new.subject == old.subject) {
+                changes.push(old);
+            }
+        }
         // The change on trial may be what has taken the link down since.
         let was_connected = open.is_some_and(|open| open.was_connected && open.reverted.is_none());
         let mut next = good.filter(|_| !changes.is_empty()).map(|good| ConfigTrial {
@@ -310,6 +328,11 @@ impl ApplierLoop {
             return Ok(false);
         }
         let seen = self.observe_trial(findings, suspects, self.backend.hub_contact().await);
+        let is_failed = |change: &&SuspectChange| {
+            self.rollouts.problems.outcome(change, findings).0 == NodeRolloutOutcome::Failed
+        };
+        let failed: Vec<&ChangedSubject> =
+            suspects.iter().filter(is_failed).map(|change| &change.subject).collect();
         let RolloutTracker { trial: Some(trial), progress, .. } = &mut self.rollouts else {
             return Ok(false);
         };
@@ -323,6 +346,10 @@ impl ApplierLoop {
                     config_hash = trial.good.hash(),
                     "returning to the last good configuration"
                 );
+                // The other changes of the trial are rolled back too, but are not at fault.
+                if trial.changes.iter().any(|change| failed.contains(&&change.subject)) {
+                    trial.changes.retain(|change| failed.contains(&&change.subject));
+                }
                 (trial.reverted, *progress) = (Some(cause), TrialProgress::default());
                 // The site must come back even if its disk is full.
                 store_or_warn(&*self.backend, TRIAL, Some(&*trial)).await?;
@@ -371,7 +398,9 @@ impl ApplierLoop {
                 format!("{reverted}; the last good configuration fails too: {}", failure.message)
             }
             (None, Some(ApplyObstacle(_, why))) => format!("{reverted}; the cluster is not back yet: {why}"),
-            (None, None) => reverted,
+            (None, None) => {
+                format!("{reverted}; no change applies until that one is fixed, undone or retried")
+            }
         })
     }
 

@@ -84,7 +84,7 @@ impl RolloutCase {
                 in_waves = self.fleet.write_and_start(hub, content).await;
             }
             6..10 => self.fleet.revert(hub, self.random.below(2)).await,
-            10 | 11 if before.exists => {
+            10 | 11 if before.content != Content::Deleted => {
                 let content = if self.random.chance(500) { self.content() } else { before.content };
                 self.fleet.write(hub, WriteVerb::Merge, content, !before.has_strategy).await;
             }
@@ -142,7 +142,7 @@ impl RolloutCase {
 
     async fn merge(&mut self) {
         self.fleet.merge().await;
-        let hotfixes = self.model.merged(self.fleet.homes);
+        let hotfixes = self.model.merged(self.fleet.homes, &self.fleet.subject(0).await);
         if !hotfixes.is_empty() {
             let desired = self.fleet.desired(0).await;
             let is_lost = hotfixes.into_iter().any(|(site, hotfix)| desired[site] != hotfix);

@@ -95,7 +95,7 @@ pub(crate) async fn check_of(
                 is_replaced: has_strategy && intent.get(channel) != Some(version),
                 ..WantedSlot::intended(channel, version)
             });
-            SubjectSlots::new(document, &resource, wanted.collect(), &context.rollouts)
+            SubjectSlots::of_manifest(document, &resource, wanted.collect(), &context.rollouts)
         } else {
             SubjectSlots::newest(document, &resource, &context.rollouts, change.rollouts_since_edit)
         };

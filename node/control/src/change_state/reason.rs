@@ -4,6 +4,7 @@
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceReason {
     pub(crate) reason: &'static str,
+    /// The explanation.
     pub message: String,
 }
 

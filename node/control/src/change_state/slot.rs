@@ -85,6 +85,16 @@ impl SubjectSlots {
         RolloutSubjectState::of(document, resource).route_all(wanted, rollouts, false)
     }
 
+    /// Like [`Self::new`], for the content of a manifest, which sites must also keep.
+    pub(super) fn of_manifest(
+        document: &Document,
+        resource: &Value,
+        wanted: Vec<WantedSlot>,
+        rollouts: &[RolloutResource],
+    ) -> Self {
+        RolloutSubjectState::of(document, resource).route_all(wanted, rollouts, true)
+    }
+
     /// Returns the slots with the operator's newest intent. `started` names the rollouts that began after the last
     /// edit of the subject.
     pub(super) fn newest(
@@ -186,6 +196,12 @@ impl SubjectSlots {
                 };
                 let aborted = subject.moves.counting().find(is_aborted).filter(|_| has_stopped_sites);
                 leaving.map(|moved| subject.under_way(moved)).or(aborted.map(left_behind))
+            }
+            SlotRoute::Replaced if self.is_newest && subject.document.kind() == Kind::App => {
+                let (channel, version) = (&wanted.slot, wanted.contents.join(" or "));
+                let message =
+                    format!("the channel {channel} is not at {version}, and no rollout moves it there");
+                Some(obstacle(ChangeObstacleReason::Superseded, message, None))
             }
             SlotRoute::Replaced => Some(super::superseded()),
             SlotRoute::Ended(name, state) => Some(ended(name, *state)),

@@ -297,7 +297,9 @@ impl ResolvedSite {
         }
         let refusal = self.reported_not_applied().filter(|_| self.is_applied() != Some(true))?;
         let is_failure = !refusal.reason.is_empty() && !WAITING_REASONS.contains(&refusal.reason.as_str());
-        is_failure.then(|| format!("{} {}", refusal.reason, refusal.message).trim().to_owned())
+        let message =
+            refusal.message.strip_prefix(&format!("{} ", refusal.reason)).unwrap_or(&refusal.message);
+        is_failure.then(|| format!("{} {message}", refusal.reason).trim().to_owned())
     }
 
     /// Returns [`Self::applied_condition`] as JSON.

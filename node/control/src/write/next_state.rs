@@ -6,7 +6,7 @@ use driftless_core::name::Document;
 use driftless_core::replica::{PlannedResource, View, merge_patch};
 use driftless_core::schema;
 use driftless_fleet::node_replica::NodeReplica;
-use driftless_fleet::rollout::{DELETING, defer_deletion, keep_status};
+use driftless_fleet::rollout::{DELETING, defer_deletion, keep_pin_of_stopped, keep_status};
 use driftless_format::time::rfc3339;
 use driftless_model::decode;
 use driftless_model::meta::{
@@ -89,6 +89,9 @@ pub(super) fn next_state(
         MetadataMut::existing(&mut resource).and_then(|mut sent| sent.remove(MetadataField::ManagedFields));
     let mut resource = normalized(with_identity(document, written_part(document, resource)?));
     let warnings = without_unknown(request, before, &mut resource)?;
+    if let (WriteOperation::Replace(_), Some(before)) = (&request.operation, before) {
+        keep_pin_of_stopped(before, &mut resource);
+    }
     metadata_rules::check(document, live.as_ref(), &resource)?;
     if let Some(mark) =
         live.as_ref().and_then(|live| RawMetadata::of(live).get(MetadataField::DeletionTimestamp))

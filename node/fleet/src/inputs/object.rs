@@ -61,7 +61,7 @@ impl InputObject {
         }
         let mut at = |wanted: &str| {
             if !wanted.is_empty() && !revision(view.spec()).starts_with(wanted) {
-                let Some(mut retired) = deletion_target(view, wanted) else { return find(wanted) };
+                let Some(mut retired) = deletion_target(&view.resource, wanted) else { return find(wanted) };
                 ProfileSpecMut::new(&mut retired).pin(wanted);
                 return Ok(Arc::new(json!({"spec": retired})));
             }

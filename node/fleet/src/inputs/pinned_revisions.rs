@@ -125,7 +125,7 @@ pub(crate) fn spec_at(replica: &Replica, profile: &View, wanted: &str) -> Result
     if revision(profile.spec()).starts_with(wanted) {
         return Ok(Some(profile.spec().clone()));
     }
-    if let Some(spec) = deletion_target(profile, wanted) {
+    if let Some(spec) = deletion_target(&profile.resource, wanted) {
         return Ok(Some(spec));
     }
     match archived(&replica.latest(), document, wanted)? {
@@ -134,11 +134,10 @@ pub(crate) fn spec_at(replica: &Replica, profile: &View, wanted: &str) -> Result
     }
 }
 
-/// Returns the spec to which a profile's deletion moves its sites, if that has the `wanted` revision. No state in the
-/// history has it.
-pub(super) fn deletion_target(profile: &View, wanted: &str) -> Option<Value> {
-    RawMetadata::of(&profile.resource).annotation(DELETING)?;
-    Some(archive::retired(profile.spec())).filter(|spec| revision(spec).starts_with(wanted))
+/// Returns the spec to which a profile's deletion moves its sites, if that has the `wanted` revision.
+pub(super) fn deletion_target(profile: &Value, wanted: &str) -> Option<Value> {
+    RawMetadata::of(profile).annotation(DELETING)?;
+    Some(archive::retired(RawResource::new(profile).spec())).filter(|spec| revision(spec).starts_with(wanted))
 }
 
 /// Returns the spec in the archive of a revision, and the version of that archive.
@@ -238,10 +237,12 @@ fn at_revision(document: &Document, history: &[HistoryEntry], pin: &str) -> Opti
     let mut is_ambiguous = false;
     let visited = each_state(history, &mut |state| {
         let mut resource = view::resource(document, state);
-        let own = revision(RawResource::new(&resource).spec());
+        let spec =
+            deletion_target(&resource, pin).unwrap_or_else(|| ResourceMut::new(&mut resource).spec().take());
+        let own = revision(&spec);
         if state.is_live() && own.starts_with(pin) {
             is_ambiguous |= found.as_ref().is_some_and(|(other, ..)| *other != own);
-            found = Some((own, ResourceMut::new(&mut resource).spec().take(), state.clone()));
+            found = Some((own, spec, state.clone()));
         }
     });
     // If the events cannot be replayed into a document, there is no state.

@@ -31,6 +31,8 @@ pub struct RolloutAdmission {
     undone: Vec<(ChangedSubject, String)>,
     /// `spec.rollout.confirmWithin` of the site's profiles and apps, in milliseconds.
     declared: BTreeMap<ChangedSubject, u64>,
+    /// The profiles of the resolution.
+    profiles: BTreeSet<ChangedSubject>,
 }
 
 impl RolloutAdmission {
@@ -65,7 +67,24 @@ impl RolloutAdmission {
         let is_new = taken_up != *site.taken_up();
         taken_up.retain(|id, order| seen.contains(id) || next - *order < UNSEEN_MAX);
         let declared = declared_confirmations(inputs, site.document.namespace(), resolution);
-        Self { taken_up: is_new.then_some(taken_up), admitting, undone, declared }
+        let profiles =
+            resolution.profiles.iter().map(|profile| ChangedSubject::Profile(profile.name.to_string()));
+        Self {
+            taken_up: is_new.then_some(taken_up),
+            admitting,
+            undone,
+            declared,
+            profiles: profiles.collect(),
+        }
+    }
+
+    /// Takes over the `confirmWithin` of the profiles that the site has lost since an earlier resolution, so that their
+    /// removal is guarded too.
+    pub fn keep_guards_of_removed(&mut self, earlier: Self) {
+        let is_removed = |subject: &ChangedSubject| {
+            matches!(subject, ChangedSubject::Profile(_)) && !self.profiles.contains(subject)
+        };
+        self.declared.extend(earlier.declared.into_iter().filter(|(subject, _)| is_removed(subject)));
     }
 
     /// Returns the rollouts whose targets are part of the resolution.

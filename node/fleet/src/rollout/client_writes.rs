@@ -6,7 +6,7 @@ pub(super) mod bases;
 use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, View};
-use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMoveState, RolloutMoves};
+use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMove, RolloutMoveState, RolloutMoves};
 use driftless_core::resolve::revision;
 use driftless_core::schema::FieldError;
 use driftless_core::schema::specs::{Lifecycle, ProfileSpec};
@@ -114,8 +114,11 @@ fn check_subject_write(
     if is_plain(before) && is_plain(resource) && ![before, resource].into_iter().any(is_pinned) {
         return Ok(None);
     }
-    if before.is_null() && RawMetadata::of(resource).annotation(DELETING).is_some() {
-        // A revert that recreates a profile copies the mark of its deletion.
+    // New content is a newer intent than a deletion in waves. A revert that recreates a profile copies the mark too.
+    let content = |resource: &Value| revision(RawResource::new(resource).spec());
+    if RawMetadata::of(resource).annotation(DELETING).is_some()
+        && (before.is_null() || content(before) != content(resource))
+    {
         MetadataMut::of(resource).remove_annotation(DELETING);
     }
     let own = hubs::enrolled(replica)?.into_iter().find(|(_, key)| *key == Some(replica.author()));
@@ -171,6 +174,10 @@ fn check_base_change(
     for moved in moves.all().iter().filter(|moved| moves.written(&moved.slot) != wanted.written(&moved.slot))
     {
         let slot = &moved.slot;
+        // A new strategy only records what sites already run.
+        if strategy(resource).is_some() && moves.written(slot).is_empty() {
+            continue;
+        }
         match active_rollouts(replica, document.namespace(), &moves, slot)?.first() {
             // A manifest need not include the revision pin that the rollout has set.
             Some(_) if is_profile && wanted.written(slot).is_empty() => {
@@ -186,6 +193,15 @@ fn check_base_change(
                     ),
                 ));
             }
+            None if !is_profile
+                && has_failed(replica, document.namespace(), moved, wanted.written(slot))? =>
+            {
+                let (rollout, to) = (&moved.rollout, &moved.to);
+                let message = format!(
+                    "rollout {rollout} of {to} failed; run `rollout retry`, or delete that rollout first"
+                );
+                return Ok(refusal(&format!("spec.channels.{slot}"), message));
+            }
             None => {
                 let patch = json!({"since": {slot: moves.next_number()}, "moves": {&moved.rollout: null}});
                 driftless_core::replica::merge_patch(ResourceMut::new(resource).status(), &patch);
@@ -193,6 +209,35 @@ fn check_base_change(
         }
     }
     Ok(None)
+}
+
+/// Returns whether a step is that of a rollout to `version` which stopped because sites failed.
+fn has_failed(
+    replica: &Replica,
+    namespace: &str,
+    moved: &RolloutMove,
+    version: &str,
+) -> Result<bool, StoreError> {
+    let document =
+        Document::new(Kind::Rollout, namespace, &moved.rollout).ok().filter(|_| moved.to == version);
+    let rollout = document.map(|document| Rollout::read(replica, &document)).transpose()?.flatten();
+    Ok(rollout.is_some_and(|rollout| rollout.moved().is_some() && !rollout.status().failure.is_empty()))
+}
+
+/// Keeps the pin of the stored profile `before` in a `resource` that replaces it whole, if the content is that of a stopped
+/// rollout. A manifest omits the pin that a rollout has set, which is no request to deliver such content.
+pub fn keep_pin_of_stopped(before: &View, resource: &mut Value) {
+    if before.document.kind() != Kind::Profile || !is_pinned(&before.resource) || is_pinned(resource) {
+        return;
+    }
+    let (moves, spec) = (RolloutMoves::of(&before.resource), RawResource::new(resource).spec());
+    let content = revision(spec);
+    if spec.is_object()
+        && strategy(resource).is_none()
+        && moves.counting().any(|moved| content.starts_with(&moved.to))
+    {
+        ProfileSpecMut::new(ResourceMut::new(resource).spec()).pin(moves.written(REVISION_SLOT));
+    }
 }
 
 /// Validates a write to a rollout, and carries over the fields that a manifest may omit.

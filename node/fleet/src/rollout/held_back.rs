@@ -1,14 +1,15 @@
 //! Finds the values that a merge took away from sites although no register is in conflict.
 //!
 //! One hub pins a profile or gives it a strategy, while another edits it and its sites apply that edit. After the merge
-//! the edit is in the spec but not in the base. The result is a function of the history, so all hubs list the same.
+//! the edit is in the spec but not in the base. Or one hub deletes and recreates the profile, which discards the
+//! edit. The result is a function of the history, so all hubs list the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use driftless_core::document::view::{self, flatten};
 use driftless_core::document::{DocumentState, Stamp};
-use driftless_core::event::{Event, RegisterOperation};
+use driftless_core::event::{ChainId, Event, RegisterOperation};
 use driftless_core::ids::EventId;
 use driftless_core::name::Kind;
 use driftless_core::replica::{HistoryEntry, Replica, View, before};
@@ -30,7 +31,7 @@ const STATES_MAX: usize = 8;
 /// The paths at or below which a write holds content back.
 const HOLDS: [&str; 3] = ["/spec/revision", "/spec/rollout", "/status/staged"];
 
-/// A value that sites ran, and that is still in the spec but not in the base.
+/// A value that sites ran, and that a merge has taken from them.
 #[derive(Debug, Clone)]
 pub struct HeldBackValue {
     /// The JSON pointer of the value.
@@ -54,8 +55,45 @@ struct Acknowledgements {
 }
 
 /// Returns the unacknowledged values of a profile or app that a concurrent write holds back. It reads the history only
-/// if the resource has undelivered content.
+/// if the resource has undelivered content or was recreated.
 pub fn held_back(replica: &Replica, subject: &View) -> Result<Vec<HeldBackValue>, StoreError> {
+    let mut values = [behind_base(replica, subject)?, lost_to_recreation(replica, subject)?].concat();
+    let known = decode::<Acknowledgements>(subject.status()).acknowledged;
+    values.retain(|value| known.get(&value.path) != Some(&value.edit.id().short()));
+    Ok(values)
+}
+
+/// Returns the values that were written to an earlier incarnation, and of which no writer of this one's spec knew.
+fn lost_to_recreation(replica: &Replica, subject: &View) -> Result<Vec<HeldBackValue>, StoreError> {
+    let now = replica.state(&subject.document)?.unwrap_or_default();
+    if now.incarnation() <= 1 {
+        return Ok(vec![]);
+    }
+    let history = replica.history(&subject.document)?;
+    let order = CausalOrder::of(&history);
+    let (current, earlier): (Vec<usize>, Vec<usize>) =
+        order.writing(is_content).partition(|at| order.event(*at).header().incarnation == now.incarnation());
+    let Some(creation) = current.first() else { return Ok(vec![]) };
+    let mut lost = BTreeMap::new();
+    for edit in earlier.into_iter().filter(|edit| !current.iter().any(|later| order.precedes(*edit, *later)))
+    {
+        for change in order.event(edit).operations().iter().filter(|change| is_content(change)) {
+            let path = change.path().to_owned();
+            let value = if let RegisterOperation::Put { value, .. } = change {
+                Some(Arc::from(&**value))
+            } else {
+                None
+            };
+            let base = now.values(&path).first().map(|winner| Arc::clone(&winner.value));
+            let [edit, hold] = [edit, *creation].map(|at| Arc::clone(order.event(at)));
+            lost.insert(path.clone(), HeldBackValue { path, value, edit, base, hold });
+        }
+    }
+    Ok(lost.into_values().filter(|lost| lost.value != lost.base).collect())
+}
+
+/// Returns the values that are in the spec and that sites ran, but that are not in the base.
+fn behind_base(replica: &Replica, subject: &View) -> Result<Vec<HeldBackValue>, StoreError> {
     let document = &subject.document;
     let undelivered = RolloutIntent::of(document.kind(), &subject.resource).undelivered();
     let Some(first) = undelivered.first() else { return Ok(vec![]) };
@@ -75,9 +113,16 @@ pub fn held_back(replica: &Replica, subject: &View) -> Result<Vec<HeldBackValue>
     let now = replica.state(document)?.unwrap_or_default();
     let writer = |state: &DocumentState, path: &str| state.values(path).first().map(|value| value.stamp.id);
     let paths: BTreeSet<&String> = base.keys().chain(ran.keys()).collect();
-    let lost = paths.into_iter().filter(|path| {
-        !is_hold(path) && base.get(*path) != ran.get(*path) && writer(&now, path) == writer(&released, path)
-    });
+    // A value that lost to another one is a conflict of its register, and one that was overwritten is not wanted.
+    let is_in_spec = |path: &str| match (writer(&released, path), now.values(path)) {
+        (Some(id), all @ [winner, ..]) => {
+            all.iter().any(|own| own.stamp.id == id && own.value == winner.value)
+        }
+        (id, all) => id.is_none() && all.is_empty(),
+    };
+    let lost = paths
+        .into_iter()
+        .filter(|path| !is_hold(path) && base.get(*path) != ran.get(*path) && is_in_spec(path));
     let values = lost.map(|path| {
         let written = history.iter().find(|entry| Some(entry.event.id()) == writer(&released, path));
         HeldBackValue {
@@ -88,8 +133,7 @@ pub fn held_back(replica: &Replica, subject: &View) -> Result<Vec<HeldBackValue>
             hold: Arc::clone(hold),
         }
     });
-    let known = decode::<Acknowledgements>(subject.status()).acknowledged;
-    Ok(values.filter(|value| known.get(&value.path) != Some(&value.edit.id().short())).collect())
+    Ok(values.collect())
 }
 
 impl HeldBackValue {
@@ -106,56 +150,79 @@ fn last_released<'h>(
     subject: &View,
     history: &'h [HistoryEntry],
 ) -> Option<(DocumentState, &'h Arc<Event>, &'h Arc<Event>)> {
-    let mut events: Vec<&HistoryEntry> = history.iter().collect();
-    events.sort_by_key(|entry| Stamp::of(&entry.event));
-    let events = &events[events.len().saturating_sub(EVENTS_MAX)..];
-    let clocks = vector_clocks(events);
-    let precedes = |one: usize, other: usize| {
-        let header = events[one].event.header();
-        clocks[other].get(&header.chain).is_some_and(|seen| *seen >= header.author_seq)
+    let order = CausalOrder::of(history);
+    let sets_hold = |change: &RegisterOperation| {
+        matches!(change, RegisterOperation::Put { .. }) && is_hold(change.path())
     };
-    let writes = |at: &usize, test: fn(&RegisterOperation) -> bool| {
-        events[*at].effect.is_effective() && events[*at].event.operations().iter().any(test)
-    };
-    let holds: Vec<usize> = (0..events.len())
-        .filter(|at| {
-            writes(at, |change| matches!(change, RegisterOperation::Put { .. }) && is_hold(change.path()))
-        })
-        .collect();
-    let edits = (0..events.len())
-        .rev()
-        .filter(|at| !holds.contains(at) && writes(at, |change| change.path().starts_with("/spec/")));
+    let holds: Vec<usize> = order.writing(sets_hold).collect();
+    let edits =
+        order.writing(|change| change.path().starts_with("/spec/")).rev().filter(|at| !holds.contains(at));
     let concurrent = edits.filter_map(|edit| {
-        Some((edit, *holds.iter().find(|hold| !precedes(edit, **hold) && !precedes(**hold, edit))?))
+        Some((
+            edit,
+            *holds.iter().find(|hold| !order.precedes(edit, **hold) && !order.precedes(**hold, edit))?,
+        ))
     });
     concurrent.take(STATES_MAX).find_map(|(edit, hold)| {
-        let entry = events[edit];
+        let entry = order.entries[edit];
         let mut state = DocumentState::clone(&before(history, &entry.event.id()).ok()??.state);
         state.apply(&entry.event, entry.effect).ok()?;
         let resource = view::resource(&subject.document, &state);
         let is_released =
             strategy(&resource).is_none() && RolloutMoves::of(&resource).base(REVISION_SLOT).is_empty();
-        is_released.then_some((state, &entry.event, &events[hold].event))
+        is_released.then_some((state, &entry.event, order.event(hold)))
     })
 }
 
-/// Returns for each event the last event of each chain that its author had seen. `events` are in stamp order.
-fn vector_clocks(events: &[&HistoryEntry]) -> Vec<BTreeMap<driftless_core::event::ChainId, u64>> {
-    let indexes: BTreeMap<EventId, usize> =
-        events.iter().enumerate().map(|(at, entry)| (entry.event.id(), at)).collect();
-    let mut clocks: Vec<BTreeMap<_, u64>> = Vec::with_capacity(events.len());
-    for entry in events {
-        let header = entry.event.header();
-        let mut clock = BTreeMap::from([(header.chain, header.author_seq)]);
-        for (chain, seen) in
-            header.dependencies.iter().filter_map(|id| clocks.get(*indexes.get(id)?)).flatten()
-        {
-            let known = clock.entry(*chain).or_default();
-            *known = (*known).max(*seen);
+/// The latest events of a document in stamp order, which are addressed by their index.
+struct CausalOrder<'h> {
+    entries: Vec<&'h HistoryEntry>,
+    /// For each event, the last event of each chain that its author had seen.
+    clocks: Vec<BTreeMap<ChainId, u64>>,
+}
+
+impl<'h> CausalOrder<'h> {
+    fn of(history: &'h [HistoryEntry]) -> Self {
+        let mut entries: Vec<&HistoryEntry> = history.iter().collect();
+        entries.sort_by_key(|entry| Stamp::of(&entry.event));
+        entries.drain(..entries.len().saturating_sub(EVENTS_MAX));
+        let indexes: BTreeMap<EventId, usize> =
+            entries.iter().enumerate().map(|(at, entry)| (entry.event.id(), at)).collect();
+        let mut clocks: Vec<BTreeMap<ChainId, u64>> = Vec::with_capacity(entries.len());
+        for entry in &entries {
+            let header = entry.event.header();
+            let mut clock = BTreeMap::from([(header.chain, header.author_seq)]);
+            for (chain, seen) in
+                header.dependencies.iter().filter_map(|id| clocks.get(*indexes.get(id)?)).flatten()
+            {
+                let known = clock.entry(*chain).or_default();
+                *known = (*known).max(*seen);
+            }
+            clocks.push(clock);
         }
-        clocks.push(clock);
+        Self { entries, clocks }
     }
-    clocks
+
+    fn event(&self, at: usize) -> &'h Arc<Event> {
+        &self.entries[at].event
+    }
+
+    fn precedes(&self, one: usize, other: usize) -> bool {
+        let header = self.event(one).header();
+        self.clocks[other].get(&header.chain).is_some_and(|seen| *seen >= header.author_seq)
+    }
+
+    /// Returns the effective events with an operation that `is_wanted` accepts.
+    fn writing(&self, is_wanted: fn(&RegisterOperation) -> bool) -> impl DoubleEndedIterator<Item = usize> {
+        let is_effective = |at: &usize| self.entries[*at].effect.is_effective();
+        (0..self.entries.len())
+            .filter(is_effective)
+            .filter(move |at| self.event(*at).operations().iter().any(is_wanted))
+    }
+}
+
+fn is_content(change: &RegisterOperation) -> bool {
+    change.path().starts_with("/spec/") && !is_hold(change.path())
 }
 
 fn is_hold(path: &str) -> bool {

@@ -90,6 +90,17 @@ impl Rollout {
             .filter(|moved| self.phase() == RolloutPhase::Running && moved.generation <= self.generation())
     }
 
+    /// Returns the ids of the stopped rollouts that had the same target as this one.
+    pub fn earlier_attempts(&self) -> impl Iterator<Item = &str> {
+        let is_same =
+            |other: &&RolloutMove| other.slot == self.programme.slot() && other.to == self.status.to;
+        self.moves
+            .counting()
+            .filter(is_same)
+            .map(|other| other.id.as_str())
+            .filter(|id| *id != self.status.id)
+    }
+
     /// Returns the phase.
     pub fn phase(&self) -> RolloutPhase {
         let ended = self.moved().map(|moved| moved.state).filter(|state| *state > RolloutMoveState::Pause);

@@ -82,18 +82,9 @@ impl ConfigTrial {
         )
     }
 
-    /// Returns the changes of this trial that `desired` still contains, and that no other rollout has taken over.
+    /// Returns the [`remaining`] changes of this trial.
     pub(super) fn remaining(&self, desired: &SiteConfig, admission: &RolloutAdmission) -> Vec<GuardedChange> {
-        let contents = SubjectContents::of(desired.value());
-        let is_retried = |change: &GuardedChange| {
-            let mut rollouts = admission.admitting().iter();
-            rollouts
-                .any(|found| found.subject == change.subject && change.rollout.as_ref() != Some(&found.id))
-        };
-        let remains = |change: &&GuardedChange| {
-            contents.content(&change.subject) == change.content && !is_retried(change)
-        };
-        self.changes.iter().filter(remains).cloned().collect()
+        remaining(&self.changes, desired, admission)
     }
 
     /// Returns whether the trial is running, and is that of `desired`.
@@ -186,6 +177,22 @@ impl TrialProgress {
             if seen.message.is_empty() { "the change was still being applied" } else { &seen.message };
         TrialDecision::Revert(format!("the site was not healthy {within}: {cause}"))
     }
+}
+
+/// Returns the `changes` that `desired` still contains, and that no other rollout has taken over.
+pub(super) fn remaining(
+    changes: &[GuardedChange],
+    desired: &SiteConfig,
+    admission: &RolloutAdmission,
+) -> Vec<GuardedChange> {
+    let contents = SubjectContents::of(desired.value());
+    let is_retried = |change: &GuardedChange| {
+        let mut rollouts = admission.admitting().iter();
+        rollouts.any(|found| found.subject == change.subject && change.rollout.as_ref() != Some(&found.id))
+    };
+    let remains =
+        |change: &&GuardedChange| contents.content(&change.subject) == change.content && !is_retried(change);
+    changes.iter().filter(remains).cloned().collect()
 }
 
 /// Returns whether `desired` equals `tried` wherever that differs from `good`.

@@ -79,6 +79,23 @@ async fn override_of_the_reverted_value_gets_a_trial_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reverted_change_that_an_override_uncovers_is_reverted_again() {
+    let (store, mut edge) = site_with_cluster().await;
+    store.roll_out("base", "first", objects(2), Some(WITHIN)).await;
+    edge.round().await.unwrap();
+    send_report(&mut edge, "Active", apps(&[("till", "Failed")])).await;
+    for (values, state, replicas) in [(json!({"pos": {"replicas": 3}}), "Ready", 3), (json!({}), "Failed", 3)]
+    {
+        let hotfix = json!({"reason": "INC-1", "permanent": true, "values": values});
+        store.put(Kind::Override, "store-17.hotfix", json!({"spec": hotfix})).await;
+        edge.round().await.unwrap();
+        send_report(&mut edge, "Active", apps(&[("till", state)])).await;
+        pass(&mut edge, WITHIN).await;
+        assert_eq!(active_replicas(&edge), replicas, "{state}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_site_without_a_result_is_unconfirmed() {
     let (store, mut edge) = site_with_cluster().await;
     store.roll_out("base", "first", objects(2), None).await;

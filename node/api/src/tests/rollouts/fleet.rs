@@ -286,6 +286,10 @@ impl RolloutFleet {
     pub(super) async fn visit(&mut self, site: usize) -> Content {
         let hub = &self.hubs[self.homes[site]];
         let (config, taken_up) = hub.api.read(move |held| resolved(held, site)).await.unwrap();
+        self.check(
+            config["values"].is_object() && config["configHash"] != "" && config["configHash"].is_string(),
+            &format!("a site resolves: {config}"),
+        );
         let (content, hash) = (content_in(&config), &config["configHash"]);
         let applied = if content.is_bad() { ("False", "HookFailed") } else { ("True", "Applied") };
         let status = json!({
@@ -454,7 +458,6 @@ fn resolved(replica: &Replica, site: usize) -> (Value, BTreeMap<String, u64>) {
     let document = Document::new(Kind::Site, "acme", &format!("s{site}")).unwrap();
     let facts = SiteFacts::collect(replica, &document).unwrap().unwrap();
     let resolution = resolve(&inputs.inputs(&facts));
-    assert!(resolution.failed.is_none(), "{:?}", resolution.failed);
     let taken_up = RolloutAdmission::of(&inputs, &facts, &resolution).taken_up;
     (resolution.to_json(), taken_up.unwrap_or_else(|| facts.taken_up().clone()))
 }

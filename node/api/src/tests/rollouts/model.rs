@@ -88,8 +88,12 @@ impl RolloutModel {
         }
     }
 
-    /// Records a merge of the hubs, and returns the sites that were running a hotfix, each with it.
-    pub(super) fn merged(&mut self, homes: [usize; SITES]) -> Vec<(usize, Content)> {
+    /// Records a merge of the hubs, and returns the sites that were running a hotfix, each with it. A strategy
+    /// from either side applies to the merged content.
+    pub(super) fn merged(&mut self, homes: [usize; SITES], subject: &SubjectState) -> Vec<(usize, Content)> {
+        if subject.has_strategy {
+            self.approve(subject.content, 0);
+        }
         let running: [Content; SITES] = std::array::from_fn(|site| self.reported[homes[site]][site]);
         self.reported = [running; 2];
         let hotfixes = std::mem::take(&mut self.hotfixes);

@@ -1,5 +1,7 @@
 //! Starting a rollout: determines its base and target, or why it cannot start.
 
+use std::collections::BTreeSet;
+
 use driftless_content::release::ReleaseContent;
 use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind};
@@ -16,17 +18,19 @@ use serde_json::Value;
 use super::{Rollout, active_rollouts};
 use crate::hubs;
 use crate::hubs::capabilities::{lacking, other_hubs};
-use crate::inputs::{spec_at, versions_in};
+use crate::inputs::{SiteFacts, spec_at, versions_in};
 use crate::rollout::coordinator::RolloutWait;
 use crate::rollout::intent::RolloutIntent;
 
 /// Maximum number of aborted rollouts per subject whose targets sites may still be running.
-pub(super) const ABORTED_MAX: usize = 16;
+const ABORTED_MAX: usize = 16;
 
 /// The first step of a rollout, and the profile specs to archive for it.
 pub(super) struct RolloutStartPlan {
     pub(super) moved: RolloutMove,
     pub(super) specs: Vec<Value>,
+    /// The ids of aborted steps that can be dropped, because every site has left them.
+    pub(super) unused: BTreeSet<String>,
 }
 
 /// Result of planning a rollout: the outer error is a store failure, and the inner one a reason to wait.
@@ -62,22 +66,22 @@ impl Rollout {
                 ),
             );
         }
-        let aborted = self
-            .moves
-            .counting()
-            .filter(|found| found.slot == slot && found.state != RolloutMoveState::Undo)
-            .count();
+        let is_delivered = |found: &&RolloutMove| found.slot == slot && found.state != RolloutMoveState::Undo;
+        let mut aborted: Vec<&RolloutMove> = self.moves.counting().filter(is_delivered).collect();
         let is_retry = RawMetadata::of(&self.view.resource).annotation(RETRY_OF).is_some();
-        if from == to && aborted == 0 && !is_retry {
+        if from == to && aborted.is_empty() && !is_retry {
             return refused(
                 "NoChange",
                 format!("the sites run {to} already; `apply --rollout` makes a change and rolls it out"),
             );
         }
-        if aborted >= ABORTED_MAX {
+        let unused = if aborted.len() < ABORTED_MAX { BTreeSet::new() } else { self.unused_steps(replica)? };
+        aborted.retain(|found| !unused.contains(&found.id));
+        if let Some(oldest) = aborted.last().filter(|_| aborted.len() >= ABORTED_MAX) {
+            let (count, oldest) = (aborted.len(), &oldest.rollout);
             return refused(
                 "TooManyAborted",
-                format!("sites run the targets of {aborted} aborted rollouts; undo some"),
+                format!("sites run the targets of {count} aborted rollouts; undo some, such as {oldest}"),
             );
         }
         if let Some((state, why)) = self.under_replicated(replica, subject, &to, &specs)? {
@@ -95,7 +99,25 @@ impl Rollout {
         let uid = encode(&ObjectMeta::of(&self.view.resource).uid);
         let id = blake3::hash(format!("{uid} {from} {to}").as_bytes());
         let moved = RolloutMove { id: short(&id.to_hex()).to_owned(), from, to, ..self.new_move() };
-        Ok(Ok(RolloutStartPlan { moved, specs }))
+        Ok(Ok(RolloutStartPlan { moved, specs, unused }))
+    }
+
+    /// Returns the ids of the slot's aborted steps whose targets no site reports. It reads every site of the namespace.
+    fn unused_steps(&self, replica: &Replica) -> Result<BTreeSet<String>, StoreError> {
+        let slot = self.programme.slot();
+        let aborted = self
+            .moves
+            .counting()
+            .filter(|found| found.slot == slot && found.state == RolloutMoveState::Abort);
+        let mut unused: BTreeSet<String> = aborted.map(|found| found.id.clone()).collect();
+        for site in replica.names(Kind::Site, Some(self.view.document.namespace()), &LabelSelector::new()) {
+            if let Some(used) =
+                SiteFacts::collect(replica, &site)?.and_then(|site| site.admitted(&self.moves, slot))
+            {
+                unused.remove(&used.id);
+            }
+        }
+        Ok(unused)
     }
 
     /// Returns a reason to reject a new release if an unfinished rollout started with different content for its

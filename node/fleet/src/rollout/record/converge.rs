@@ -22,7 +22,6 @@ use driftless_model::resources::rollout::{
 };
 use serde_json::{Value, json};
 
-use super::begin::ABORTED_MAX;
 use super::writes::{ended, slot_patch};
 use super::{Rollout, RolloutPhase, RolloutWriter};
 use crate::deletion::has_finalizers;
@@ -69,8 +68,12 @@ impl RolloutWriter<'_> {
             return self.follow_pinned_edit(subject, before);
         };
         let earlier = RolloutIntent::of(kind, before);
+        let intent = RolloutIntent::of(kind, &subject.resource);
         let mut warnings = vec![];
-        for (slot, target) in RolloutIntent::of(kind, &subject.resource).targets() {
+        warnings.extend(
+            (earlier.is_deleting && !intent.is_deleting).then(|| "its deletion is cancelled".to_owned()),
+        );
+        for (slot, target) in intent.targets() {
             let trigger = Trigger::Write { is_new: earlier.target(slot) != Some(target), reason };
             warnings.extend(self.converge(&subject.document, slot, trigger)?);
             if earlier.strategy != Some(wanted) {
@@ -229,7 +232,7 @@ impl RolloutWriter<'_> {
 
     /// Creates and starts a rollout to `target`. Returns a warning if it has to wait.
     fn create(&mut self, slot: &RolloutSlot, target: &str, reason: &str) -> Result<Vec<String>, WriteError> {
-        self.make_room(slot)?;
+        self.prune_history(slot)?;
         let View { document: subject, version, resource } = &slot.subject;
         let unique = format!("{} {} {version} {} {target}", self.hub, self.now_ms, slot.name);
         let prefix: String = subject.name().chars().take(PREFIX_CHARS_MAX).collect();
@@ -266,12 +269,8 @@ impl RolloutWriter<'_> {
         Ok(obstacle.map(|wait| format!("rollout {name} waits: {}", wait.message)).into_iter().collect())
     }
 
-    /// Keeps a slot within its limits before another rollout: undoes the oldest aborted ones, and deletes the oldest
-    /// `Rollout`s that hubs created and that no longer concern any site.
-    fn make_room(&mut self, slot: &RolloutSlot) -> Result<(), WriteError> {
-        for moved in slot.delivered().skip(ABORTED_MAX - 1) {
-            self.stop_move(slot, moved, RolloutMoveState::Undo, "too many later rollouts have replaced it")?;
-        }
+    /// Deletes the oldest `Rollout`s of a slot that hubs created and that no longer concern any site.
+    fn prune_history(&mut self, slot: &RolloutSlot) -> Result<(), WriteError> {
         let is_spent = |rollout: &&Rollout| {
             let labels = RawMetadata::of(&rollout.view.resource).labels();
             labels.and_then(|labels| labels.get(MANAGED_BY.0)).is_some_and(|value| value == MANAGED_BY.1)

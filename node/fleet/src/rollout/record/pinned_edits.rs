@@ -7,8 +7,9 @@ use driftless_core::document::view::flatten;
 use driftless_core::name::Kind;
 use driftless_core::replica::{View, WriteError};
 use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMove, RolloutMoveState, RolloutMoves};
+use driftless_core::resolve::revision;
 use driftless_model::meta::RawResource;
-use driftless_model::resources::profile::ProfileSpecMut;
+use driftless_model::resources::profile::{ProfileSpecMut, ProfileSpecView};
 use serde_json::{Value, json};
 
 use super::RolloutWriter;
@@ -36,7 +37,11 @@ impl RolloutWriter<'_> {
 
     fn follow_profile_edit(&mut self, profile: &View, before: &Value) -> Result<Vec<String>, WriteError> {
         if RolloutMoves::of(&profile.resource).base(REVISION_SLOT).is_empty() {
-            return Ok(vec![]);
+            let pin = ProfileSpecView::of(before).revision;
+            let is_released = !revision(profile.spec()).starts_with(pin);
+            let warning =
+                format!("it is no longer pinned to revision {pin}, so its content reaches all sites at once");
+            return Ok(is_released.then_some(warning).into_iter().collect());
         }
         let [earlier, intent] =
             [before, &profile.resource].map(|resource| RolloutIntent::of(Kind::Profile, resource));
@@ -95,6 +100,15 @@ impl RolloutWriter<'_> {
             if !is_moved && !went_back {
                 continue;
             }
+            let moves = RolloutMoves::of(before);
+            let stopped =
+                moves.counting().find(|moved| is_moved && moved.slot == channel && moved.to == base);
+            warnings.extend(stopped.map(|moved| {
+                format!(
+                    "{base} reaches all sites at once, although rollout {} of it was stopped",
+                    moved.rollout
+                )
+            }));
             let Some(slot) = RolloutSlot::read(self.replica, &app.document, channel)? else { continue };
             for rollout in slot.pending() {
                 self.request(rollout, RolloutMoveState::Abort, WITHDRAWN)?;

@@ -172,7 +172,7 @@ impl RolloutWriter<'_> {
     fn begin(
         &mut self,
         rollout: &Rollout,
-        RolloutStartPlan { moved, specs }: RolloutStartPlan,
+        RolloutStartPlan { moved, specs, unused }: RolloutStartPlan,
     ) -> Result<RolloutStatus, WriteError> {
         let mut all = vec![moved.clone()];
         let (undone, others): (Vec<RolloutMove>, _) =
@@ -180,7 +180,9 @@ impl RolloutWriter<'_> {
         all.extend(undone.into_iter().take(UNDONE_MAX));
         // Abort any step still in progress in this slot, because its `Rollout` has been deleted.
         all.extend(others.into_iter().map(|other| {
-            if other.slot == moved.slot { ended(other, RolloutMoveState::Abort) } else { other }
+            let state =
+                if unused.contains(&other.id) { RolloutMoveState::Undo } else { RolloutMoveState::Abort };
+            if other.slot == moved.slot { ended(other, state) } else { other }
         }));
         if let Some(profile) = rollout.subject.as_ref().filter(|_| !specs.is_empty()) {
             self.archive(&profile.document, &specs, &all)?;
@@ -243,7 +245,18 @@ impl RolloutWriter<'_> {
             RolloutMoveState::Abort => (ended(moved, state), "aborted"),
             RolloutMoveState::Undo => (ended(moved, state), "undone"),
         };
-        self.write_moves(rollout, &with(rollout, moved), patch, what)
+        // Sites return to the base, and not to the target of a rollout that this one replaced or repeated.
+        let is_undone_too = |other: &RolloutMove| {
+            let is_leftover = other.state == RolloutMoveState::Abort || other.from == other.to;
+            state == RolloutMoveState::Undo
+                && other.slot == moved.slot
+                && other.number < moved.number
+                && is_leftover
+        };
+        let all = with(rollout, moved.clone()).into_iter();
+        let all: Vec<_> =
+            all.map(|other| if is_undone_too(&other) { ended(other, state) } else { other }).collect();
+        self.write_moves(rollout, &all, patch, what)
     }
 
     /// Replaces the subject's rollout steps with `all`, in the same event as `patch`. Registers of unchanged rollouts

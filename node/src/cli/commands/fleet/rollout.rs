@@ -14,7 +14,7 @@ use driftless_model::decode;
 use driftless_model::meta::ResourceList;
 use driftless_model::request::Decoded;
 use driftless_model::resources::rollout::{
-    CHANGE_CAUSE, CountOrPercent, RolloutDesiredState, RolloutFailureBudget, RolloutResource,
+    CHANGE_CAUSE, CountOrPercent, RETRY_OF, RolloutDesiredState, RolloutFailureBudget, RolloutResource,
     RolloutResourceSpec, RolloutStatusPhase, RolloutSubject,
 };
 use driftless_model::v1::access::WhoamiRequest;
@@ -158,8 +158,10 @@ impl Rollouts {
                 (steer, RolloutResourceSpec { coordinator, ..Default::default() }, "taken over")
             }
         };
-        let name = find(session, &steer.rollout).await?;
-        if spec.state != Some(RolloutDesiredState::Undo) {
+        let mut name = find(session, &steer.rollout).await?;
+        if spec.state == Some(RolloutDesiredState::Undo) {
+            name = first_attempt(session, name).await?;
+        } else {
             prepare_patch(&mut spec, &progress(session, &name).await?.body)?;
         }
         let rollouts = CliResourceType::of_kind(Kind::Rollout);
@@ -219,6 +221,19 @@ async fn history(session: &CliSession, subject: Option<&str>) -> Result<(), CliE
 /// Resolves an argument to a rollout's name. A profile or app selects its running rollout, or else its latest.
 async fn find(session: &CliSession, argument: &str) -> Result<String, CliError> {
     latest(session, argument).await?.ok_or_else(|| CliError::Refused(format!("{argument} has no rollout")))
+}
+
+/// Returns the finished rollout that a retry repeats, or else `name`. Such a retry moves no site, so undoing it would not.
+async fn first_attempt(session: &CliSession, mut name: String) -> Result<String, CliError> {
+    // A retry is newer than the rollout that it repeats.
+    for mut rollout in listed(session, None).await?.into_iter().rev() {
+        let is_repeat =
+            rollout.status.as_ref().is_some_and(|status| !status.to.is_empty() && status.from == status.to);
+        if rollout.metadata.name == name && is_repeat {
+            name = rollout.metadata.annotations.remove(RETRY_OF).unwrap_or(name);
+        }
+    }
+    Ok(name)
 }
 
 /// Like [`find`], but returns `None` for a profile or app without rollouts.

@@ -133,18 +133,22 @@ impl WaitArgs {
                     change: ChangeReference::Event(event.clone()),
                     reported: format!("event/{event}"),
                     versions: BTreeMap::new(),
+                    manifest: None,
+                    compared_at: String::new(),
                 }));
                 vec![]
             }
             _ => self.targets(session).await?.into_iter().map(|target| (target, BTreeMap::new())).collect(),
         };
-        for ((resource, namespace, name), versions) in targets {
+        for (index, ((resource, namespace, name), versions)) in targets.into_iter().enumerate() {
             let reported = resource.reported(&name);
             if stage.is_some() && resource != CliResourceType::of_kind(Kind::Site) {
                 changes.push(ChangeWait {
                     change: last_change(resource, &namespace, &name),
                     reported,
                     versions,
+                    manifest: manifests.get(index).cloned(),
+                    compared_at: String::new(),
                 });
             } else {
                 resources.push((resource.path(Some(&namespace), Some(&name)), reported));

@@ -89,8 +89,7 @@ impl Apply {
         if total > LISTED_MAX {
             steps.retain(|step| !step.is_unchanged || (self.rollout && step.can_roll_out()));
         }
-        // Rollouts need no batch id: they are undone with `rollout abort`, not `revert --all`.
-        let batch = batch(steps.iter().filter(|step| !step.is_unchanged && !self.rollout).count())?;
+        let batch = batch(steps.iter().filter(|step| !step.is_unchanged).count())?;
         let write_parameters = WriteParameters {
             batch: batch.as_deref(),
             reason: self.intent.reason.as_deref(),
@@ -183,7 +182,8 @@ async fn live_or_draft(
     ResourceMut::new(&mut patch)
         .set(ResourceField::Spec, encode(&ManifestLifecycle { lifecycle: Some("Draft") }));
     merge_patch(&mut draft.value, &patch);
-    apply(session, &draft, parameters).await?;
+    // Reverting the batch returns the profile to the draft, which undoes its rollout.
+    apply(session, &draft, WriteParameters { batch: None, ..parameters }).await?;
     session.get(&manifest.path()).await.map(Some)
 }
 

@@ -1,8 +1,10 @@
 //! `delete` removes resources, by name or by manifest.
 
 use clap::Args;
-use driftless_fleet::rollout::DELETING;
+use driftless_core::name::Kind;
+use driftless_fleet::rollout::{DELETING, RolloutIntent};
 use driftless_model::meta::RawMetadata;
+use serde_json::Value;
 
 use crate::cli::arguments::{ManifestFiles, Removal};
 use crate::cli::client::context::CliSession;
@@ -12,6 +14,7 @@ use crate::cli::failure::CliError;
 use crate::cli::manifest::live::{ResourceKey, matching};
 use crate::cli::manifest::preview::PlannedChanges;
 use crate::cli::manifest::{ResourceManifest, read, send_all};
+use crate::cli::output::note::note;
 use crate::cli::output::print;
 
 /// Delete resources
@@ -61,6 +64,15 @@ impl Delete {
         };
         let mut all_succeeded = true;
         let report = |(resource, _, name): &ResourceKey, outcome| match outcome {
+            // The hub's warning has said why.
+            Ok(left) if is_deletion_stopped(&left) => {
+                all_succeeded = false;
+                note(&format!(
+                    "error: {} is not deleted, because the rollout of its deletion has stopped",
+                    resource.reported(name)
+                ));
+                Ok(())
+            }
             Ok(left) if RawMetadata::of(&left).annotation(DELETING).is_some() => print::out(&format!(
                 "{} is being deleted in waves; `rollout status` follows it{}\n",
                 resource.reported(name),
@@ -71,7 +83,7 @@ impl Delete {
             Err(failure) if failure.is_not_found() && self.removal.ignore_not_found => Ok(()),
             Err(failure) => {
                 all_succeeded = false;
-                crate::cli::output::note::note(&failure.report().unwrap_or_default());
+                note(&failure.report().unwrap_or_default());
                 Ok(())
             }
         };
@@ -108,7 +120,7 @@ impl Delete {
             }
         }
         if is_bulk && targets.is_empty() {
-            crate::cli::output::note::note("No resources found.");
+            note("No resources found.");
             return Ok(targets);
         }
         if is_bulk && !self.removal.limit.yes && self.removal.intent.dry_run().is_none() {
@@ -121,4 +133,10 @@ impl Delete {
         }
         Ok(targets)
     }
+}
+
+/// Returns whether a resource that a deletion has left in place is a profile whose deletion in waves needs an operator.
+fn is_deletion_stopped(left: &Value) -> bool {
+    let intent = RolloutIntent::of(Kind::Profile, left);
+    intent.is_deleting && !intent.warnings().is_empty()
 }

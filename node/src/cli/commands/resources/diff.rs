@@ -72,7 +72,9 @@ impl Diff {
             let Some(merged) = merged.or_else(|| (!undelivered.is_empty()).then(|| live.clone())) else {
                 continue;
             };
-            undelivered.iter().for_each(|why| note(&format!("Warning: {}: {why}", manifest.display_name())));
+            undelivered.iter().for_each(|why| {
+                note(&format!("Warning: {} is stored, but not delivered: {why}", manifest.display_name()))
+            });
             let path = format!("{}/{}", manifest.namespace, manifest.display_name());
             let diff = unified(
                 &format!("live/{path}"),

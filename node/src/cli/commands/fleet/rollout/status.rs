@@ -49,6 +49,8 @@ struct RolloutWatch<'a> {
     argument: &'a str,
     /// The rollout being watched; `None` while the command waits for the subject's newest content instead.
     rollout: Option<String>,
+    /// The last rollout that the command has seen in progress.
+    followed: Option<String>,
     /// The lines printed last.
     shown: Vec<String>,
 }
@@ -94,7 +96,7 @@ impl<'a> RolloutWatch<'a> {
             Err(_) => parse_one(argument)
                 .map(|(resource, name)| Some(last_change(resource, &session.namespace, &name)))?,
         };
-        Ok(Self { session, subject, argument, rollout, shown: vec![] })
+        Ok(Self { session, subject, argument, rollout, followed: None, shown: vec![] })
     }
 
     /// Prints what has changed, and returns the outcome so far. The cause of a stop is empty if it has been printed.
@@ -106,7 +108,14 @@ impl<'a> RolloutWatch<'a> {
             _ if now.waiting.as_ref().is_some_and(|waiting| waiting.reason == LOST) => {
                 return Ok(ChangeVerdict::Stopped(String::new()));
             }
-            RolloutStatusPhase::Running | RolloutStatusPhase::Pending => return Ok(ChangeVerdict::Waiting),
+            RolloutStatusPhase::Running | RolloutStatusPhase::Pending => {
+                self.followed = Some(name);
+                return Ok(ChangeVerdict::Waiting);
+            }
+            // The change that the caller is waiting for was withdrawn, even if the subject is in order now.
+            RolloutStatusPhase::Undone if self.followed.as_ref() == Some(&name) => {
+                return Ok(ChangeVerdict::Stopped(String::new()));
+            }
             RolloutStatusPhase::Finished if !now.has_lost => ChangeVerdict::Reached,
             _ => ChangeVerdict::Stopped(String::new()),
         };

@@ -10,8 +10,10 @@ use driftless_model::v1::progress::{
 };
 use tokio::time::Instant;
 
+use super::manifests::check_stored;
 use crate::cli::client::context::CliSession;
 use crate::cli::failure::CliError;
+use crate::cli::manifest::ResourceManifest;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
 use crate::cli::output::short::short;
@@ -54,6 +56,10 @@ pub(super) struct ChangeWait {
     pub(super) reported: String,
     /// The versions that an app must have by channel; its newest if empty.
     pub(super) versions: BTreeMap<String, String>,
+    /// The manifest that must remain the resource's newest content, if the command has one.
+    pub(super) manifest: Option<ResourceManifest>,
+    /// The newest edit at which the manifest was compared.
+    pub(super) compared_at: String,
 }
 
 impl ChangeGoal<'_> {
@@ -138,7 +144,11 @@ impl ChangeGoal<'_> {
                 )
             }
         };
-        if let unknown @ 1.. = counts.unknown_sites {
+        // A site has one state, so one that a pin holds back is not also unknown.
+        let has_states = self.stage == PropagationStage::Applied && !progress.states.0.is_empty();
+        if let unknown @ 1.. =
+            if has_states { progress.states.of(&ChangeState::Unknown) } else { counts.unknown_sites }
+        {
             text.push_str(&format!(", {unknown} unknown"));
         }
         if !progress.silent.is_empty() {
@@ -168,6 +178,10 @@ impl ChangeGoal<'_> {
         };
         let progress =
             session.call(&ChangeProgressRequest { change: wait.change.clone(), query }).await?.body;
+        if let Some(manifest) = wait.manifest.as_ref().filter(|_| wait.compared_at != progress.event) {
+            check_stored(session, std::slice::from_ref(manifest)).await?;
+            wait.compared_at.clone_from(&progress.event);
+        }
         if self.stage == PropagationStage::Synced {
             wait.change = ChangeReference::Event(progress.event.clone());
         }

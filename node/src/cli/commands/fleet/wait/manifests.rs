@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 
 use driftless_core::name::Kind;
+use driftless_fleet::rollout::DELETING;
 use driftless_model::decode;
-use driftless_model::meta::{RawResource, ResourceMut};
+use driftless_model::meta::{RawMetadata, RawResource, ResourceMut};
 use driftless_model::resources::app::AppResourceSpec;
 use driftless_model::resources::rollout::RolloutResource;
 use serde_json::Value;
@@ -46,6 +47,7 @@ pub(super) async fn check_stored(
         let (name, location) = (manifest.display_name(), &manifest.location);
         let problem = match live {
             None => "does not exist",
+            Some(live) if RawMetadata::of(&live).annotation(DELETING).is_some() => "is being deleted",
             Some(live) if changes_spec(manifest, &live) => "differs from its manifest",
             Some(_) => continue,
         };
