@@ -58,7 +58,7 @@ pub struct ChangeCheck {
 /// What a site's configuration must contain.
 enum ChangeContent {
     /// A revision of a profile, or versions of an app's channels, which pins and rollouts assign to sites.
-    Slots(SubjectSlots),
+    Slots(Box<SubjectSlots>),
     /// The absence of a deleted profile.
     NoProfile,
     /// The current state of a document, which applies to all its sites at once; `None` if it is deleted.
@@ -82,7 +82,7 @@ impl ChangeCheck {
     }
 
     fn of_slots(document: Document, slots: SubjectSlots) -> Self {
-        let content = ChangeContent::Slots(slots);
+        let content = ChangeContent::Slots(Box::new(slots));
         Self { document, content, proof: DeliveryProof::Report, written_ms: 0, selection: None, mask: None }
     }
 

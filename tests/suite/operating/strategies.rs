@@ -103,13 +103,14 @@ fn undo_of_a_fix_returns_to_the_base_and_undone_content_stays_blocked() {
     runs(&fleet, ["spring", "spring"]);
     assert!(with_file(&fleet, &profile("summer-17", false), "replace").ok().stderr.contains("is pinned"));
 
+    apply(&fleet, &profile("spring", false), "").ok();
     let mut floor = profile("none", false);
     (floor["metadata"]["name"], floor["spec"]["priority"]) = (json!("floor"), json!(3));
     let both = json!({"apiVersion": "v1", "kind": "List", "items": [profile("autumn", false), floor]});
     apply(&fleet, &both, FLAGS).ok();
     runs(&fleet, ["none", "spring"]);
     let event = fleet.json("hub-eu", &["status"])["changes"][0]["event"].as_str().unwrap().to_owned();
-    assert!(run(&fleet, &format!("revert {event} --all")).ok().stdout.contains("2 of 2"));
+    assert!(run(&fleet, &format!("revert {event} --all")).ok().stderr.contains("2 of 2"));
     runs(&fleet, ["spring", "spring"]);
 }
 

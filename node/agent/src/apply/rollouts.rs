@@ -220,6 +220,7 @@ impl ApplierLoop {
             }
             self.rollouts.overridden = overridden;
         }
+        self.rollouts.follows_plain_change &= self.rollouts.overridden.is_empty();
         // An unconfirmed configuration is no way back.
         let open = last.filter(|_| !self.rollouts.progress.is_confirmed);
         let (good, good_goal) = match open {

@@ -141,7 +141,7 @@ impl RolloutCase {
     }
 
     async fn merge(&mut self) {
-        self.fleet.merge().await;
+        self.fleet.merge();
         let hotfixes = self.model.merged(self.fleet.homes, &self.fleet.subject(0).await);
         if !hotfixes.is_empty() {
             let desired = self.fleet.desired(0).await;
@@ -158,7 +158,11 @@ impl RolloutCase {
             return true;
         }
         let (applied, passes) = self.fleet.claim(hub).await;
-        let having = self.model.sites_having(hub, subject.content);
+        // Without a strategy, an app's spec has the base, and only a rollout names the wanted version.
+        let is_implicit = self.fleet.kind == Kind::App && !subject.has_strategy;
+        let targets = if is_implicit { self.fleet.targets(hub).await } else { vec![] };
+        let wanted = targets.into_iter().chain([subject.content]);
+        let having = wanted.map(|content| self.model.sites_having(hub, content)).max().unwrap();
         self.fleet.check(applied <= having && (!passes || having == SITES), "a claim of success is true");
         passes
     }

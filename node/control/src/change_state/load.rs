@@ -99,7 +99,7 @@ pub(crate) async fn check_of(
         } else {
             SubjectSlots::newest(document, &resource, &context.rollouts, change.rollouts_since_edit)
         };
-        check.content = ChangeContent::Slots(slots);
+        check.content = ChangeContent::Slots(Box::new(slots));
         let edit = ResourceEdit::of(change.event);
         // A label or an annotation of the user's own means nothing to sites.
         if !edit.writes_own_metadata() && edit.content().next().is_none() {
@@ -205,7 +205,7 @@ impl StoredChange {
             _ => vec![],
         };
         if !wanted.is_empty() {
-            ChangeContent::Slots(SubjectSlots::new(document, resource, wanted, &context.rollouts))
+            ChangeContent::Slots(Box::new(SubjectSlots::new(document, resource, wanted, &context.rollouts)))
         } else if edit.is_replaced_in(resource) {
             ChangeContent::Superseded
         } else {

@@ -53,7 +53,7 @@ struct RolloutSubjectState {
 /// The way by which the wanted content reaches sites, or the reason why there is none.
 enum SlotRoute {
     /// A running or paused rollout delivers it.
-    UnderWay(RolloutMove),
+    UnderWay(Box<RolloutMove>),
     /// A rollout that has not begun will deliver it. It has no name until a hub has created it.
     Pending(Option<String>),
     /// It is the base.
@@ -263,7 +263,7 @@ impl RolloutSubjectState {
     fn route(&self, wanted: &WantedSlot, rollouts: &[RolloutResource]) -> SlotRoute {
         let slot = &wanted.slot;
         if let Some(moved) = self.moves.under_way(slot).find(|moved| self.contains(wanted, &moved.to)) {
-            return SlotRoute::UnderWay(moved.clone());
+            return SlotRoute::UnderWay(Box::new(moved.clone()));
         }
         if self.is_in_base(wanted) {
             return SlotRoute::Base;

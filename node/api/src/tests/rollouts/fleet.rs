@@ -116,16 +116,16 @@ impl RolloutFleet {
             put_in(&fleet.hubs[0], Kind::Member, &format!("{name}.n1"), member).await;
             edge.bench.merge_from(&fleet.hubs[0].bench);
         }
-        fleet.merge().await;
+        fleet.merge();
         fleet.write(0, WriteVerb::Replace, Content::FIRST, has_strategy).await;
         let apps = if kind == Kind::App { json!([{"app": "pos", "channel": "stable"}]) } else { json!([]) };
         let floor = json!({"spec": {"priority": 0, "selector": {"matchAll": true}, "apps": apps}});
         put_in(&fleet.hubs[0], Kind::Profile, "floor", floor).await;
-        fleet.merge().await;
+        fleet.merge();
         for site in 0..SITES {
             fleet.visit(site).await;
         }
-        fleet.merge().await;
+        fleet.merge();
         fleet
     }
 
@@ -250,7 +250,7 @@ impl RolloutFleet {
     }
 
     /// Lets the hubs exchange their events until they have the same.
-    pub(super) async fn merge(&mut self) {
+    pub(super) fn merge(&mut self) {
         let before = self.positions();
         self.hubs[0].bench.merge_from(&self.hubs[1].bench);
         self.hubs[1].bench.merge_from(&self.hubs[0].bench);
@@ -364,6 +364,12 @@ impl RolloutFleet {
                 .filter(|wave| *wave < SITES - 1),
         });
         open.collect()
+    }
+
+    /// Returns the targets of the rollouts that can still determine what a site runs.
+    pub(super) async fn targets(&self, hub: usize) -> Vec<Content> {
+        let rollouts = self.rollouts(hub).await;
+        rollouts.iter().filter_map(|rollout| Some(self.content_of(&rollout.moved()?.to))).collect()
     }
 
     pub(super) fn positions(&self) -> [u64; 2] {

@@ -90,6 +90,10 @@ impl RolloutWriter<'_> {
                     self.write_moves(&rollout, &kept, json!({}), "it is over")?;
                 }
             }
+            // The undo of a later rollout has taken this one with it.
+            Some(moved) if moved.state == RolloutMoveState::Undo && rollout.status.undone_at.is_empty() => {
+                status.undone_at = rfc3339(self.now_ms);
+            }
             Some(moved) if moved.hubs.len() > 1 && rollout.programme.previous_coordinator.is_some() => {
                 status.coordinated_apart = true;
             }
