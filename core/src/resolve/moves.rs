@@ -87,6 +87,10 @@ pub struct RolloutMove {
     /// Time within which an edge must reach a hub and pass its check after the change, or else revert it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirm_within_ms: Option<u64>,
+    /// Whether the rollout is undone, and its sites skip the targets of aborted rollouts that they ran before it. Nodes
+    /// before 0.3.0 neither write nor read this, and return to such a target.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub returns_to_base: bool,
 }
 
 /// A wave that a rollout has reached, and how far it has admitted its sites.
@@ -165,8 +169,14 @@ impl RolloutMoves {
         site: &SiteAttributes<'_>,
         taken_up: &BTreeMap<String, u64>,
     ) -> Option<&RolloutMove> {
-        let candidates =
-            self.counting().filter(|found| found.slot == slot && found.state != RolloutMoveState::Undo);
+        let returns = self.counting().filter(|found| found.slot == slot && found.returns_to_base);
+        let returned_at = returns.filter_map(|found| taken_up.get(&found.id)).max();
+        let is_left = |found: &RolloutMove| match found.state {
+            RolloutMoveState::Undo => true,
+            RolloutMoveState::Abort => taken_up.get(&found.id) < returned_at,
+            RolloutMoveState::Run | RolloutMoveState::Pause => false,
+        };
+        let candidates = self.counting().filter(|found| found.slot == slot && !is_left(found));
         let placed = candidates.filter_map(|found| {
             let is_next = || (self.admits(found) && found.reaches(site)).then_some(u64::MAX);
             Some((taken_up.get(&found.id).copied().or_else(is_next)?, found))
@@ -289,6 +299,7 @@ impl RolloutMove {
         self.number = self.number.max(other.number);
         self.generation = self.generation.max(other.generation);
         self.steps = self.steps.max(other.steps);
+        self.returns_to_base |= other.returns_to_base;
         self.hubs.extend(other.hubs);
         self.held_back.extend(other.held_back);
         let is_alike = |(own, theirs): &(&ReachedWave, &ReachedWave)| own.selector == theirs.selector;

@@ -99,7 +99,7 @@ fn undo_of_a_fix_returns_to_the_base_and_undone_content_stays_blocked() {
         apply(&fleet, &profile(&menu, false), FLAGS).ok();
         runs(&fleet, [&menu, "spring"]);
     }
-    run(&fleet, "rollout undo profile/base").ok();
+    assert!(run(&fleet, "rollout undo profile/base").ok().stderr.contains("may still run"));
     runs(&fleet, ["spring", "spring"]);
     assert!(with_file(&fleet, &profile("summer-17", false), "replace").ok().stderr.contains("is pinned"));
 

@@ -189,7 +189,11 @@ fn follow_with_rollouts(
                 writer.follow_subject(&subject.document)?;
             }
         }
-        (Kind::Rollout, ..) => writer.follow(document)?,
+        (Kind::Rollout, ..) => {
+            writer.follow(document)?;
+            let rollout = Rollout::read(writer.replica, document)?;
+            return Ok(rollout.and_then(|rollout| rollout.undo_warning()).into_iter().collect());
+        }
         (_, _, Some(subject)) => {
             return writer.follow_write(subject, before.map_or(&Value::Null, |view| &view.resource), reason);
         }

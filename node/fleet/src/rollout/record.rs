@@ -101,6 +101,21 @@ impl Rollout {
             .filter(|id| *id != self.status.id)
     }
 
+    /// Returns a warning if this rollout is undone, but may have left sites on the targets of aborted ones.
+    pub fn undo_warning(&self) -> Option<String> {
+        let undone = self.moved().filter(|moved| moved.state == RolloutMoveState::Undo)?;
+        let aborted = self
+            .moves
+            .counting()
+            .filter(|other| other.slot == undone.slot && other.state == RolloutMoveState::Abort);
+        let names: Vec<&str> = aborted.map(|other| other.rollout.as_str()).collect();
+        let warning = format!(
+            "sites that it did not reach may still run the target of the aborted {}; undo that too, or apply the old manifest",
+            names.join(" or ")
+        );
+        (!names.is_empty()).then_some(warning)
+    }
+
     /// Returns the phase.
     pub fn phase(&self) -> RolloutPhase {
         let ended = self.moved().map(|moved| moved.state).filter(|state| *state > RolloutMoveState::Pause);

@@ -23,7 +23,7 @@ use crate::rollout::coordinator::RolloutWait;
 use crate::rollout::intent::RolloutIntent;
 
 /// Maximum number of aborted rollouts per subject whose targets sites may still be running.
-const ABORTED_MAX: usize = 16;
+pub(super) const ABORTED_MAX: usize = 16;
 
 /// The first step of a rollout, and the profile specs to archive for it.
 pub(super) struct RolloutStartPlan {

@@ -14,7 +14,7 @@ use driftless_model::meta::{Condition, ConditionStatus};
 use driftless_model::resources::rollout::{RolloutResourceSpec, RolloutStatus};
 use serde_json::{Value, json};
 
-use super::begin::RolloutStartPlan;
+use super::begin::{ABORTED_MAX, RolloutStartPlan};
 use super::{Rollout, RolloutPhase, status_of};
 use crate::hubs::content::UNDER_REPLICATED;
 use crate::inputs::archive;
@@ -90,7 +90,7 @@ impl RolloutWriter<'_> {
                     self.write_moves(&rollout, &kept, json!({}), "it is over")?;
                 }
             }
-            // The undo of a later rollout has taken this one with it.
+            // Another rollout has undone this one.
             Some(moved) if moved.state == RolloutMoveState::Undo && rollout.status.undone_at.is_empty() => {
                 status.undone_at = rfc3339(self.now_ms);
             }
@@ -181,7 +181,12 @@ impl RolloutWriter<'_> {
         let mut all = vec![moved.clone()];
         let (undone, others): (Vec<RolloutMove>, _) =
             rollout.moves.counting().cloned().partition(|found| found.state == RolloutMoveState::Undo);
-        all.extend(undone.into_iter().take(UNDONE_MAX));
+        // An undone step also keeps its sites from returning to the targets of aborted ones.
+        all.extend(undone.into_iter().take(if others.is_empty() {
+            UNDONE_MAX
+        } else {
+            UNDONE_MAX + ABORTED_MAX
+        }));
         // Abort any step still in progress in this slot, because its `Rollout` has been deleted.
         all.extend(others.into_iter().map(|other| {
             let state =
@@ -247,15 +252,16 @@ impl RolloutWriter<'_> {
         let (moved, what) = match state {
             RolloutMoveState::Run | RolloutMoveState::Pause => (RolloutMove { state, ..moved }, "paused"),
             RolloutMoveState::Abort => (ended(moved, state), "aborted"),
-            RolloutMoveState::Undo => (ended(moved, state), "undone"),
+            RolloutMoveState::Undo => {
+                (RolloutMove { returns_to_base: true, ..ended(moved, state) }, "undone")
+            }
         };
-        // Sites return to the base, and not to the target of a rollout that this one replaced or repeated.
+        // A retry of a finished rollout would keep its sites on the target.
         let is_undone_too = |other: &RolloutMove| {
-            let is_leftover = other.state == RolloutMoveState::Abort || other.from == other.to;
             state == RolloutMoveState::Undo
                 && other.slot == moved.slot
-                && other.number < moved.number
-                && is_leftover
+                && other.from == moved.to
+                && other.to == moved.to
         };
         let all = with(rollout, moved.clone()).into_iter();
         let all: Vec<_> =
