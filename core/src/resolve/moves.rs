@@ -10,11 +10,15 @@
 //! | `status.since.<slot>` | the lowest [`RolloutMove::number`] that is still in effect |
 //! | `status.base.<slot>` | the last revision or version that was released to all sites |
 //! | `status.staged.<slot>.<target>` | the hub at which an operator wrote a target without releasing it to all sites |
+//! | `status.released.<slot>.<revision>` | a revision that an operator gave to all sites at once, with the number of the next rollout |
 //!
 //! `status.base` is the base if the spec has a strategy in `spec.rollout`, so the spec can always state the newest
 //! intent. It is also the base of an unpinned slot that has a staged target. Removing a pin or a strategy removes the
 //! staged targets that its hub knows, so this happens only if another hub staged one concurrently. The merge then
 //! releases nothing that the operator had not seen.
+//!
+//! Likewise, pinning a profile or adding a strategy removes the released revisions that its hub knows. One that remains is
+//! a concurrent hotfix, and replaces the base from which rollouts start, unless one of them has already finished.
 //!
 //! A hub writes its own register and removes the others that it has seen. Concurrent writes therefore coexist, and
 //! readers join them. Nodes without rollout support thus still build identical documents.
@@ -157,6 +161,19 @@ impl RolloutMoves {
                 moves.in_status.insert(slot.clone());
             }
         }
+        let is_current = |number: &Value| {
+            number.as_u64() > Some(moves.since.get(REVISION_SLOT).map_or(0, |since| (*since).into()))
+        };
+        let released =
+            entries(&resource["status"]["released"][REVISION_SLOT]).filter(|(_, number)| is_current(number));
+        let is_rollout_base = spec["rollout"].is_object()
+            || moves
+                .counting()
+                .any(|found| found.slot == REVISION_SLOT && found.from == moves.written(REVISION_SLOT));
+        if let Some((hotfix, _)) = released.last().filter(|_| is_rollout_base) {
+            moves.written.insert(REVISION_SLOT.to_owned(), hotfix.clone());
+            moves.in_status.insert(REVISION_SLOT.to_owned());
+        }
         moves
     }
 
@@ -194,7 +211,7 @@ impl RolloutMoves {
         self.counting().find(is_undone).map_or(written, |undone| &undone.from)
     }
 
-    /// Returns the slots whose base is stored in `status.base` rather than in the spec.
+    /// Returns the slots whose base is stored in the status rather than in the spec.
     pub fn slots_in_status(&self) -> impl Iterator<Item = &str> {
         self.in_status.iter().map(String::as_str)
     }

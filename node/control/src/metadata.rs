@@ -11,7 +11,7 @@ mod long_text;
 
 use std::collections::BTreeMap;
 
-use driftless_core::document::NODE_ANNOTATIONS as PREFIX;
+use driftless_core::document::{NODE_ANNOTATIONS as PREFIX, is_node_annotation};
 use driftless_fleet::deletion::{DELETION, FINALIZER};
 use driftless_model::meta::{
     MetadataField, MetadataMut, RawMetadata, RawResource, ResourceField, ResourceMut,
@@ -20,6 +20,9 @@ use serde_json::{Map, Value, json};
 
 use crate::ownership::Ownership;
 use long_text::{joined, split};
+
+/// Fields in the status of a profile or app that only decide how its writes merge with those of other hubs.
+const MERGE_RECORDS: [&str; 2] = ["released", "staged"];
 
 /// List-valued metadata fields, each with the annotation prefix of its elements.
 const LISTS: [(MetadataField, &str); 2] =
@@ -41,7 +44,24 @@ pub(crate) fn is_reserved(annotation: &str) -> bool {
 pub fn to_served(stored: &Value) -> Value {
     let (mut resource, owners) = to_served_with_ownership(stored);
     show_managers(&mut resource, &owners);
+    let is_subject = matches!(RawResource::new(stored).kind(), Some("Profile" | "App"));
+    if is_subject && let Some(status) = stored.get("status").and_then(Value::as_object) {
+        let mut status = status.clone();
+        status.retain(|field, _| !MERGE_RECORDS.contains(&field.as_str()));
+        let mut fields = ResourceMut::new(&mut resource);
+        if status.is_empty() {
+            fields.remove(ResourceField::Status);
+        } else {
+            fields.set(ResourceField::Status, status);
+        }
+    }
     resource
+}
+
+/// Returns whether the register at a JSON pointer is one that nodes keep for themselves, and do not show to clients.
+pub fn is_internal_register(path: &str) -> bool {
+    let field = path.strip_prefix("/status/").and_then(|below| below.split('/').next());
+    is_node_annotation(path) || field.is_some_and(|field| MERGE_RECORDS.contains(&field))
 }
 
 /// Adds `metadata.managedFields` to a resource, if any field has a manager.

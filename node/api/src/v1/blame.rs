@@ -14,7 +14,7 @@ use driftless_control::error::{StatusError, named};
 use driftless_control::metadata;
 use driftless_control::provenance::{attributed_event, attributed_value};
 use driftless_control::trace::node_of;
-use driftless_core::document::{DocumentState, Stamped, is_node_annotation, view};
+use driftless_core::document::{DocumentState, Stamped, view};
 use driftless_core::ids::EventId;
 use driftless_core::name::Document;
 use driftless_fleet::node_replica::NodeReplica;
@@ -107,7 +107,7 @@ fn values(held: &NodeReplica, state: &DocumentState) -> Vec<BlamedValue> {
         let write = AttributedWrite { node, ..attributed_value(state, winner) };
         Some(BlamedValue { path: path.to_owned(), concurrent: values.len() - 1, write })
     };
-    state.registers().filter(|(path, _)| !is_node_annotation(path)).filter_map(entry).collect()
+    state.registers().filter(|(path, _)| !metadata::is_internal_register(path)).filter_map(entry).collect()
 }
 
 /// Returns the name of the node that wrote an event to which a state refers.

@@ -13,11 +13,12 @@ use axum::http::Uri;
 use axum::response::{IntoResponse as _, Response};
 use driftless_control::documents::readable;
 use driftless_control::error::{StatusError, named};
+use driftless_control::metadata::is_internal_register;
 use driftless_control::provenance::value_of;
 use driftless_control::resource_version::{LAST_APPLIED, ResourceVersionCodec};
 use driftless_control::threads::blocking;
 use driftless_control::trace::{node_of, void};
-use driftless_core::document::{DocumentState, Effect, is_node_annotation};
+use driftless_core::document::{DocumentState, Effect};
 use driftless_core::event::{Event, RegisterOperation};
 use driftless_core::ids::EventId;
 use driftless_core::name::Document;
@@ -171,7 +172,7 @@ fn operations(event: &Event) -> Vec<RecordedOperation> {
     event
         .operations()
         .iter()
-        .filter(|operation| !is_node_annotation(operation.path()))
+        .filter(|operation| !is_internal_register(operation.path()))
         .map(recorded)
         .collect()
 }

@@ -103,6 +103,11 @@ impl RolloutTask {
             self.changed.remove(document);
         }
         let rollout = read(&self.control, document).await?;
+        // It may have ended since the last write, and no later round looks at it.
+        if rollout.as_ref().is_some_and(|found| found.phase().is_over() && found.status().phase.is_open()) {
+            let followed = document.clone();
+            self.write(move |writer| writer.follow(&followed)).await?;
+        }
         let Some(rollout) =
             rollout.filter(|found| !found.phase().is_over() && !found.status().phase.as_str().is_empty())
         else {

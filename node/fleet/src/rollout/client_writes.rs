@@ -109,9 +109,13 @@ fn check_subject_write(
     resource: &mut Value,
 ) -> Result<Option<FieldError>, StoreError> {
     let kind = document.kind();
-    let is_plain =
-        |resource: &Value| strategy(resource).is_none() && RawResource::new(resource).status().is_null();
-    if is_plain(before) && is_plain(resource) && ![before, resource].into_iter().any(is_pinned) {
+    let is_plain = |resource: &Value| {
+        strategy(resource).is_none() && RawResource::new(resource).status().is_null() && !is_pinned(resource)
+    };
+    let others = if kind == Kind::Profile && !before.is_null() { other_hubs(replica)? } else { vec![] };
+    // An older hub would leave the record of a release in place while it changes the profile.
+    let has_rivals = !others.is_empty() && lacking(others, Capability::RolloutStrategies).is_none();
+    if is_plain(before) && is_plain(resource) && !has_rivals {
         return Ok(None);
     }
     // New content is a newer intent than a deletion in waves. A revert that recreates a profile copies the mark too.
@@ -142,6 +146,9 @@ fn check_subject_write(
             refused
         }
     };
+    if kind == Kind::Profile {
+        write.record_release(resource, has_rivals);
+    }
     Ok(refused)
 }
 

@@ -1,4 +1,4 @@
-//! Maintains `status.base` and `status.staged` in a client's write of a profile or app.
+//! Maintains `status.base`, `status.staged` and `status.released` in a client's write of a profile or app.
 //!
 //! They are written in the same event as the content, so no replica ever sees the content without the base that holds
 //! it back. [`driftless_core::resolve::moves`] says how resolution reads them.
@@ -29,6 +29,9 @@ pub(in crate::rollout) struct StoredBases {
     /// The name of the hub that staged each target, by slot and target.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::rollout) staged: BTreeMap<String, BTreeMap<String, String>>,
+    /// The number of the next rollout when a revision was given to all sites at once, by slot and revision.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(in crate::rollout) released: BTreeMap<String, BTreeMap<String, u32>>,
 }
 
 /// A client's write of a profile or app at one hub.
@@ -100,7 +103,10 @@ impl SubjectWrite<'_> {
             let version = |app| RawAppChannels::of(app).versions().find(|(channel, _)| *channel == slot);
             if self.kind == Kind::App && version(self.before) == version(resource) {
                 RawAppChannels::set(resource, slot, moves.written(slot));
-            } else if self.kind == Kind::Profile && ProfileSpecView::of(resource).revision.is_empty() {
+            } else if self.kind == Kind::Profile
+                && ["", ProfileSpecView::of(self.before).revision]
+                    .contains(&ProfileSpecView::of(resource).revision)
+            {
                 ProfileSpecMut::new(ResourceMut::new(resource).spec()).pin(moves.written(slot));
             }
             bases.base.remove(slot);
@@ -135,6 +141,23 @@ impl SubjectWrite<'_> {
         bases.store(resource);
     }
 
+    /// Records the revision that a write gives to all sites of a profile at once, so that a rollout which another hub
+    /// starts concurrently cannot take it away. Without `has_rivals`, no hub can do that.
+    pub(super) fn record_release(&self, resource: &mut Value, has_rivals: bool) {
+        let mut bases = StoredBases::of(resource);
+        let [earlier, intent] =
+            [self.before, &*resource].map(|profile| RolloutIntent::of(Kind::Profile, profile));
+        let is_held = intent.strategy.is_some() || !ProfileSpecView::of(resource).revision.is_empty();
+        if is_held || earlier.target(REVISION_SLOT) != intent.target(REVISION_SLOT) {
+            let target =
+                intent.target(REVISION_SLOT).filter(|_| has_rivals && !is_held && !self.before.is_null());
+            let entry =
+                target.map(|target| [(target.to_owned(), RolloutMoves::of(resource).next_number())].into());
+            bases.released = entry.map(|entry| (REVISION_SLOT.to_owned(), entry)).into_iter().collect();
+        }
+        bases.store(resource);
+    }
+
     /// Returns whether a profile's pin is one that an earlier rollout left, rather than one that its manifest sets.
     fn has_leftover_pin(&self, resource: &Value) -> bool {
         ProfileSpecView::of(resource).revision == RolloutMoves::of(self.before).written(REVISION_SLOT)
@@ -156,7 +179,7 @@ impl StoredBases {
     fn store(&self, resource: &mut Value) {
         if *self != Self::of(resource) {
             let status = ResourceMut::new(resource).status();
-            merge_patch(status, &json!({"base": null, "staged": null}));
+            merge_patch(status, &json!({"base": null, "staged": null, "released": null}));
             merge_patch(status, &encode(self));
         }
     }

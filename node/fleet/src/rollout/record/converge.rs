@@ -95,25 +95,23 @@ impl RolloutWriter<'_> {
             // Older nodes read the base only from the spec.
             for slot in moves.slots_in_status() {
                 let patch = slot_patch(&subject, slot, moves.written(slot));
-                self.patch(
-                    document,
-                    patch,
-                    "rollout base restored: another hub staged a change concurrently",
-                )?;
+                self.patch(document, patch, "rollout base restored: another hub wrote concurrently")?;
             }
         }
         let conflicts = self.replica.state(document)?.map(|state| state.conflicts()).unwrap_or_default();
         let paths = conflicts.into_iter().map(|found| found.path);
-        let staged: Vec<String> = paths.filter(|path| path.starts_with("/status/staged/")).collect();
+        let staged: Vec<String> = paths
+            .filter(|path| path.starts_with("/status/staged/") || path.starts_with("/status/released/"))
+            .collect();
         if staged.is_empty() {
             return Ok(());
         }
-        self.write(document, ChangeRequest::Acknowledge(staged), "rollout targets were staged concurrently")
+        self.write(document, ChangeRequest::Acknowledge(staged), "rollout targets were written concurrently")
     }
 
     /// Returns whether [`Self::follow_subject`] can have anything to do for a stored resource.
     pub fn may_need_following(resource: &Value) -> bool {
-        strategy(resource).is_some() || !StoredBases::of(resource).staged.is_empty()
+        strategy(resource).is_some() || StoredBases::of(resource) != StoredBases::default()
     }
 
     fn converge(

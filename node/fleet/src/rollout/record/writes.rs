@@ -395,14 +395,18 @@ fn base_patch(rollout: &Rollout, base: &str) -> Value {
 
 /// Returns the patch that sets a base: in the status of a subject with a strategy, and otherwise in its spec.
 pub(super) fn slot_patch(subject: &View, slot: &str, base: &str) -> Value {
-    let value = json!({slot: base});
-    if strategy(&subject.resource).is_some() {
-        return json!({"status": {"base": value}});
+    let (value, stored) = (json!({slot: base}), StoredBases::of(&subject.resource));
+    let has_strategy = strategy(&subject.resource).is_some();
+    let mut patch = match subject.document.kind() {
+        _ if has_strategy => json!({"status": {"base": value}}),
+        Kind::App => json!({"spec": {"channels": value}}),
+        _ => json!({"spec": value}),
+    };
+    if !has_strategy && stored.base.contains_key(slot) {
+        patch["status"]["base"][slot] = Value::Null;
     }
-    let is_app = subject.document.kind() == Kind::App;
-    let mut patch = if is_app { json!({"spec": {"channels": value}}) } else { json!({"spec": value}) };
-    if StoredBases::of(&subject.resource).base.contains_key(slot) {
-        *ResourceMut::new(&mut patch).status() = json!({"base": {slot: null}});
+    if !stored.released.is_empty() {
+        patch["status"]["released"] = Value::Null;
     }
     patch
 }

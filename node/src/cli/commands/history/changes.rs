@@ -143,7 +143,6 @@ fn changes(entry: &HistoryRecord) -> String {
         .operations
         .iter()
         .filter(|operation| !operation.path.contains("last-applied-configuration"))
-        .filter(|operation| !operation.path.starts_with("/status/staged/"))
         .map(|operation| {
             let path = dotted(&operation.path);
             match operation.op {
