@@ -16,6 +16,7 @@ use driftless_control::authorization::check_reading;
 use driftless_control::error::StatusError;
 use driftless_control::feed::ResourceType;
 use driftless_control::feed::{ReadConsistency, object};
+use driftless_control::metadata::to_served;
 use driftless_control::write::warnings::of_provisional;
 use driftless_core::name::{Document, Kind};
 use driftless_core::store::StoreError;
@@ -102,7 +103,8 @@ fn rollout_states(
     let mut states = BTreeMap::new();
     for document in documents.iter().filter(|document| matches!(document.kind(), Kind::Profile | Kind::App)) {
         let view = held.get(document)?.filter(|view| view.status().is_object());
-        states.extend(view.map(|view| (document.clone(), view.status().clone())));
+        let status = view.map(|view| ResourceMut::new(&mut to_served(&view.resource)).status().take());
+        states.extend(status.filter(Value::is_object).map(|status| (document.clone(), status)));
     }
     Ok(states)
 }
