@@ -74,7 +74,9 @@ fn site_keeps_the_changes_that_it_reported_and_a_bundle_reports_more() {
     patch(r#"{"scales":2}"#);
     let changes = || fleet.json("hub-eu", &["status"])["changes"].clone();
     until("the connected site reports", || changes()[0]["states"] == json!({"Masked": 1, "Offline": 1}));
-    assert_eq!(changes()[2]["states"], json!({"Applied": 2}), "{}", changes());
+    until("the offline site counts for the earlier change", || {
+        changes()[2]["states"] == json!({"Applied": 2})
+    });
 
     let carry = |from: &str, to: &str, more: &[&str]| {
         let bundle = fleet.path(&format!("{from}.bundle")).display().to_string();
