@@ -39,7 +39,7 @@ fn sample_site_is_applied_and_explained_and_its_app_is_pruned() {
     CommandResult::of_command(&mut prune, &settings("x", "1").to_string())
         .refused(1, &["managed by tooling \"driftless\""]);
 
-    assert!(run(&fleet, "get sites").ok().stdout.trim_end().ends_with(" 1/1"));
+    assert!(run(&fleet, "get sites").ok().stdout.contains(" 1/1 "));
     assert!(run(&fleet, "status").ok().stdout.contains("1 ready, 0 progressing, 0 failed"));
     let why = run(
         &fleet,

@@ -21,6 +21,8 @@ const QUOTED_SITES_MAX: usize = 3;
 const QUOTED_CHARS_MAX: usize = 2_000;
 /// Time that a step gives a site that was already failing to accept the target, in milliseconds.
 const ACCEPTANCE_MS: u64 = 5_000;
+/// Time that a silent site has after it reconnects to deliver all its reports, in milliseconds.
+const BACKLOG_MS: u64 = 5_000;
 /// Hint appended to messages about waits that only an operator can end.
 const PROMOTE_FULL: &str = "`rollout promote --full` moves all sites now";
 
@@ -43,6 +45,8 @@ struct StepObservations {
     updating_since_ms: BTreeMap<String, u64>,
     /// Sites that were seen to run the target at any step. The reports of older edges do not keep that fact.
     confirmed: BTreeSet<String>,
+    /// The last time at which a site was unconfirmed.
+    last_silence_ms: Option<u64>,
     soaks_since_ms: Option<u64>,
     /// Failed sites with their reasons. A failure during the soak time counts even if the site recovers.
     failed: BTreeMap<String, String>,
@@ -143,6 +147,7 @@ impl StepObservations {
             awaited: admitted.iter().map(|site| site.subject.name().to_owned()).collect(),
             updating_since_ms,
             confirmed,
+            last_silence_ms: None,
             soaks_since_ms: None,
             failed: BTreeMap::new(),
         }
@@ -154,6 +159,9 @@ impl StepObservations {
         let updating_since_ms = std::mem::take(&mut self.updating_since_ms);
         for site in admitted {
             let is_unconfirmed = self.is_unconfirmed(spec, site);
+            if is_unconfirmed {
+                self.last_silence_ms = Some(now_ms);
+            }
             if !(site.is_online || site.is_updated() || is_unconfirmed) {
                 continue;
             }
@@ -236,6 +244,11 @@ impl StepObservations {
             self.await_sites(steps, is_promoted, now_ms)?;
         }
         self.await_confirmations(steps)?;
+        // A site that has reverted the change first delivers its older report, in which the change was healthy.
+        let may_revert = spec.confirm_within_ms().is_some() && !is_promoted;
+        if may_revert && self.last_silence_ms.is_some_and(|silent_ms| now_ms - silent_ms < BACKLOG_MS) {
+            return Err(RolloutWait::new("Unconfirmed", "a site that was silent is delivering its reports"));
+        }
         if !is_promoted && !has_evidence(steps, wave) {
             self.soaks_since_ms = None;
             return seek_evidence(steps, wave);
