@@ -30,7 +30,7 @@ use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
 use crate::event::record::group::{GROUP_EVENTS_MAX, lacks_first_event};
 use crate::event::version_vector::VersionVector;
 use crate::name::Scope;
-use crate::store::{ScanOrder, Store, StoreError, WriteBatch, keys, scan_around};
+use crate::store::{Fsync, ScanOrder, Store, StoreError, WriteBatch, keys, scan_around};
 
 pub use entry::LogEntry;
 pub use find_by_digest::EarlierLogState;
@@ -229,11 +229,11 @@ impl EventLog {
 
     /// Appends all staged entries to the shared log and makes them durable with one fsync.
     pub fn commit(&mut self) -> Result<(), StoreError> {
-        self.commit_then(WriteBatch::default())
+        self.commit_then(WriteBatch::default(), Fsync::Now)
     }
 
     /// Commits the staged entries, and applies `last_batch` after them under the same fsync.
-    pub(crate) fn commit_then(&mut self, last_batch: WriteBatch) -> Result<(), StoreError> {
+    pub(crate) fn commit_then(&mut self, last_batch: WriteBatch, fsync: Fsync) -> Result<(), StoreError> {
         let _step = tracing::trace_span!("log").entered();
         let mut batch = WriteBatch::default();
         let mut record = BinaryWriter::default();
@@ -259,7 +259,7 @@ impl EventLog {
         if !last_batch.is_empty() {
             self.store.apply(last_batch)?;
         }
-        tracing::trace_span!("flush").in_scope(|| self.store.flush())?;
+        fsync.flush(&mut self.store)?;
         self.shared_last = last;
         for (scope, entry) in std::mem::take(&mut self.staged) {
             self.add_to_shared(scope, entry);

@@ -3,7 +3,7 @@
 //! A single writer *stages* changes with [`Replica::write`] and [`Replica::merge`], and then calls [`Replica::commit`],
 //! which makes them durable with one fsync. Only then may a node acknowledge an event or send it to a peer, so
 //! [`Replica::vector`], [`Replica::log`] and [`Replica::changes`] return only committed data. Document reads do see
-//! staged changes.
+//! staged changes. [`Replica::commit_unsynced`] separates a commit from its fsync.
 //!
 //! The replica reads no clock and no randomness: each write carries its time, and the configuration supplies the writer
 //! epoch. It knows nothing of peers. [`crate::owner`] wraps it for use from many threads.
@@ -16,6 +16,7 @@
 //! | `documents` | applying events to documents, the change feed for watches |
 //! | `storage` | the log, the catalog of scopes and documents, keys, missing events |
 
+mod commit;
 mod compaction;
 mod complete;
 mod documents;
@@ -29,6 +30,7 @@ mod storage;
 mod tests;
 mod write;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut, RangeInclusive};
 
@@ -41,12 +43,14 @@ use crate::ids::{Author, Digest, FleetId, WriterEpoch};
 use crate::log::{EarlierLogState, LogRead};
 use crate::name::Scope;
 use crate::store::{LowDiskSpace, Store, StoreError};
+use commit::CommitProgress;
 use documents::DocumentLayer;
 use integrity::IntegrityState;
 use merge::MergeState;
 use storage::ReplicaStorage;
 use storage::signer::OWN;
 
+pub use commit::{DurabilityBarrier, FinishedFsync, PendingFsync};
 pub use compaction::boot_retirement::EpochFencePolicy;
 pub use compaction::policy::CheckpointPolicy;
 pub use complete::ReplicaView;
@@ -127,6 +131,9 @@ pub struct CommitSummary {
 pub struct Replica<S: ?Sized = dyn Store> {
     admission: MergeState,
     integrity: IntegrityState,
+    commits: CommitProgress,
+    /// Local records that were looked up and do not exist. Every write of a client checks for a few markers.
+    absent_locals: RefCell<BTreeSet<String>>,
     /// Identifies this log, so that its positions are not mistaken for another log's.
     tag: u64,
     /// Set when an operation failed half-way. The replica then rejects all writes.
@@ -217,52 +224,6 @@ impl Replica {
     /// Returns the known enrolments, revocations and forks, which decide who may write what.
     pub fn authority(&self) -> &Authority {
         &self.storage().authority
-    }
-
-    /// Makes all staged changes durable with one fsync. Does nothing if nothing is staged.
-    ///
-    /// On error, no staged change may be treated as written, and the replica rejects writes until it is reopened.
-    pub fn commit(&mut self) -> Result<CommitSummary, StoreError> {
-        if self.poisoned {
-            return Err(StoreError::Poisoned);
-        }
-        self.documents.storage.close_group();
-        if self.documents.storage.log.staged().is_empty()
-            && !self.documents.storage.missing.has_repairable()
-            && !self.documents.feed.has_staged()
-            && !self.documents.storage.provisional.has_staged()
-        {
-            return Ok(CommitSummary {
-                position: self.documents.storage.log.position(),
-                scopes: BTreeSet::new(),
-            });
-        }
-        let size = self.documents.storage.log.staged_size();
-        let outcome = self.write_staged();
-        self.poison_on_error(outcome)?;
-        let committed = CommitSummary {
-            position: self.documents.storage.log.position(),
-            scopes: self.documents.publish(),
-        };
-        let settled = self.documents.flush_after_commit(size);
-        self.poison_on_error(settled)?;
-        Ok(committed)
-    }
-
-    /// Commits the log, then runs the work that waited for it: quarantined records, repairs and decommissions.
-    fn write_staged(&mut self) -> Result<(), StoreError> {
-        let mendable = self.documents.storage.missing.take_repairable();
-        let provisional = self.provisional_boundary();
-        if !provisional.is_empty() && self.authority().forks().any(|(scope, ..)| provisional.has_scope(scope))
-        {
-            self.documents.storage.drop_vanished_provisional();
-        }
-        self.documents.storage.commit_log()?;
-        if self.no_room.is_none() {
-            self.admission.merge_quarantined(&mut self.documents)?;
-        }
-        mendable.iter().try_for_each(|scope| self.integrity.repair(&mut self.documents, scope))?;
-        self.admission.conclude_decommissions(&mut self.documents)
     }
 
     /// Sets or clears the low-disk-space condition.

@@ -23,6 +23,7 @@ mod free_space;
 pub(crate) mod keys;
 mod memory;
 mod overlay;
+mod pending_flush;
 mod recording;
 
 use std::collections::BTreeMap;
@@ -35,6 +36,8 @@ pub use fault_injection::{FailureRates, FaultCounts, FaultyStore, StoreFault};
 pub use free_space::FreeDiskSpace;
 pub use memory::{MemoryReads, MemoryStore};
 pub use overlay::OverlayStore;
+pub(crate) use pending_flush::Fsync;
+pub use pending_flush::PendingFlush;
 pub use recording::{OperationLog, RecordingStore, ScriptedFailures, StoreOperation};
 
 #[doc(hidden)]
@@ -93,6 +96,27 @@ pub trait Store: Send + 'static {
     /// Costs next to nothing if the owner applied nothing since the last flush. The guarantee depends on the file
     /// system: see [`power_loss_risk`](Store::power_loss_risk).
     fn flush(&mut self) -> Result<(), StoreError>;
+
+    /// Hands every applied batch to the operating system, so that it survives a crash of the process, and returns the
+    /// fsync that makes it survive a loss of power.
+    ///
+    /// The fsync needs no access to the store, which stays usable meanwhile. The batches are durable once
+    /// [`PendingFlush::wait`] and then [`finish_flush`](Store::finish_flush) have succeeded. A flush that is dropped
+    /// instead is covered by the next. The default implementation flushes at once.
+    fn start_flush(&mut self) -> Result<PendingFlush, StoreError> {
+        self.flush().map(|()| PendingFlush::default())
+    }
+
+    /// Completes the flushes that have been waited for, or fails if their fsync did.
+    fn finish_flush(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Checkpoints a write-ahead log that is nearly full, which [`start_flush`](Store::start_flush) leaves to a time
+    /// when no client waits.
+    fn checkpoint_if_due(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     /// Returns why flushed batches may not survive a power loss on this file system.
     ///
@@ -156,6 +180,18 @@ impl<S: Store + ?Sized> Store for Box<S> {
 
     fn flush(&mut self) -> Result<(), StoreError> {
         (**self).flush()
+    }
+
+    fn start_flush(&mut self) -> Result<PendingFlush, StoreError> {
+        (**self).start_flush()
+    }
+
+    fn finish_flush(&mut self) -> Result<(), StoreError> {
+        (**self).finish_flush()
+    }
+
+    fn checkpoint_if_due(&mut self) -> Result<(), StoreError> {
+        (**self).checkpoint_if_due()
     }
 
     fn power_loss_risk(&self) -> Option<PowerLossRisk> {

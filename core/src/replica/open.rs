@@ -47,6 +47,8 @@ impl<S: Store> Replica<S> {
         let mut replica = Self {
             admission: MergeState::default(),
             integrity: IntegrityState::default(),
+            commits: Default::default(),
+            absent_locals: Default::default(),
             tag,
             poisoned: false,
             no_room: None,

@@ -22,7 +22,10 @@ use crate::replica::storage::catalog::DocumentChange;
 use crate::replica::storage::catalog::label_index::LabelSelector;
 use crate::replica::storage::history::{EventsRead, HistoryEntry};
 use crate::replica::storage::states::View;
-use crate::store::{ScanOrder, StoreError, WriteBatch, keys, prefix_end};
+use crate::store::{Fsync, ScanOrder, StoreError, WriteBatch, keys, prefix_end};
+
+/// Capacity of the negative cache of local records, which is emptied when it is full.
+const ABSENT_LOCALS_MAX: usize = 64;
 
 impl Replica {
     /// Returns the ids of the last events of a hub's key that stay valid under `list`, for `spec.heads` of a
@@ -219,7 +222,18 @@ impl Replica {
 
     /// Reads a small node-local record. Local records are not replicated.
     pub fn local(&self, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        self.storage().log.store().get(&keys::local(key))
+        let mut absent = self.absent_locals.borrow_mut();
+        if absent.contains(key) {
+            return Ok(None);
+        }
+        let record = self.storage().log.store().get(&keys::local(key))?;
+        if record.is_none() {
+            if absent.len() == ABSENT_LOCALS_MAX {
+                absent.clear();
+            }
+            absent.insert(key.to_owned());
+        }
+        Ok(record)
     }
 
     /// Returns the keys of the node-local records that start with `prefix`.
@@ -246,16 +260,32 @@ impl Replica {
 
     /// Writes several local records atomically, as [`Replica::set_local`] writes one.
     pub fn set_locals(&mut self, records: Vec<(&str, Option<Vec<u8>>)>) -> Result<(), StoreError> {
+        self.write_locals(records, Fsync::Now)
+    }
+
+    /// Writes local records like [`Replica::set_locals`], but leaves the fsync to the next commit.
+    pub fn set_locals_unsynced(&mut self, records: Vec<(&str, Option<Vec<u8>>)>) -> Result<(), StoreError> {
+        self.write_locals(records, Fsync::Later)
+    }
+
+    fn write_locals(
+        &mut self,
+        records: Vec<(&str, Option<Vec<u8>>)>,
+        fsync: Fsync,
+    ) -> Result<(), StoreError> {
         self.check_writable()?;
         let mut batch = WriteBatch::default();
         for (key, value) in records {
+            self.absent_locals.get_mut().remove(key);
             match value {
                 Some(value) => batch.put(keys::local(key), value),
                 None => batch.delete(keys::local(key)),
             }
         }
         self.documents.storage.log.store_mut().apply(batch)?;
-        self.documents.storage.log.store_mut().flush()
+        fsync.flush(self.documents.storage.log.store_mut())?;
+        self.commits.record(fsync);
+        Ok(())
     }
 
     /// Replays a batch of outdated documents and stages the result for the next commit. Returns whether any remain.

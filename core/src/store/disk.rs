@@ -41,7 +41,10 @@ use self::directory::StoreDirectory;
 use self::engine::EngineChange;
 use self::generation::{Generation, SizeChange};
 use self::record::RecordHead;
-use super::{CompactionStatus, PowerLossRisk, ScanOrder, Store, StoreError, StoreUsage, Visit, WriteBatch};
+use super::{
+    CompactionStatus, PendingFlush, PowerLossRisk, ScanOrder, Store, StoreError, StoreUsage, Visit,
+    WriteBatch,
+};
 
 pub use self::directory::STORE_FORMAT;
 pub use self::engine::{BACKGROUND_MS, StoreEngine, UnknownEngine};
@@ -384,6 +387,18 @@ impl Store for DiskStore {
 
     fn flush(&mut self) -> Result<(), StoreError> {
         self.poisoning(|store| store.current.flush())
+    }
+
+    fn start_flush(&mut self) -> Result<PendingFlush, StoreError> {
+        self.poisoning(|store| store.current.start_flush())
+    }
+
+    fn finish_flush(&mut self) -> Result<(), StoreError> {
+        self.poisoning(|store| store.current.finish_flush())
+    }
+
+    fn checkpoint_if_due(&mut self) -> Result<(), StoreError> {
+        self.poisoning(|store| store.current.checkpoint_if_due())
     }
 
     fn power_loss_risk(&self) -> Option<PowerLossRisk> {

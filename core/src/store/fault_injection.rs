@@ -318,6 +318,14 @@ impl Store for FaultyStore {
         self.disk.flush()
     }
 
+    fn start_flush(&mut self) -> Result<super::PendingFlush, StoreError> {
+        self.check_open().map(|()| super::PendingFlush::default())
+    }
+
+    fn finish_flush(&mut self) -> Result<(), StoreError> {
+        self.flush()
+    }
+
     fn space(&self) -> StoreUsage {
         self.disk.space()
     }

@@ -18,7 +18,7 @@ use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
 use crate::event::watermark::Watermark;
 use crate::name::Scope;
 use crate::replica::storage::ReplicaStorage;
-use crate::store::{StoreError, VALUE_BYTES_MAX, WriteBatch, keys};
+use crate::store::{Fsync, StoreError, VALUE_BYTES_MAX, WriteBatch, keys};
 
 /// Name of the node-local store record that persists the provisional state.
 const RECORD: &str = "provisional";
@@ -95,7 +95,7 @@ impl ReplicaStorage {
     ///
     /// A crash may keep any prefix of the batches. The record is therefore written before the first provisional event,
     /// and advanced only after the last event of the watermark that advances it.
-    pub(in crate::replica) fn commit_log(&mut self) -> Result<(), StoreError> {
+    pub(in crate::replica) fn commit_log(&mut self, fsync: Fsync) -> Result<(), StoreError> {
         let had_provisional = !self.provisional.boundary.is_empty();
         let is_changed = self.apply_confirmations() | std::mem::take(&mut self.provisional.is_outdated);
         let is_complete = self.provisional.boundary.is_empty();
@@ -113,7 +113,7 @@ impl ReplicaStorage {
                 last.put(keys::local(RECORD), record);
             }
         }
-        self.log.commit_then(last)
+        self.log.commit_then(last, fsync)
     }
 
     /// Writes the staged entries in the middle of a merge, whose events are not marked yet.

@@ -20,7 +20,7 @@ use super::file_system::is_volatile;
 use super::files::{io_error, sync_dir};
 use super::journal::{Journal, JournalRange};
 use super::record::{self, RecordHead};
-use crate::store::{PowerLossRisk, ScanOrder, StoreError};
+use crate::store::{PendingFlush, PowerLossRisk, ScanOrder, StoreError};
 
 /// Name of the record that counts flushes. Since format 2 it also holds the live bytes.
 const COUNT_NAME: &[u8] = b"flushes";
@@ -38,6 +38,8 @@ pub(super) struct Generation {
     pub(super) live_bytes: u64,
     /// Flushes since this generation was created. A count lost in a crash is not restored.
     flushes: u64,
+    /// How many of them are on the device. The others are journal records that await their fsync.
+    synced: u64,
     unflushed: Unflushed,
     mark: AcknowledgementMark,
     risk: Option<PowerLossRisk>,
@@ -132,7 +134,8 @@ impl Generation {
         let volatile = is_volatile(dir).then(|| PowerLossRisk::VolatileFileSystem { dir: dir.to_path_buf() });
         let risk = volatile.or_else(|| engine.power_loss_risk());
         let (unflushed, dir) = (Unflushed::None, dir.to_path_buf());
-        let mut generation = Generation { engine, journal, live_bytes, flushes, unflushed, mark, risk, dir };
+        let mut generation =
+            Generation { engine, journal, live_bytes, flushes, synced: flushes, unflushed, mark, risk, dir };
         if found != flushes {
             tracing::warn!(dir = %generation.dir.display(), flushes, "accepted a loss of acknowledged flushes");
             generation.fill(&[], &[])?;
@@ -197,7 +200,7 @@ impl Generation {
     /// Moves the journal's changes into the engine, which also receives all further changes until the next flush.
     fn drain_journal(&mut self) -> Result<(), StoreError> {
         // Sync the journal first, or after a crash its older values would overwrite some of these changes.
-        if self.unflushed == Unflushed::InJournal {
+        if self.unflushed != Unflushed::InEngine {
             self.sync_unflushed()?;
         }
         self.unflushed = Unflushed::InEngine;
@@ -218,6 +221,11 @@ impl Generation {
         if self.journal.fits(&[]) { Ok(()) } else { self.checkpoint() }
     }
 
+    /// Checkpoints a journal that is nearly full.
+    pub(super) fn checkpoint_if_due(&mut self) -> Result<(), StoreError> {
+        if self.journal.is_nearly_full() { self.checkpoint() } else { Ok(()) }
+    }
+
     /// Moves the journal's changes into the engine, and makes them durable there.
     fn checkpoint(&mut self) -> Result<(), StoreError> {
         self.drain_journal()?;
@@ -226,20 +234,49 @@ impl Generation {
 
     /// Fsyncs the journal or the engine, whichever has the unflushed changes, and raises the mark.
     fn sync_unflushed(&mut self) -> Result<(), StoreError> {
-        match self.unflushed {
-            Unflushed::None => return Ok(()),
-            Unflushed::InJournal => self.journal.write(self.live_bytes)?,
+        self.start_flush()?.wait()?;
+        self.finish_flush()
+    }
+
+    /// Appends the unflushed changes to the journal, and returns its fsync. Changes that have bypassed the journal are
+    /// flushed at once, because an engine cannot detach its fsync.
+    pub(super) fn start_flush(&mut self) -> Result<PendingFlush, StoreError> {
+        match std::mem::replace(&mut self.unflushed, Unflushed::None) {
+            Unflushed::None => {}
+            Unflushed::InJournal => {
+                self.journal.append(self.live_bytes)?;
+                self.flushes += 1;
+            }
             Unflushed::InEngine => {
                 self.engine.flush()?;
-                self.journal.restart(self.flushes + 1)?;
+                self.flushes += 1;
+                self.journal.restart(self.flushes)?;
+                self.raise_mark(self.flushes)?;
             }
         }
-        self.flushes += 1;
-        self.unflushed = Unflushed::None;
-        let written = self.mark.write(self.flushes);
-        written.map_err(|error| io_error("writing the mark", &self.dir.join(MARK_FILE))(error))?;
+        Ok(if self.synced < self.flushes {
+            self.journal.fsync(self.flushes)
+        } else {
+            PendingFlush::default()
+        })
+    }
+
+    /// Raises the mark to the last journal record that is on the device.
+    pub(super) fn finish_flush(&mut self) -> Result<(), StoreError> {
+        let synced = self.journal.synced()?;
+        if synced <= self.synced {
+            return Ok(());
+        }
         // The first release does not read journals. A durable mark above the engine's count makes it reject the store.
-        if self.journal.records() == 1 { self.sync_mark() } else { Ok(()) }
+        let is_first_record = self.mark.flushes() <= self.flushes - self.journal.records();
+        self.raise_mark(synced)?;
+        if is_first_record { self.sync_mark() } else { Ok(()) }
+    }
+
+    fn raise_mark(&mut self, synced: u64) -> Result<(), StoreError> {
+        self.synced = synced;
+        let written = self.mark.write(synced);
+        written.map_err(|error| io_error("writing the mark", &self.dir.join(MARK_FILE))(error))
     }
 
     /// Checkpoints the journal and fsyncs the mark, so that releases without journal support can read the generation.

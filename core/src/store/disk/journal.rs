@@ -17,11 +17,12 @@ use std::io::{self, Read as _};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::engine::EngineChange;
 use super::files::{io_error, sync_dir};
 use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
-use crate::store::{BATCH_KEYS_MAX, StoreError};
+use crate::store::{BATCH_KEYS_MAX, PendingFlush, StoreError};
 
 /// Name of the file in the generation's directory.
 pub(super) const JOURNAL_FILE: &str = "journal";
@@ -51,10 +52,37 @@ pub(super) struct Journal {
     written_bytes: usize,
     last: Checksum,
     /// The file, opened at the first write. A store that is only read never opens it for writing.
-    file: Option<File>,
+    file: Option<Arc<JournalFile>>,
     /// Length of the file, including growth by large records.
     file_bytes: usize,
     dir: PathBuf,
+}
+
+/// The open file, shared with the fsyncs that run outside the store.
+#[derive(Debug)]
+struct JournalFile {
+    file: File,
+    path: PathBuf,
+    /// The flush count of the last record that is on the device, or `None` once an fsync has failed. Linux reports a
+    /// failure only once, so fsyncs take turns under this lock, and later ones fail too.
+    synced: Mutex<Option<u64>>,
+}
+
+impl JournalFile {
+    fn new(file: File, dir: &Path) -> Arc<Self> {
+        let path = dir.join(JOURNAL_FILE);
+        Arc::new(Self { file, path, synced: Mutex::new(Some(0)) })
+    }
+
+    /// Makes the records up to the flush count `flushes` durable, and returns the count of the last durable record.
+    fn sync(&self, flushes: u64) -> Result<u64, StoreError> {
+        let mut synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = synced.take().ok_or(StoreError::Poisoned)?;
+        if before < flushes {
+            self.file.sync_data().map_err(|error| io_error("writing the journal", &self.path)(error))?;
+        }
+        Ok(*synced.insert(before.max(flushes)))
+    }
 }
 
 impl Journal {
@@ -116,6 +144,11 @@ impl Journal {
             && self.changes.len() + changes.len() <= BATCH_KEYS_MAX
     }
 
+    /// Returns whether the next few commits would fill the journal.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.bytes() + PAGE_BYTES > JOURNAL_BYTES || self.changes.len() >= BATCH_KEYS_MAX
+    }
+
     /// Buffers changes for the next record.
     pub(super) fn add(&mut self, changes: &[EngineChange]) {
         for (entry, value) in changes {
@@ -126,8 +159,8 @@ impl Journal {
         self.changes.extend(changes.iter().cloned());
     }
 
-    /// Appends the changes since the last record, and returns once they are on the device.
-    pub(super) fn write(&mut self, live_bytes: u64) -> Result<(), StoreError> {
+    /// Writes the changes since the last record to the file, without an fsync.
+    pub(super) fn append(&mut self, live_bytes: u64) -> Result<(), StoreError> {
         let changes = std::mem::take(&mut self.unwritten).bytes;
         let length = u32::try_from(changes.len()).expect("the limits of a batch bound a record");
         let mut record =
@@ -136,14 +169,27 @@ impl Journal {
         record[..CHECKSUM_BYTES].copy_from_slice(&self.last);
         let file = match &self.file {
             Some(file) => file,
-            None => self.file.insert(allocate(&self.dir)?),
+            None => self.file.insert(JournalFile::new(allocate(&self.dir)?, &self.dir)),
         };
-        let written = file.write_all_at(&record, self.written_bytes as u64).and_then(|()| file.sync_data());
-        written.map_err(|error| io_error("writing the journal", &self.dir.join(JOURNAL_FILE))(error))?;
+        let written = file.file.write_all_at(&record, self.written_bytes as u64);
+        written.map_err(|error| io_error("writing the journal", &file.path)(error))?;
         self.records += 1;
         self.written_bytes += record.len();
         self.file_bytes = self.file_bytes.max(self.written_bytes);
         Ok(())
+    }
+
+    /// Returns the fsync of all appended records, the last of which has the flush count `flushes`.
+    pub(super) fn fsync(&self, flushes: u64) -> PendingFlush {
+        self.file
+            .clone()
+            .map(|file| PendingFlush::new(move || file.sync(flushes).map(drop)))
+            .unwrap_or_default()
+    }
+
+    /// Returns the highest flush count that an fsync has covered, or fails if one has failed.
+    pub(super) fn synced(&self) -> Result<u64, StoreError> {
+        self.file.as_ref().map_or(Ok(0), |file| file.sync(0))
     }
 
     /// Removes and returns all changes, for a checkpoint. They stay in the file until the first record after
@@ -173,7 +219,8 @@ impl Journal {
     /// Makes every later write fail, like a device that cannot sync.
     #[cfg(test)]
     pub(super) fn fail_to_sync(&mut self) {
-        self.file = Some(OpenOptions::new().write(true).open("/dev/null").expect("the null device"));
+        let null = OpenOptions::new().write(true).open("/dev/null").expect("the null device");
+        self.file = Some(JournalFile::new(null, &self.dir));
     }
 }
 

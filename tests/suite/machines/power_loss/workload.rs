@@ -11,7 +11,7 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use driftless_core::store::{
-    CompactionStatus, DiskOptions, DiskStore, ScanOrder, Store as _, StoreEngine, WriteBatch,
+    CompactionStatus, DiskOptions, DiskStore, PendingFlush, ScanOrder, Store as _, StoreEngine, WriteBatch,
 };
 use driftless_core::testing::random::Random;
 
@@ -40,6 +40,7 @@ pub(super) fn write(engine: StoreEngine, seed: u64, run: u64) {
     let mut store = DiskStore::open(Path::new(STORE), options).unwrap();
     let mut random = Random::new(seed ^ run << 32);
     let mut compactions = 0;
+    let mut started: Option<(PendingFlush, u64)> = None;
     for step in 1..=BATCHES_PER_RUN {
         let number = run * BATCHES_PER_RUN + step;
         let mut batch = WriteBatch::default();
@@ -51,8 +52,19 @@ pub(super) fn write(engine: StoreEngine, seed: u64, run: u64) {
             }
         }
         store.apply(batch).unwrap();
+        // As in a daemon, the next batch reaches the journal before the fsync of the last one is recorded.
+        if let Some((flush, covered)) = started.take() {
+            flush.wait().unwrap();
+            drop(store.start_flush().unwrap());
+            store.finish_flush().unwrap();
+            acknowledged.set_len(covered).unwrap();
+            store.checkpoint_if_due().unwrap();
+        }
         // Stretches without a flush, as in an import, make sled both grow its file and reuse segments.
-        if (step % 50 < 20 && random.chance(700)) || step == BATCHES_PER_RUN {
+        let is_flushed = step % 50 < 20 && random.chance(700);
+        if is_flushed && step % 2 == 1 {
+            started = Some((store.start_flush().unwrap(), number));
+        } else if is_flushed || step == BATCHES_PER_RUN {
             store.flush().unwrap();
             acknowledged.set_len(number).unwrap();
         }

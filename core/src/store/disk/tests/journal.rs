@@ -29,7 +29,16 @@ fn killed_store_recovers_at_least_the_last_flush() {
                 );
                 states.push(model);
                 if random.below(3) > 0 {
-                    store.flush().unwrap();
+                    match random.below(3) {
+                        0 => store.flush().unwrap(),
+                        // A kill spares what the operating system has, even without the fsync.
+                        1 => drop(store.start_flush().unwrap()),
+                        _ => {
+                            store.start_flush().unwrap().wait().unwrap();
+                            store.finish_flush().unwrap();
+                            store.checkpoint_if_due().unwrap();
+                        }
+                    }
                     states.drain(..states.len() - 1);
                 }
                 if random.below(40) == 0 {
@@ -44,6 +53,16 @@ fn killed_store_recovers_at_least_the_last_flush() {
             }
         }
     });
+}
+
+#[test]
+fn failure_of_a_detached_fsync_poisons_the_store() {
+    let (_dir, mut store) = new(StoreEngine::Sled);
+    store.current.fail_to_sync();
+    store.apply(batch(&mut Random::new(1), &mut JournalModel::new())).unwrap();
+    assert!(matches!(store.start_flush().unwrap().wait(), Err(StoreError::Io { .. })));
+    assert!(matches!(store.finish_flush(), Err(StoreError::Poisoned)));
+    assert!(matches!(store.get(b"any"), Err(StoreError::Poisoned)));
 }
 
 #[test]
