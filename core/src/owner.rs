@@ -3,25 +3,29 @@
 //! Callers send closures through a bounded queue. The writer thread takes all pending requests, runs the writes,
 //! commits once for all of them, and only then replies (group commit). Reads run between commits, so they see only
 //! durable data. A full queue applies backpressure: a thread blocks, and an async task yields. A [`DirectReader`] lets
-//! a short read bypass the queue while the writer thread is idle.
+//! short work bypass the queue while the writer thread is idle or waits for an fsync.
 //!
 //! This module is generic over the state. An embedded store is a [`crate::replica::Replica`] behind a handle. A daemon
 //! keeps its sync engine next to the replica, and runs it in [`Commit::commit`].
 
+mod direct;
 mod result_slot;
 mod signal;
 
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::mpsc::{RecvError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+
 use std::thread;
 
 use async_channel::{Receiver, Sender, TrySendError, WeakSender, bounded};
 
+use self::direct::StateSlot;
 use self::signal::{CompletionReceiver, CompletionSender};
-use crate::replica::Replica;
+use crate::replica::{FinishedFsync, PendingFsync, Replica};
 use crate::store::{Store, StoreError};
 
+pub use direct::{DirectReader, StagedDirectly};
 pub use result_slot::ResultSlot;
 
 #[doc(hidden)]
@@ -33,9 +37,38 @@ const REQUESTS_MAX: usize = 1_024;
 const REQUESTS_PER_COMMIT_MAX: usize = 256;
 
 /// A state whose changes become durable with a commit.
+///
+/// Only [`Commit::commit`] is required, and runs under the state's lock. A state that implements the further methods
+/// has its fsync run outside the lock, and can postpone it.
 pub trait Commit {
     /// Makes all changes since the last call durable. An error stops the writer thread.
     fn commit(&mut self) -> Result<(), StoreError>;
+
+    /// Commits all changes except for their fsync, which it returns. Returns `None` if they are durable already.
+    fn start_commit(&mut self) -> Result<Option<PendingFsync>, StoreError> {
+        self.commit().map(|()| None)
+    }
+
+    /// Completes a commit after its fsync. Further changes may have been staged since it started.
+    fn finish_commit(&mut self, _fsync: FinishedFsync) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Does housekeeping after [`Commit::finish_commit`], once the commit's callers have their replies.
+    fn after_commit(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Returns whether the last commit has made everything durable that a read would see.
+    fn is_durable(&self) -> bool {
+        true
+    }
+
+    /// Returns whether [`Handle::stage_async`] may return without a commit, because none is needed or the state has
+    /// scheduled one.
+    fn may_defer_commit(&self) -> bool {
+        false
+    }
 
     /// Closes the state. Called once by the writer thread, after the last handle is dropped and the final commit.
     fn close(&mut self) -> Result<(), StoreError> {
@@ -71,14 +104,13 @@ struct WriterTask<T> {
 enum WriterRequest<T> {
     Read(WriterTask<T>),
     Write(WriterTask<T>),
+    /// A write whose commit the state may defer.
+    Stage(WriterTask<T>),
     /// Requests a reference to the shared state, in order to create a [`DirectReader`].
     Share(ShareCallback<T>),
 }
 
 type ShareCallback<T> = Box<dyn FnOnce(&Arc<StateSlot<T>>) + Send>;
-
-/// The state behind its lock. The writer thread locks it for each batch, and empties it when it stops.
-type StateSlot<T> = Mutex<Option<T>>;
 
 /// The caller's end of a request.
 ///
@@ -100,50 +132,6 @@ impl<R: Send + 'static> PendingReply<R> {
 
     fn take(&self) -> Result<R, WriterStopped> {
         self.slot.take().ok_or(WriterStopped)
-    }
-}
-
-/// Accesses the state on the caller's thread while the writer thread is idle, which saves two thread wake-ups.
-///
-/// It does not keep the writer thread alive.
-#[derive(Debug)]
-pub struct DirectReader<T>(Weak<StateSlot<T>>);
-
-impl<T> DirectReader<T> {
-    /// Runs `read` on the last committed state. Returns `None` instead of blocking if the state is in use or closed.
-    ///
-    /// `read` blocks the writer thread, so it must be short. It may overtake queued requests.
-    pub fn try_read<R>(&self, read: impl FnOnce(&T) -> R) -> Option<R> {
-        let slot = self.0.upgrade()?;
-        let state = slot.try_lock().ok()?;
-        state.as_ref().map(read)
-    }
-
-    /// Runs `read` on the last committed state, first waiting for any commit in progress.
-    pub fn read<R>(&self, read: impl FnOnce(&T) -> R) -> Result<R, WriterStopped> {
-        let slot = self.0.upgrade().ok_or(WriterStopped)?;
-        let state = slot.lock().map_err(|_| WriterStopped)?;
-        state.as_ref().map(read).ok_or(WriterStopped)
-    }
-}
-
-impl<T: Commit> DirectReader<T> {
-    /// Runs `write` and commits it on the caller's thread, or returns `write` unused if the state is in use.
-    ///
-    /// The caller then queues it, so that concurrent writes still share a commit. A failed commit stops the writer
-    /// thread.
-    pub fn try_write<R, F: FnOnce(&mut T) -> R>(&self, write: F) -> Result<Result<R, WriterStopped>, F> {
-        let Some(slot) = self.0.upgrade() else { return Ok(Err(WriterStopped)) };
-        let Ok(mut guard) = slot.try_lock() else { return Err(write) };
-        // The state is taken out of the lock meanwhile, so that no reader sees one that a panic left half written.
-        let Some(mut state) = guard.take() else { return Ok(Err(WriterStopped)) };
-        let result = write(&mut state);
-        if let Err(error) = state.commit() {
-            tracing::error!(%error, "the commit failed, and the store is closed");
-            return Ok(Err(WriterStopped));
-        }
-        *guard = Some(state);
-        Ok(Ok(result))
     }
 }
 
@@ -263,7 +251,7 @@ impl<T: Commit + 'static> Handle<T> {
         let (sender, reader) = bounded(1);
         let share = move |slot: &Arc<StateSlot<T>>| {
             // The caller may have stopped waiting.
-            let _ = sender.try_send(DirectReader(Arc::downgrade(slot)));
+            let _ = sender.try_send(DirectReader::of(slot));
         };
         self.requests.send(WriterRequest::Share(Box::new(share))).await.map_err(|_| WriterStopped)?;
         reader.recv().await.map_err(|_| WriterStopped)
@@ -290,6 +278,16 @@ impl<T: Commit + 'static> Handle<T> {
     ) -> impl Future<Output = Result<R, WriterStopped>> + Send + 'static {
         let (task, reply) = PendingReply::to(write);
         self.submit(WriterRequest::Write(task), reply)
+    }
+
+    /// Runs `write` like [`Handle::write_async`], but does not wait for a commit that the state
+    /// [defers](Commit::may_defer_commit). The change is durable once any later read or write has returned.
+    pub fn stage_async<R: Send + 'static>(
+        &self,
+        write: impl FnOnce(&mut T) -> R + Send + 'static,
+    ) -> impl Future<Output = Result<R, WriterStopped>> + Send + 'static {
+        let (task, reply) = PendingReply::to(write);
+        self.submit(WriterRequest::Stage(task), reply)
     }
 
     fn submit<R: Send + 'static>(
@@ -345,179 +343,54 @@ impl<T> Drop for WriterQueue<T> {
 
 /// Runs the writer thread's loop: take the pending requests, write, commit, reply, read.
 fn run_writer<T: Commit>(state: T, queue: &WriterQueue<T>) -> Result<(), StoreError> {
-    let slot = Arc::new(Mutex::new(Some(state)));
-    // A reader that panicked has changed nothing.
-    let lock = || slot.lock().unwrap_or_else(PoisonError::into_inner);
+    let slot = Arc::new(StateSlot::new(state));
     while let Some(requests) = queue.take() {
-        let mut writes = Vec::new();
-        let mut reads = Vec::new();
-        for request in requests {
-            match request {
-                WriterRequest::Read(read) => reads.push(read),
-                WriterRequest::Write(write) => writes.push(write),
-                WriterRequest::Share(share) => share(&slot),
-            }
-        }
-        // Callers are signalled only after the lock is released, so that they can read at once.
-        if !writes.is_empty() {
-            let written = write_all(&mut lock(), writes)?;
-            written.into_iter().for_each(CompletionSender::complete);
-        }
-        for read in reads {
-            (read.run)(lock().as_mut().ok_or(StoreError::Poisoned)?);
-            read.done.complete();
-        }
+        run_batch(&slot, requests)?;
     }
-    let mut state = lock().take().ok_or(StoreError::Poisoned)?;
+    let mut state = slot.take()?;
     state.commit()?;
     state.close()
 }
 
-/// Runs writes and commits them. On failure the slot is emptied, and their callers get [`WriterStopped`].
-fn write_all<T: Commit>(
-    slot: &mut Option<T>,
-    writes: Vec<WriterTask<T>>,
-) -> Result<Vec<CompletionSender>, StoreError> {
-    let state = slot.as_mut().ok_or(StoreError::Poisoned)?;
-    let run = |write: WriterTask<T>| {
-        (write.run)(state);
-        write.done
-    };
-    let written = writes.into_iter().map(run).collect();
-    state.commit().inspect_err(|_| *slot = None)?;
-    Ok(written)
+/// Runs the writes of a batch, commits them, and then runs its reads. After a failure, the callers that have no reply
+/// yet get [`WriterStopped`].
+fn run_batch<T: Commit>(slot: &Arc<StateSlot<T>>, requests: Vec<WriterRequest<T>>) -> Result<(), StoreError> {
+    let mut must_commit = requests.iter().any(|request| matches!(request, WriterRequest::Write(_)));
+    let (mut writes, mut reads) = (Vec::new(), Vec::new());
+    for request in requests {
+        match request {
+            WriterRequest::Read(read) => reads.push(read),
+            WriterRequest::Write(write) | WriterRequest::Stage(write) => writes.push(write),
+            WriterRequest::Share(share) => share(slot),
+        }
+    }
+    // Changes that other threads stage during the fsync would not be durable when the reads run.
+    let _exclusive = (!reads.is_empty()).then(|| slot.refuse_staging());
+    must_commit |= !reads.is_empty() && !slot.is_durable();
+    let mut written = Vec::with_capacity(writes.len());
+    let mut fsync = None;
+    if must_commit || !writes.is_empty() {
+        fsync = slot.change(|state| {
+            for write in writes {
+                (write.run)(state);
+                written.push(write.done);
+            }
+            let is_deferred = !must_commit && reads.is_empty() && state.may_defer_commit();
+            if is_deferred { Ok(None) } else { state.start_commit() }
+        })?;
+    }
+    let has_synced = fsync.is_some();
+    if let Some(finished) = fsync.map(PendingFsync::wait) {
+        slot.change(|state| state.finish_commit(finished))?;
+    }
+    // Callers are signalled only after the lock is released, so that they can read at once.
+    written.into_iter().for_each(CompletionSender::complete);
+    for read in reads {
+        slot.read(read.run)?;
+        read.done.complete();
+    }
+    if has_synced { slot.change(T::after_commit) } else { Ok(()) }
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use std::pin::pin;
-    use std::task::{Context, Waker};
-
-    use pollster::block_on;
-
-    use super::*;
-
-    #[derive(Default)]
-    struct CommitCounter {
-        value: u64,
-        committed: u64,
-        commits: u64,
-        fail: bool,
-    }
-
-    impl Commit for CommitCounter {
-        fn commit(&mut self) -> Result<(), StoreError> {
-            if self.fail {
-                return Err(StoreError::Poisoned);
-            }
-            self.committed = self.value;
-            self.commits += 1;
-            Ok(())
-        }
-    }
-
-    #[test]
-    fn writers_share_commits_and_readers_see_only_what_is_committed() {
-        let (handle, owner) =
-            Handle::spawn("counter", || Ok::<_, WriterStopped>(CommitCounter::default())).unwrap();
-        thread::scope(|scope| {
-            for _ in 0..8 {
-                let handle = handle.clone();
-                scope.spawn(move || {
-                    for _ in 0..100 {
-                        handle.write(|counter| counter.value += 1).unwrap();
-                        let (value, committed) = handle.read(|c| (c.value, c.committed)).unwrap();
-                        assert_eq!(value, committed);
-                    }
-                });
-            }
-        });
-        let (value, commits) = handle.read(|counter| (counter.value, counter.commits)).unwrap();
-        assert_eq!(value, 800);
-        assert!(commits <= 800);
-        drop(handle);
-        owner.join().unwrap();
-    }
-
-    #[test]
-    fn direct_reader_sees_only_committed_state_and_does_not_keep_writer_alive() {
-        let (handle, owner) =
-            Handle::spawn("counter", || Ok::<_, WriterStopped>(CommitCounter::default())).unwrap();
-        let reader = block_on(handle.reader()).unwrap();
-        let look = || reader.try_read(|counter| (counter.value, counter.committed));
-        thread::scope(|scope| {
-            let writer =
-                scope.spawn(|| (0..2_000).for_each(|_| handle.write(|counter| counter.value += 1).unwrap()));
-            while !writer.is_finished() {
-                assert!(look().is_none_or(|(value, committed)| value == committed));
-            }
-        });
-        assert_eq!(look(), Some((2_000, 2_000)), "the owner sleeps once it has answered");
-        drop(handle);
-        owner.join().unwrap();
-        assert_eq!(look(), None);
-    }
-
-    #[test]
-    fn a_failed_commit_acknowledges_nothing() {
-        let (handle, owner) =
-            Handle::spawn("counter", || Ok::<_, WriterStopped>(CommitCounter::default())).unwrap();
-        let reader = block_on(handle.reader()).unwrap();
-        let write = |counter: &mut CommitCounter| {
-            counter.fail = true;
-            counter.value += 1;
-        };
-        assert_eq!(handle.write(write), Err(WriterStopped));
-        assert_eq!(reader.try_read(|counter| counter.value), None);
-        assert_eq!(handle.read(|counter| counter.value), Err(WriterStopped));
-        assert!(owner.join().is_err());
-    }
-
-    #[test]
-    fn async_request_yields_on_full_queue_and_completes() {
-        let (handle, owner) =
-            Handle::spawn("counter", || Ok::<_, WriterStopped>(CommitCounter::default())).unwrap();
-        let (working, works) = sync_channel(1);
-        let (go_on, gate) = sync_channel::<()>(1);
-        let held_up = handle.write_async(move |_| {
-            working.send(()).unwrap();
-            gate.recv().unwrap();
-        });
-        // The writer thread is busy with the first request, so the queue is empty.
-        works.recv().unwrap();
-        let queued: Vec<_> =
-            (0..REQUESTS_MAX).map(|_| handle.write_async(|counter| counter.value += 1)).collect();
-        let mut late = pin!(handle.read_async(|counter| counter.committed));
-        // Neither creating nor polling the future blocks on the writer thread, which is waiting for this thread.
-        assert!(late.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        go_on.send(()).unwrap();
-        assert_eq!(block_on(late), Ok(REQUESTS_MAX as u64));
-        block_on(held_up).unwrap();
-        queued.into_iter().for_each(|write| block_on(write).unwrap());
-        drop(handle);
-        owner.join().unwrap();
-    }
-
-    #[test]
-    fn waiting_caller_gets_error_when_writer_stops() {
-        let (handle, owner) =
-            Handle::spawn("counter", || Ok::<_, WriterStopped>(CommitCounter::default())).unwrap();
-        let (working, works) = sync_channel(1);
-        let (go_on, gate) = sync_channel::<()>(1);
-        let failing = handle.write_async(move |counter: &mut CommitCounter| {
-            counter.fail = true;
-            working.send(()).unwrap();
-            gate.recv().unwrap();
-        });
-        works.recv().unwrap();
-        let queued: Vec<_> = (0..REQUESTS_MAX).map(|_| handle.write_async(|_| ())).collect();
-        let mut late = pin!(handle.write_async(|_| ()));
-        assert!(late.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        go_on.send(()).unwrap();
-        assert_eq!(block_on(late), Err(WriterStopped));
-        assert_eq!(block_on(failing), Err(WriterStopped));
-        assert!(queued.into_iter().all(|write| block_on(write) == Err(WriterStopped)));
-        assert!(owner.join().is_err());
-    }
-}
+mod tests;
