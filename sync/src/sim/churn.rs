@@ -28,6 +28,9 @@ pub struct Churn {
     pub has_late_hub: bool,
     /// Interval between upgrades of a node. If there are any, nodes start with different releases.
     pub upgrade_every_ms: u64,
+    /// Time from a commit to the end of its fsync, during which the node keeps working and holds back its outputs, as a
+    /// daemon does. With 0, commits are durable at once.
+    pub fsync_after_ms: u64,
 }
 
 impl Churn {
@@ -50,6 +53,7 @@ impl Churn {
             members_every_ms: every(5_000),
             has_late_hub,
             upgrade_every_ms: every(5_000),
+            fsync_after_ms: every(40),
         }
     }
 }

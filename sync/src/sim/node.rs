@@ -6,12 +6,12 @@ use driftless_core::event::ChainId;
 use driftless_core::event::version_vector::VersionVector;
 use driftless_core::ids::{Author, EventId, WriterEpoch};
 use driftless_core::name::{Document, Scope};
-use driftless_core::replica::{OpenError, Replica, ReplicaConfig};
+use driftless_core::replica::{DurabilityBarrier, OpenError, Replica, ReplicaConfig};
 use driftless_core::store::{FailureRates, FaultyStore};
 
 use super::report::HubCost;
 use super::work::SimRelease;
-use crate::proto::{EngineConfig, EngineLimits, Interest, PeerInfo, PeerKind, SyncEngine};
+use crate::proto::{EngineConfig, EngineLimits, Interest, Output, PeerInfo, PeerKind, SyncEngine};
 
 /// Index of a node in the world.
 pub(crate) type NodeId = usize;
@@ -70,6 +70,11 @@ pub(crate) struct RunningSimNode {
     pub(crate) commit_due: bool,
     /// Writes that are not acknowledged yet.
     pub(crate) written: Vec<StagedSimWrite>,
+    /// Committed writes that await their fsync, each with its scope, its chain and that chain's last sequence number.
+    pub(crate) unsynced_writes: DurabilityBarrier<((Scope, ChainId, u64), StagedSimWrite)>,
+    pub(crate) outputs: DurabilityBarrier<Output>,
+    /// The version vectors as of the last fsync, while the replica is ahead of them.
+    pub(crate) synced: Option<DiskVectors>,
     /// Scopes that were on the disk at the start, and that the node has not wanted since.
     pub(crate) left_over: BTreeSet<Scope>,
 }
@@ -159,6 +164,9 @@ impl SimNode {
             wake_at: None,
             commit_due: false,
             written: vec![],
+            unsynced_writes: DurabilityBarrier::default(),
+            outputs: DurabilityBarrier::default(),
+            synced: None,
             left_over,
         });
         Ok(())
@@ -166,10 +174,12 @@ impl SimNode {
 
     /// Returns the last sequence number of a chain that is on the node's disk.
     pub(crate) fn stored_seq(&self, scope: &Scope, chain: &ChainId) -> u64 {
-        match &self.running {
-            Some(running) => running.replica.vector(scope).seq(chain),
-            None => self.at_rest.get(scope).map_or(0, |vector| vector.seq(chain)),
-        }
+        let vectors = match &self.running {
+            Some(RunningSimNode { synced: None, replica, .. }) => return replica.vector(scope).seq(chain),
+            Some(RunningSimNode { synced: Some(vectors), .. }) => vectors,
+            None => &self.at_rest,
+        };
+        vectors.get(scope).map_or(0, |vector| vector.seq(chain))
     }
 
     /// Returns the present disk.
@@ -201,7 +211,9 @@ impl SimNode {
 impl RunningSimNode {
     /// Returns the durable version vectors.
     pub(crate) fn durable_vectors(&self) -> DiskVectors {
-        self.replica.scopes().map(|scope| (scope.clone(), self.replica.vector(scope))).collect()
+        let current =
+            || self.replica.scopes().map(|scope| (scope.clone(), self.replica.vector(scope))).collect();
+        self.synced.clone().unwrap_or_else(current)
     }
 
     fn cost(&self) -> HubCost {

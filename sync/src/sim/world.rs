@@ -56,6 +56,11 @@ pub(crate) enum SimStep {
         node: NodeId,
         run: u64,
     },
+    /// The fsync of a node's commits returns.
+    Fsync {
+        node: NodeId,
+        run: u64,
+    },
     Wake {
         node: NodeId,
         run: u64,
@@ -227,6 +232,7 @@ impl SimWorld {
         match happening {
             SimStep::Arrive { connection, to, bytes } => self.arrive(connection, to, bytes),
             SimStep::Commit { node, run } => self.commit(node, run),
+            SimStep::Fsync { node, run } => self.fsync(node, run),
             SimStep::Wake { node, run } => {
                 let now = self.now;
                 let due = |running: &RunningSimNode| running.wake_at.is_some_and(|at| at <= now);
@@ -281,8 +287,16 @@ impl SimWorld {
         }
     }
 
-    /// Carries out the outputs of an engine.
-    pub(crate) fn carry_out(&mut self, node: NodeId, outputs: Vec<Output>) -> Result<(), PropertyViolation> {
+    /// Carries out the outputs of an engine, once the commits before them are durable.
+    pub(crate) fn carry_out(
+        &mut self,
+        node: NodeId,
+        mut outputs: Vec<Output>,
+    ) -> Result<(), PropertyViolation> {
+        if let Some(running) = &mut self.nodes[node].running {
+            running.outputs.hold(&running.replica, outputs);
+            outputs = running.outputs.release(&running.replica);
+        }
         let mut burst: BTreeMap<SessionId, usize> = BTreeMap::new();
         for output in &outputs {
             if let Output::Send { session, .. } = output {

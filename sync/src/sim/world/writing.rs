@@ -24,7 +24,14 @@ impl SimWorld {
         let away_until = self.nodes[node].offline_until;
         let Some(running) = &mut self.nodes[node].running else { return Ok(()) };
         running.commit_due = false;
-        let committed = match running.replica.commit() {
+        let fsync_after_ms = self.churn.plan.fsync_after_ms;
+        let starts_fsync = fsync_after_ms > 0 && running.synced.is_none();
+        if starts_fsync {
+            running.synced = Some(running.durable_vectors());
+        }
+        let committed =
+            if fsync_after_ms > 0 { running.replica.commit_unsynced() } else { running.replica.commit() };
+        let committed = match committed {
             Ok(committed) => committed,
             Err(error) => return disks::fail(self, node, &error),
         };
@@ -32,17 +39,43 @@ impl SimWorld {
         let replica = &running.replica;
         let chain = ChainId { author: replica.author(), boot: replica.boot() };
         self.follower.committed((node, replica), &committed.scopes, (now, away_until));
-        let durable = written.into_iter().map(|written| {
+        let written = written.into_iter().map(|written| {
             let scope = written.document.scope();
             let seq = replica.vector(&scope).seq(&chain);
-            (scope, seq, written)
+            ((scope, chain, seq), written)
         });
-        for (scope, seq, written) in durable.collect::<Vec<_>>() {
-            self.acknowledge(node, (scope, chain, seq), written);
+        running.unsynced_writes.hold(replica, written);
+        self.acknowledge_durable(node);
+        if starts_fsync {
+            let at = now + self.random.below(2 * fsync_after_ms);
+            self.schedule(at, SimStep::Fsync { node, run });
         }
         self.check_complete_state(node)?;
         self.record_trace(2, node, &committed.position.to_le_bytes());
         self.feed(node, EngineInput::Committed { changed: committed.scopes.into_iter().collect() })
+    }
+
+    /// Makes a node's commits durable, and releases the acknowledgements and frames that waited for them.
+    pub(super) fn fsync(&mut self, node: NodeId, run: u64) -> Result<(), PropertyViolation> {
+        let is_same_run = self.nodes[node].run == run;
+        let Some(running) = self.nodes[node].running.as_mut().filter(|_| is_same_run) else { return Ok(()) };
+        let replica = &mut running.replica;
+        let synced = replica
+            .start_fsync()
+            .and_then(|fsync| fsync.map_or(Ok(()), |fsync| replica.finish_fsync(fsync.wait())));
+        if let Err(error) = synced.and_then(|()| replica.flush_if_due()) {
+            return disks::fail(self, node, &error);
+        }
+        running.synced = None;
+        self.acknowledge_durable(node);
+        self.carry_out(node, vec![])
+    }
+
+    fn acknowledge_durable(&mut self, node: NodeId) {
+        let Some(running) = &mut self.nodes[node].running else { return };
+        for (head, written) in running.unsynced_writes.release(&running.replica) {
+            self.acknowledge(node, head, written);
+        }
     }
 
     /// Checks that what a node applies or offers now is a merge of complete states. Large fleets skip this, because it
