@@ -9,9 +9,11 @@ use std::process::Command;
 
 /// Environment variable that jemalloc reads. If the user sets it, the edge keeps the user's settings.
 pub(crate) const SETTINGS: &str = "_RJEM_MALLOC_CONF";
-/// jemalloc options: one arena, no thread caches (an edge has about twenty threads), and immediate return of freed
-/// pages. They halve the heap of an edge with 1,000 documents, and cost a third more CPU time during the initial fetch.
-const SMALL: &str = "narenas:1,tcache:false,dirty_decay_ms:0,background_thread:false";
+/// jemalloc options: one arena, small thread caches (an edge has about twenty threads), and a background thread that
+/// returns freed pages after two seconds. They halve the heap of an idle edge. Returning pages at once would cost a
+/// dozen system calls for each change.
+const SMALL: &str = "narenas:1,tcache_max:1024,tcache_nslots_small_max:20,dirty_decay_ms:2000,muzzy_decay_ms:0,\
+                     background_thread:true";
 
 /// Re-executes this process with jemalloc options for a small heap. Returns `Ok` if options are already set, or an
 /// error if `exec` fails, in which case nothing has changed.
