@@ -32,6 +32,7 @@ mod images;
 mod pull_tokens;
 mod rollouts;
 mod target;
+mod triggers;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -42,20 +43,19 @@ use driftless_content::ContentStore;
 use driftless_content::plan::DesiredContent;
 use driftless_control::Stopping;
 use driftless_control::cluster_channel::ClusterChannel;
-use driftless_core::name::{Document, Kind, Scope, ScopeKind};
+use driftless_core::name::Scope;
 use driftless_core::replica::WriteError;
 use driftless_core::store::StoreError;
 use driftless_fleet::follower::ChangeCursor;
 use driftless_fleet::inputs::RelevantObjects;
-use driftless_fleet::node_replica::NodeReplica;
+
 use driftless_fleet::site_reports::REVERTED;
 use driftless_identity::principal::SiteIdentity;
 use serde_json::Value;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use super::apply::active::SiteConfig;
-use super::apply::desired::{DesiredState, resolve_site};
+use super::apply::desired::DesiredState;
 use super::apply::hook::Hook;
 use super::checkpoints::Checkpoints;
 use super::status::{self, EdgeCondition, EdgeStatusReport};
@@ -75,15 +75,6 @@ use target::{ApplyObstacle, ApplyTarget, Health};
 
 /// Initial backoff after a failure; it doubles with each further one.
 const RETRY_FIRST: Duration = Duration::from_secs(3);
-/// Interval at which a delayed change rechecks the clock, because maintenance windows open on full minutes.
-const DELAY_MS: u64 = 60_000;
-/// Debounce time, so that a burst of changes is applied once.
-const DEBOUNCE: Duration = Duration::from_millis(20);
-/// Pause after resolving, as a multiple of the time that it took. This leaves most of the CPU to replication while an
-/// edge fetches its first events.
-const PAUSE_FACTOR: u32 = 4;
-/// Maximum pause after resolving.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Lock file in the data directory that prevents two `--on-change` commands from running concurrently.
 const LOCK_FILE: &str = "on-change.lock";
@@ -211,6 +202,7 @@ struct ApplierLoop {
     /// The scopes that the site's configuration needs; empty before the first resolution.
     resolved_scopes: BTreeSet<Scope>,
     positions: watch::Receiver<u64>,
+    visible_positions: watch::Receiver<u64>,
     follower: ChangeCursor,
     catch_up: CatchUp,
     active: Option<SiteConfig>,
@@ -220,6 +212,11 @@ struct ApplierLoop {
     resolve_duration: Duration,
     target: Box<dyn ApplyTarget>,
     has_hook: bool,
+    has_check: bool,
+    /// Whether the activation marker was set for an attempt that has not begun.
+    is_marked_ahead: bool,
+    /// Whether watchers have yet to learn of the active configuration, which awaits its fsync.
+    is_unpublished: bool,
     cluster: ClusterTarget,
     has_cluster: bool,
     /// Desired cluster state that was last handed to the cluster. `goal_delay` says why a newer one is waiting.
@@ -265,7 +262,7 @@ impl ApplierLoop {
         });
         let (place, now_ms) = (applier.place.clone(), backend.now_ms());
         let rollouts = read(&*backend, move |held| RolloutTracker::load(held, &place, now_ms)).await?;
-        let has_hook = applier.host.hook.is_some();
+        let (has_hook, has_check) = (applier.host.hook.is_some(), applier.host.check.is_some());
         let active = applier.published.borrow().clone().map(SiteConfig::from);
         // The previous run may have ended before reporting its last successful command.
         let taken_up =
@@ -280,6 +277,7 @@ impl ApplierLoop {
             target: Box::new(std::mem::take(&mut applier.host).resumed(active.is_some())),
             active,
             positions: backend.positions(),
+            visible_positions: backend.visible_positions(),
             applier,
             backend,
             interest,
@@ -290,6 +288,9 @@ impl ApplierLoop {
             relevant: RelevantObjects::default(),
             resolve_duration: Duration::ZERO,
             has_hook,
+            has_check,
+            is_marked_ahead: false,
+            is_unpublished: false,
             delay: None,
             health: Health::default(),
             check_health: Health::default(),
@@ -315,6 +316,7 @@ impl ApplierLoop {
         self.request_content().await;
         self.applier.pull_tokens.save(&*self.backend).await?;
         self.report().await?;
+        self.publish_active().await?;
         self.checkpoints.write_due(&*self.backend).await
     }
 
@@ -339,58 +341,6 @@ impl ApplierLoop {
 
     fn is_ending(&self) -> bool {
         *self.applier.ending.borrow()
-    }
-
-    /// Reads the latest changes and resolves the site if they can affect it, in a single read of the replica.
-    async fn take_changes(&mut self) -> Result<(), Stopping> {
-        self.positions.borrow_and_update();
-        let place = self.applier.place.clone();
-        let is_due =
-            self.follow_cluster().await? || self.wanted.next_recheck(self.backend.now_ms()).is_some();
-        let has_cluster = self.has_cluster;
-        let has_content = self.wanted.content.has_content();
-        let (mut follower, mut catch_up) = (self.follower, self.catch_up);
-        let mut checkpoints = std::mem::take(&mut self.checkpoints);
-        let mut relevant = std::mem::take(&mut self.relevant);
-        let mut reported = self.reported.take();
-        let query = move |held: &NodeReplica| {
-            let changes = follower.poll(held);
-            // After a revocation, the site's status may still contain reports of a revoked node.
-            let mut is_report_old = changes.authority_changed;
-            // In the first round, or after too many changes, assume that everything has changed.
-            let mut matters = catch_up.follow(held) | changes.documents.is_none();
-            matters |= held.is_catching_up() && changes.authority_changed;
-            for document in changes.documents.into_iter().flatten() {
-                // A backlog enters the complete state only once it is confirmed, but a hold takes effect immediately.
-                let is_visible =
-                    !held.is_catching_up() || document.is_site_written() || document.kind() == Kind::Site;
-                matters |= is_visible
-                    && (can_matter(&place, document) || (has_content && document.kind() == Kind::Machine));
-                // A concurrent write may have replaced this node's report.
-                is_report_old |= is_own_status(&place, document);
-                checkpoints.record_change(&place, document);
-            }
-            checkpoints.keep_due(held);
-            reported.take_if(|last_report| {
-                is_report_old && !matches!(status::updated_resource(held, &place, last_report), Ok(None))
-            });
-            let begun = Instant::now();
-            let matters = is_due || (matters && !relevant.passes_over_in(&held.complete()));
-            let looked =
-                matters.then(|| (resolve_site(held, &place, &mut relevant, has_cluster), begun.elapsed()));
-            (follower, catch_up, checkpoints, relevant, reported, looked)
-        };
-        let resolved;
-        (self.follower, self.catch_up, self.checkpoints, self.relevant, self.reported, resolved) =
-            read(&*self.backend, query).await?;
-        let Some(((wanted, interest), looked_for)) = resolved else { return Ok(()) };
-        if let Some(interest) = interest {
-            self.resolved_scopes = interest;
-        }
-        self.resolve_duration = looked_for;
-        let earlier = std::mem::replace(&mut self.wanted, wanted);
-        self.wanted.admission.keep_guards_of_removed(earlier.admission);
-        Ok(())
     }
 
     /// Writes this node's report to the site's status if it has changed.
@@ -424,7 +374,11 @@ impl ApplierLoop {
         let place = self.applier.place.clone();
         let now_ms = self.backend.now_ms();
         let last_report = report.clone();
-        match write(&*self.backend, move |held| status::write(held, &place, &last_report, now_ms)).await? {
+        let written =
+            write(&*self.backend, move |held| status::write(held, &place, &last_report, now_ms)).await?;
+        // Whoever has seen the report must find the configuration that it names.
+        self.publish_durable_active();
+        match written {
             // The node has not received its enrolment yet, and will report in a later round.
             Err(WriteError::Forbidden(_)) => {}
             Err(error) => {
@@ -451,90 +405,6 @@ impl ApplierLoop {
         conditions.extend(self.applier.inventory.borrow().clone());
         conditions
     }
-
-    /// Waits for the next trigger of a round.
-    async fn wait(&mut self) -> Result<(), Stopping> {
-        let now_ms = self.backend.now_ms();
-        let delay = (self.delay.is_some() || self.goal_delay.is_some() || self.wanted.content.has_windows())
-            .then(|| Duration::from_millis(DELAY_MS - now_ms % DELAY_MS));
-        let again = self
-            .wanted
-            .next_recheck(now_ms)
-            .into_iter()
-            .chain(delay)
-            .chain(self.catch_up.until_reported())
-            .min();
-        let rest = (self.resolve_duration * PAUSE_FACTOR).clamp(DEBOUNCE, PAUSE_MAX);
-        let Self { positions, applier, failure, target, cluster, rollouts, backend, .. } = self;
-        let again = async {
-            match again {
-                Some(left) => tokio::time::sleep(left).await,
-                None => std::future::pending().await,
-            }
-        };
-        let retry = async {
-            match failure {
-                Some(failure) => tokio::time::sleep_until(failure.retry_at).await,
-                None => std::future::pending().await,
-            }
-        };
-        let inventory = async {
-            if applier.inventory.changed().await.is_err() {
-                std::future::pending().await
-            }
-        };
-        let content = async {
-            let Some(keeper) = &mut applier.keeper else { return std::future::pending().await };
-            tokio::select! {
-                Ok(()) = keeper.holdings.changed() => {}
-                Ok(()) = keeper.images.supply.changed() => {}
-                else => std::future::pending().await,
-            }
-        };
-        let mut ending = applier.ending.clone();
-        let ending = async {
-            if ending.wait_for(|is_ending| *is_ending).await.is_err() {
-                std::future::pending().await
-            }
-        };
-        tokio::select! {
-            grown = positions.changed() => {
-                grown.map_err(|_| Stopping)?;
-                tokio::time::sleep(rest).await;
-            }
-            () = inventory => {}
-            () = content => {}
-            () = applier.pull_tokens.changed(now_ms) => {}
-            () = retry => {}
-            () = again => {}
-            () = target.changed() => {}
-            () = cluster.changed() => {}
-            () = rollouts.trial_due(&**backend) => {}
-            () = ending => {}
-        }
-        Ok(())
-    }
-}
-
-/// Returns whether a change can affect the site's desired configuration.
-fn can_matter(place: &SiteIdentity, document: &Document) -> bool {
-    match document.scope().kind() {
-        ScopeKind::Profiles { namespace } | ScopeKind::Catalog { namespace, .. } => {
-            namespace == place.namespace && document.kind() != Kind::Rollout
-        }
-        ScopeKind::Site { namespace, site } => {
-            // The status contains the claims that selectors match. No selector matches machines or drift reports.
-            let kind = matches!(document.kind(), Kind::Site | Kind::Override | Kind::SiteStatus);
-            kind && namespace == place.namespace && site == place.site
-        }
-        ScopeKind::Fleet | ScopeKind::Entries { .. } | ScopeKind::Quotas { .. } => false,
-    }
-}
-
-/// Returns whether a document is the site's own status.
-fn is_own_status(place: &SiteIdentity, document: &Document) -> bool {
-    let site = (document.namespace(), document.name());
-    document.kind() == Kind::SiteStatus && site == (&*place.namespace, &*place.site)
 }
 
 #[cfg(test)]

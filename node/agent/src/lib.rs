@@ -73,6 +73,19 @@ pub trait AgentNode: Send + Sync {
     /// Runs a write on the writer thread, and returns once the events that it staged are durable.
     fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>>;
 
+    /// Runs a write whose fsync may be left to the next [`AgentNode::write`] or [`AgentNode::read`].
+    fn write_unsynced(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
+        self.write(command)
+    }
+
+    /// Runs a short read that includes events which await their fsync, unless it would have to wait.
+    fn try_read_visible(&self, _query: &mut dyn FnMut(&NodeReplica)) {}
+
+    /// Subscribes to the log position of [`AgentNode::try_read_visible`].
+    fn visible_positions(&self) -> watch::Receiver<u64> {
+        self.positions()
+    }
+
     /// Returns the wall clock, in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
 
@@ -120,4 +133,19 @@ pub async fn write<T: Send + 'static>(
     let (sender, receiver) = tokio::sync::oneshot::channel();
     backend.write(Box::new(|held| drop(sender.send(command(held))))).await?;
     receiver.await.map_err(|_| Stopping)
+}
+
+/// Writes to the replica on the writer thread. The writes are durable after the next [`write`] or [`fsync`].
+async fn write_unsynced<T: Send + 'static>(
+    backend: &dyn AgentNode,
+    command: impl FnOnce(&mut NodeReplica) -> T + Send + 'static,
+) -> Result<T, Stopping> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    backend.write_unsynced(Box::new(|held| drop(sender.send(command(held))))).await?;
+    receiver.await.map_err(|_| Stopping)
+}
+
+/// Returns once everything in the replica is durable.
+async fn fsync(backend: &dyn AgentNode) -> Result<(), Stopping> {
+    backend.read(Box::new(|_| ())).await
 }

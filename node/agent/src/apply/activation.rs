@@ -4,6 +4,9 @@
 //! Only exit code 0 of the command shows which configuration the application has. After any other end, or a
 //! crash, the edge runs the command again. It then applies the configuration that is desired by then, even if
 //! that was active all along.
+//!
+//! A change costs the store two fsyncs: the activation marker shares that of the change's event, and the active
+//! configuration shares that of the report.
 
 pub(super) mod cluster_state;
 
@@ -14,7 +17,8 @@ use tokio::time::Instant;
 
 use super::active::{self, SiteConfig};
 use super::target::{ApplyObstacle, ApplyOutcome};
-use super::{ApplierLoop, drift, write};
+use super::{ApplierLoop, drift};
+use crate::{fsync, write, write_unsynced};
 
 /// Upper bound of the exponential backoff after a failed attempt.
 const RETRY_MAX: Duration = Duration::from_secs(300);
@@ -51,6 +55,11 @@ impl ApplierLoop {
                 self.apply(&config).await?
             }
             Some(_) => {}
+        }
+        if std::mem::take(&mut self.is_marked_ahead)
+            && let Err(error) = write_unsynced(&*self.backend, active::clear_activating).await?
+        {
+            tracing::warn!(%error, "cannot clear the activation marker; the command runs again after a restart");
         }
         self.observe().await?;
         if !self.is_ending() && self.drift.begin_restoration() {
@@ -102,7 +111,8 @@ impl ApplierLoop {
     }
 
     async fn attempt(&mut self, config: &SiteConfig) -> Result<Result<(), ApplyObstacle>, Stopping> {
-        if self.has_hook {
+        self.publish_active().await?;
+        if self.has_hook && !std::mem::take(&mut self.is_marked_ahead) {
             let noted = config.clone();
             if let Err(error) =
                 write(&*self.backend, move |held| active::mark_activating(held, &noted)).await?
@@ -118,11 +128,11 @@ impl ApplierLoop {
         Ok(result)
     }
 
-    /// Activates a configuration: persists it, then publishes it to watchers.
+    /// Records a configuration as active. Watchers learn of it in [`Self::publish_active`].
     async fn activate(&mut self, config: &SiteConfig) -> Result<Result<(), ApplyObstacle>, Stopping> {
         let new = (!self.is_active(config)).then(|| config.applied_at(self.backend.now_ms()));
         let kept = new.clone();
-        let stored = write(&*self.backend, move |held| match kept {
+        let stored = write_unsynced(&*self.backend, move |held| match kept {
             Some(kept) => active::store(held, &kept),
             None => active::clear_activating(held),
         });
@@ -130,12 +140,31 @@ impl ApplierLoop {
             return Ok(Err(ApplyObstacle("StoreFailed", error.to_string())));
         }
         if let Some(new) = new {
-            tracing::info!(config_hash = new.hash(), "the configuration is active");
-            self.applier.published.send_replace(Some(new.value().clone()));
-            self.active = Some(new);
+            // A check may read the configuration from the API, and new releases let the old ones be evicted.
+            let is_urgent = self.has_check || self.active.as_ref().is_none_or(|old| old.apps() != new.apps());
+            (self.active, self.is_unpublished) = (Some(new), true);
+            if is_urgent {
+                self.publish_active().await?;
+            }
         }
         self.application_agrees = true;
         Ok(Ok(()))
+    }
+
+    /// Publishes a newly active configuration to watchers, once it is durable.
+    pub(super) async fn publish_active(&mut self) -> Result<(), Stopping> {
+        if self.is_unpublished {
+            fsync(&*self.backend).await?;
+            self.publish_durable_active();
+        }
+        Ok(())
+    }
+
+    pub(super) fn publish_durable_active(&mut self) {
+        if let (true, Some(active)) = (std::mem::take(&mut self.is_unpublished), &self.active) {
+            self.applier.published.send_replace(Some(active.value().clone()));
+            tracing::info!(config_hash = active.hash(), "the configuration is active");
+        }
     }
 
     /// Observes the machine and the cluster, updates health and drift, and writes the `DriftReport` if it changed.
@@ -170,8 +199,9 @@ impl ApplierLoop {
     async fn refresh_profile_revisions(&mut self, desired: Option<&SiteConfig>) -> Result<(), Stopping> {
         let (Some(active), Some(desired)) = (&self.active, desired) else { return Ok(()) };
         let Some(updated) = active.with_profiles_of(desired) else { return Ok(()) };
+        self.publish_active().await?;
         let kept = updated.clone();
-        if let Err(error) = write(&*self.backend, move |held| active::store(held, &kept)).await? {
+        if let Err(error) = write_unsynced(&*self.backend, move |held| active::store(held, &kept)).await? {
             tracing::warn!(%error, "cannot update the profiles of the active configuration");
         }
         self.applier.published.send_if_modified(|active| {

@@ -197,10 +197,14 @@ pub(crate) fn load(held: &NodeReplica) -> Result<Option<SiteConfig>, StoreError>
     }
 }
 
-/// Stores the active configuration and clears the activation marker. Both are durable when this returns.
+/// Stores the active configuration and clears the activation marker. Both are durable with the next commit.
 pub(crate) fn store(held: &mut NodeReplica, config: &SiteConfig) -> Result<(), StoreError> {
     let record = config.json.to_string().into_bytes();
-    held.set_locals(vec![(CHECKSUM, Some(checksum(&record))), (KEY, Some(record)), (ACTIVATING, None)])
+    held.set_locals_unsynced(vec![
+        (CHECKSUM, Some(checksum(&record))),
+        (KEY, Some(record)),
+        (ACTIVATING, None),
+    ])
 }
 
 /// Confirms all provisional events if an older release has applied a configuration since this release last ran.
@@ -224,18 +228,19 @@ fn checksum(record: &[u8]) -> Vec<u8> {
     blake3::hash(record).as_bytes().to_vec()
 }
 
-/// Durably marks that an activation has started, so that the application may no longer have the active configuration.
-pub(crate) fn mark_activating(held: &mut NodeReplica, config: &SiteConfig) -> Result<(), StoreError> {
-    if is_activating(held)? {
-        Ok(())
-    } else {
-        held.set_local(ACTIVATING, Some(config.hash().as_bytes().to_vec()))
+/// Marks that an activation has started, so that the application may no longer have the active configuration. Returns
+/// whether the marker is new.
+pub(crate) fn mark_activating(held: &mut NodeReplica, config: &SiteConfig) -> Result<bool, StoreError> {
+    let is_new = !is_activating(held)?;
+    if is_new {
+        held.set_locals_unsynced(vec![(ACTIVATING, Some(config.hash().as_bytes().to_vec()))])?;
     }
+    Ok(is_new)
 }
 
 /// Clears the activation marker, which records that the application has the active configuration.
 pub(crate) fn clear_activating(held: &mut NodeReplica) -> Result<(), StoreError> {
-    if is_activating(held)? { held.set_local(ACTIVATING, None) } else { Ok(()) }
+    if is_activating(held)? { held.set_locals_unsynced(vec![(ACTIVATING, None)]) } else { Ok(()) }
 }
 
 /// Returns whether an activation was started but not completed, so that the application may not have the active

@@ -61,9 +61,15 @@ pub(crate) fn replace(
     step: CrashPoint,
 ) -> Result<(), RenderError> {
     fs::create_dir_all(dir).map_err(|source| failed(dir, source))?;
+    let mut written = Vec::with_capacity(FILES.len());
     for (name, content) in FILES.iter().zip(contents) {
         let beside = temporary_path(dir, name);
-        write_synced(&beside, content.as_bytes()).map_err(|source| failed(&beside, source))?;
+        written
+            .push((create(&beside, content.as_bytes()).map_err(|source| failed(&beside, source))?, beside));
+    }
+    // With all files written first, a journalling file system commits their directory entries together.
+    for (file, path) in written {
+        file.sync_all().map_err(|source| failed(&path, source))?;
     }
     for name in FILES {
         if name == HASH_FILE {
@@ -128,10 +134,10 @@ pub(crate) fn temporary_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!(".{name}.new"))
 }
 
-fn write_synced(path: &Path, content: &[u8]) -> io::Result<()> {
+fn create(path: &Path, content: &[u8]) -> io::Result<File> {
     let mut file = File::create(path)?;
     file.write_all(content)?;
-    file.sync_all()
+    Ok(file)
 }
 
 pub(crate) fn sync_directory(dir: &Path) -> Result<(), RenderError> {

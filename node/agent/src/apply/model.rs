@@ -12,8 +12,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, io};
 
 use driftless_control::{BackendFuture, ReplicaCommand, ReplicaQuery};
+use driftless_core::name::{Document, Kind};
 use driftless_core::testing as rig;
 use driftless_core::testing::random::{Random, seeds};
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_fleet::site_reports::reports;
 use serde_json::json;
 

@@ -9,12 +9,13 @@ mod windows;
 use std::fs;
 use std::path::Path;
 
-use driftless_core::name::Document;
+use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, DocumentWrite, LabelSelector};
 use driftless_core::testing as rig;
 use driftless_fleet::node_replica::NodeReplica;
 use serde_json::json;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::*;
 use crate::testing::{MemoryNode, NOON_MS};
