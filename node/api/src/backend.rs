@@ -29,6 +29,16 @@ pub trait Backend: Send + Sync + 'static {
     /// not call the closure. The default never calls it.
     fn try_read(&self, _query: &mut dyn FnMut(&NodeReplica)) {}
 
+    /// Runs a read like [`Backend::try_read`], which may also see events that only a hub has on disk yet.
+    fn try_read_visible(&self, query: &mut dyn FnMut(&NodeReplica)) {
+        self.try_read(query);
+    }
+
+    /// Subscribes to the log position of [`Backend::try_read_visible`]. A later [`Backend::read`] reaches it too.
+    fn visible_positions(&self) -> signal::Receiver<u64> {
+        self.positions()
+    }
+
     /// Runs a write. Returns once the staged events are durable.
     fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>>;
 
@@ -245,47 +255,51 @@ pub enum NodeOperation {
 }
 
 /// The part of a [`Backend`] that the control plane uses.
-pub(crate) struct BackendNode(pub(crate) Arc<dyn Backend>);
+pub(crate) struct BackendNode {
+    pub(crate) backend: Arc<dyn Backend>,
+    /// Whether short reads may see events before this node's fsync.
+    pub(crate) reads_early: bool,
+}
 
 impl LocalNode for BackendNode {
     fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>> {
-        self.0.read(query)
+        self.backend.read(query)
     }
 
     fn try_read(&self, query: &mut dyn FnMut(&NodeReplica)) {
-        self.0.try_read(query);
+        if self.reads_early { self.backend.try_read_visible(query) } else { self.backend.try_read(query) }
     }
 
     fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
-        self.0.write(command)
+        self.backend.write(command)
     }
 
     fn local(&self) -> &ServingNode {
-        self.0.local()
+        self.backend.local()
     }
 
     fn now_ms(&self) -> u64 {
-        self.0.now_ms()
+        self.backend.now_ms()
     }
 
     fn positions(&self) -> signal::Receiver<u64> {
-        self.0.positions()
+        if self.reads_early { self.backend.visible_positions() } else { self.backend.positions() }
     }
 
     fn freshness(&self) -> Freshness {
-        self.0.freshness()
+        self.backend.freshness()
     }
 
     fn refresh_presence(&self) -> BackendFuture<'_, ()> {
-        self.0.look_again()
+        self.backend.look_again()
     }
 
     fn presence(&self, namespace: &str, site: &str) -> SitePresence {
-        self.0.presence(namespace, site)
+        self.backend.presence(namespace, site)
     }
 
     fn has_link_to_hub(&self, key: Author) -> bool {
-        self.0.has_link_to_hub(key)
+        self.backend.has_link_to_hub(key)
     }
 
     fn deliveries(
@@ -293,13 +307,13 @@ impl LocalNode for BackendNode {
         event: EventLocator,
         site: Option<(String, String)>,
     ) -> BackendFuture<'_, Result<Deliveries, StatusError>> {
-        self.0.deliveries(event, site)
+        self.backend.deliveries(event, site)
     }
 
     fn reach(
         &self,
         events: Vec<EventLocator>,
     ) -> BackendFuture<'_, Result<Vec<HubResponse<Vec<SiteReach>>>, StatusError>> {
-        self.0.reach(events)
+        self.backend.reach(events)
     }
 }

@@ -99,11 +99,20 @@ struct ApiState {
 }
 
 impl Api {
-    /// Creates the API for a node.
+    /// Creates the API for a node. It shows only what the node has on disk.
     pub fn new(backend: Arc<dyn Backend>) -> Self {
+        Self::of(BackendNode { backend, reads_early: false })
+    }
+
+    /// Creates an API whose reads and watches of resources follow [`Backend::visible_positions`].
+    pub fn with_early_reads(backend: Arc<dyn Backend>) -> Self {
+        Self::of(BackendNode { backend, reads_early: true })
+    }
+
+    fn of(node: BackendNode) -> Self {
         Self(Arc::new(ApiState {
-            control: Control::new(Arc::new(BackendNode(Arc::clone(&backend)))),
-            backend,
+            backend: Arc::clone(&node.backend),
+            control: Control::new(Arc::new(node)),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
             callers: KeyedQuota::new(REQUESTS_PER_CALLER_MAX),
             waiters: Arc::new(Semaphore::new(WAITERS_MAX)),

@@ -18,7 +18,7 @@
 //!
 //! # Guarantees
 //! - A write returns once its event is durable, and a refused write stages nothing.
-//! - Reads see durable state only.
+//! - Reads see only what is durable, at this node or at an edge's hub.
 //! - Admission never decides which events take effect: a replica accepts every authorised event from a peer.
 //!
 //! This crate is internal. Programs reach it through `driftless::api` and `driftless::edge`, which are supported.
@@ -143,8 +143,8 @@ impl Control {
         slot.take().ok_or_else(|| StatusError::internal("the writer thread dropped a read"))
     }
 
-    /// Runs `query` against durable state, on the calling thread if the writer thread is idle. The query must take at
-    /// most a few milliseconds.
+    /// Runs `query` on the calling thread if [`LocalNode::try_read`] can, and otherwise like [`Control::read`]. The query
+    /// must take at most a few milliseconds.
     pub async fn read_briefly<T: Send + 'static>(
         &self,
         query: impl FnOnce(&NodeReplica) -> T + Send + 'static,

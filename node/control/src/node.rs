@@ -17,7 +17,10 @@ pub trait LocalNode: Send + Sync + 'static {
     /// Runs a read of durable state on the writer thread.
     fn read(&self, query: ReplicaQuery) -> BackendFuture<'_, Result<(), Stopping>>;
 
-    /// Runs a short read of durable state on the calling thread if the writer thread is idle, and otherwise does nothing.
+    /// Runs a short read on the calling thread if that needs no waiting, and otherwise does nothing.
+    ///
+    /// At an edge it may see events that only a hub has on disk yet. A power loss can reassign their log positions, so
+    /// a cursor that outlives the process must come from [`LocalNode::read`].
     fn try_read(&self, query: &mut dyn FnMut(&NodeReplica));
 
     /// Runs a write on the writer thread, and returns once the events that it staged are durable.
@@ -29,7 +32,7 @@ pub trait LocalNode: Send + Sync + 'static {
     /// Returns the wall clock, in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
 
-    /// Subscribes to the last durable position of the replica's log.
+    /// Subscribes to the position of the replica's log that reads see.
     fn positions(&self) -> watch::Receiver<u64>;
 
     /// Returns how far the replica may lag behind its hub.

@@ -43,6 +43,14 @@ impl Backend for Runtime {
         self.reader().try_read(|node| query(&node.replica));
     }
 
+    fn try_read_visible(&self, query: &mut dyn FnMut(&NodeReplica)) {
+        self.reader().try_read_uncommitted(|node| node.visible().map(query));
+    }
+
+    fn visible_positions(&self) -> watch::Receiver<u64> {
+        self.visible_positions()
+    }
+
     fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
         let answer = self.owner.write_async(move |node| {
             node.check_disk_space_if_low();

@@ -19,6 +19,7 @@ use std::time::Duration;
 use driftless_agent::{AgentNode, ApplierTask, HubContact, InventoryTask};
 use driftless_api::{Backend, BackendFuture, ReplicaCommand, ReplicaQuery, Stopping};
 use driftless_core::name::Scope;
+use driftless_fleet::node_replica::NodeReplica;
 use driftless_sync::proto::Interest;
 use tokio::sync::watch;
 
@@ -150,6 +151,20 @@ impl<B: Deref<Target = dyn Backend> + Send + Sync> AgentNode for AgentBackend<B>
 
     fn write(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
         self.backend.write(command)
+    }
+
+    fn write_unsynced(&self, command: ReplicaCommand) -> BackendFuture<'_, Result<(), Stopping>> {
+        let Some(runtime) = &self.runtime else { return self.write(command) };
+        let staged = runtime.owner.stage_async(|node| node.write_unsynced(command));
+        Box::pin(async { staged.await.map_err(|_| Stopping) })
+    }
+
+    fn try_read_visible(&self, query: &mut dyn FnMut(&NodeReplica)) {
+        self.backend.try_read_visible(query);
+    }
+
+    fn visible_positions(&self) -> watch::Receiver<u64> {
+        self.runtime.as_ref().map_or_else(|| self.positions(), Runtime::visible_positions)
     }
 
     fn now_ms(&self) -> u64 {

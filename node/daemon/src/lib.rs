@@ -61,7 +61,7 @@ mod tests;
 pub use enrolment::exchange::{JoinFailure, join, join_again};
 pub use links::deliveries::ConvergenceError;
 pub(crate) use links::hubs as known_hubs;
-pub use options::{EdgeOptions, HubOptions};
+pub use options::{EdgeOptions, HubOptions, ReadDurability, UnknownReadDurability};
 pub use process::{run_edge, run_edge_with, run_hub, run_hub_with, until_stopped};
 pub use runtime::{Active, Runtime};
 pub use start::new_boot;

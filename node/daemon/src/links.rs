@@ -51,6 +51,8 @@ const HUB_DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after startup during which a hub does not dial hubs whose names sort before its own, to avoid duplicate
 /// connections.
 const INITIAL_DIAL_DELAY_MS: u64 = 1_000;
+/// Maximum size of the frames that a session handles on its own task, in bytes.
+const SMALL_FRAMES_BYTES_MAX: usize = 1_500;
 /// Number of concurrent handshakes at which new clients must validate their address first (QUIC Retry).
 const HANDSHAKES_BUSY: usize = 64;
 /// Maximum number of running handshakes.
@@ -175,20 +177,10 @@ pub(crate) async fn session(
     let mut open = OpenSessionGuard { owner: runtime.owner.clone(), session: Some(id) };
     // The receiver may have given up meanwhile.
     let _ = opened.map(|opened| opened.send((id, key)));
-    let owner = runtime.owner.clone();
     let (offer, offered) = oneshot::channel();
     // The peer's first frames begin with its handshake, which says whether it offers blobs.
     let mut offer = Some(offer);
-    let deliver = |frames| {
-        let offer = offer.take();
-        let taken = owner.write_async(move |node| {
-            let goes_on = node.frames(id, frames);
-            // The session may have ended meanwhile.
-            let _ = offer.filter(|_| node.engine.offers_blobs(id)).map(|offer| offer.send(()));
-            goes_on
-        });
-        async { taken.await.unwrap_or(false) }
-    };
+    let deliver = |frames| deliver(runtime, id, frames, offer.take());
     let link = blobs::BlobLink { peer: kind, connection: connection.clone() };
     let (SessionEnd { reason, silent }, ()) = tokio::select! {
         ended = async {
@@ -214,6 +206,31 @@ pub(crate) async fn session(
         revocation_notice::request(runtime);
     }
     reason
+}
+
+/// Passes received frames to the sync engine, and returns whether the session goes on. Signals `offer` if the peer
+/// offers blobs.
+///
+/// Small frames are handled on this task unless the node's state is in use, which saves two thread wake-ups.
+async fn deliver(
+    runtime: &Runtime,
+    session: SessionId,
+    frames: Vec<Vec<u8>>,
+    offer: Option<oneshot::Sender<()>>,
+) -> bool {
+    // A handshake is small, but starts a comparison of all scopes.
+    let is_small = offer.is_none() && frames.iter().map(Vec::len).sum::<usize>() <= SMALL_FRAMES_BYTES_MAX;
+    let receive = move |node: &mut DaemonNode| {
+        let goes_on = node.receive(session, frames);
+        // The session may have ended meanwhile.
+        let _ = offer.filter(|_| node.engine.offers_blobs(session)).map(|offer| offer.send(()));
+        goes_on
+    };
+    match if is_small { runtime.reader().try_stage(receive) } else { Err(receive) } {
+        Ok(staged) if staged.needs_commit => runtime.owner.write_async(|_| ()).await.is_ok() && staged.result,
+        Ok(staged) => staged.result,
+        Err(receive) => runtime.owner.stage_async(receive).await.unwrap_or(false),
+    }
 }
 
 /// Guard that reports the end of a session to the writer thread even if the session's task is cancelled.

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 use driftless_core::store::StoreEngine;
@@ -18,6 +19,45 @@ pub const SCRUB_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Default region of a hub that creates a fleet.
 pub(crate) const DEFAULT_REGION: &str = "default";
+
+/// Where a change must be on disk before an edge's HTTP API shows it.
+///
+/// Acknowledgements, forwarding, files, commands, the cluster and embedding programs always wait for the edge's fsync.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(try_from = "String")]
+#[non_exhaustive]
+pub enum ReadDurability {
+    /// At a hub. After a power loss, an edge without a link may lack a change that it showed just before.
+    #[default]
+    Hub,
+    /// At the edge itself.
+    Local,
+}
+
+/// Error for a string that names no [`ReadDurability`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("unknown read durability {0:?}: expected hub or local")]
+pub struct UnknownReadDurability(String);
+
+impl FromStr for ReadDurability {
+    type Err = UnknownReadDurability;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "hub" => Ok(Self::Hub),
+            "local" => Ok(Self::Local),
+            _ => Err(UnknownReadDurability(text.to_owned())),
+        }
+    }
+}
+
+impl TryFrom<String> for ReadDurability {
+    type Error = UnknownReadDurability;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
 
 /// Options of a hub.
 #[derive(Debug, Clone)]

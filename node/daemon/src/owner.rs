@@ -1,9 +1,10 @@
 //! State owned by the writer thread: the replica, the sync engine, and the outgoing queues to peers.
 //!
-//! All state changes run on this thread, one at a time. After each batch it commits with one fsync (group commit), then
-//! gives the engine the new durable position, sends frames, and wakes waiting tasks. The thread never waits for the
-//! network, and reads no files outside the store.
+//! State changes run one at a time: on the writer thread or, for small frames, on the task that received them. `commit`
+//! makes them durable before anything leaves the node. Nothing here waits for the network, or reads files outside the
+//! store.
 
+mod commit;
 pub(crate) mod hub_contact;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 use driftless_core::capability::Capability;
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
-use driftless_core::owner::Commit;
+
 use driftless_core::replica::{CommitId, EpochFencePolicy, Replica, SCRUB_STEP_BYTES, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_ms;
@@ -29,6 +30,7 @@ use driftless_sync::proto::{
 use driftless_sync::quic::{Outgoing, Pulse};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use self::commit::CommitPipeline;
 use self::hub_contact::HubContactWatch;
 use super::credentials::Credentials;
 use super::entries::EntryReplication;
@@ -52,7 +54,7 @@ pub struct DaemonNode {
     outputs: Vec<Output>,
     /// First error of the store, which the next commit returns.
     failure: Option<StoreError>,
-    positions: watch::Sender<u64>,
+    pipeline: CommitPipeline,
     hub_contact: HubContactWatch,
     deadline: watch::Sender<Option<Instant>>,
     credentials: watch::Sender<Arc<Credentials>>,
@@ -68,8 +70,7 @@ pub struct DaemonNode {
     has_site_interest: bool,
     /// Additional scopes that the engine needs in order to confirm a complete state.
     required: BTreeSet<Scope>,
-    /// The replica's count of confirmations of provisional events, as of the last commit.
-    confirmations: u64,
+
     pub(crate) entries: EntryReplication,
     /// Whether this is a hub whose own key was revoked.
     is_revoked: bool,
@@ -79,6 +80,7 @@ pub struct DaemonNode {
 /// The writer thread's end of a connection to one peer.
 struct PeerLinkQueue {
     queue: mpsc::Sender<Outgoing>,
+    is_hub: bool,
     /// The peer's key, and the key that signed its certificate.
     certified: Option<(Author, Author)>,
     /// The transport's record of when the peer was last seen, if it keeps one.
@@ -95,12 +97,11 @@ impl DaemonNode {
         scrub_within: Duration,
         dir: Option<PathBuf>,
     ) -> Self {
-        let positions = watch::Sender::new(replica.position());
         let mut node = Self {
             interest: config.interest.clone(),
             has_site_interest: false,
             required: BTreeSet::new(),
-            confirmations: 0,
+
             entries: EntryReplication::of(&config.local.kind),
             scope_to_fence: config.local.kind.own_scope(),
             hub_contact: HubContactWatch::new(config.local.kind.own_scope()),
@@ -111,7 +112,7 @@ impl DaemonNode {
             pending_queries: BTreeMap::new(),
             outputs: vec![],
             failure: None,
-            positions,
+            pipeline: CommitPipeline::new(&replica),
             deadline: watch::Sender::new(None),
             credentials: watch::Sender::default(),
             credentials_of: 0,
@@ -125,11 +126,6 @@ impl DaemonNode {
         node.record_store_error(resumed);
         node.refresh_hub_support();
         node
-    }
-
-    /// Returns a watch that wakes whenever the durable position grows, or provisional events are confirmed.
-    pub fn positions(&self) -> watch::Receiver<u64> {
-        self.positions.subscribe()
     }
 
     /// Returns a watch on the time of the engine's next tick.
@@ -152,7 +148,10 @@ impl DaemonNode {
     pub fn connected(&mut self, peer: PeerInfo, link: mpsc::Sender<Outgoing>) -> SessionId {
         let session = SessionId(self.next_session);
         self.next_session += 1;
-        self.links.insert(session, PeerLinkQueue { queue: link, certified: None, pulse: None });
+        self.links.insert(
+            session,
+            PeerLinkQueue { queue: link, is_hub: peer.kind.is_hub(), certified: None, pulse: None },
+        );
         self.handle(EngineInput::Connected { session, peer });
         session
     }
@@ -423,8 +422,8 @@ impl DaemonNode {
     }
 
     /// Hands frames to the tasks that send them. Drops the link of a peer whose queue is full.
-    fn dispatch(&mut self) {
-        for output in std::mem::take(&mut self.outputs) {
+    fn dispatch(&mut self, outputs: Vec<Output>) {
+        for output in outputs {
             match output {
                 Output::Send { session, bytes, .. } => {
                     let refused = self
@@ -468,47 +467,6 @@ impl DaemonNode {
         }
         self.credentials.send_replace(Arc::new(credentials));
         Ok(())
-    }
-}
-
-impl Commit for DaemonNode {
-    fn commit(&mut self) -> Result<(), StoreError> {
-        if let Some(failure) = self.failure.take() {
-            return Err(failure);
-        }
-        let committed = self.replica.commit()?;
-        // Credentials depend on the fleet's documents, and on sites being decommissioned or created.
-        let authority_version = self.replica.authority().version();
-        if committed.scopes.contains(&Scope::fleet()) || authority_version != self.credentials_of {
-            self.credentials_of = authority_version;
-            self.renew_credentials()?;
-            self.refresh_hub_support();
-        }
-        let has_confirmed =
-            std::mem::replace(&mut self.confirmations, self.replica.confirmations()) != self.confirmations;
-        if !committed.scopes.is_empty() || has_confirmed || self.engine.wants_commit() {
-            self.handle(EngineInput::Committed { changed: committed.scopes.into_iter().collect() });
-        }
-        self.dispatch();
-        self.entries.record_catch_up(&self.engine, &mut self.replica)?;
-        let has_advanced = self.positions.send_if_modified(|position| {
-            std::mem::replace(position, committed.position) != committed.position || has_confirmed
-        });
-        if has_advanced {
-            self.entries.watchers.wake();
-        }
-        HubContactWatch::publish(self);
-        let next = self.engine.next_timeout().map(|at_ms| self.started + Duration::from_millis(at_ms));
-        self.deadline.send_if_modified(|deadline| std::mem::replace(deadline, next) != next);
-        Ok(())
-    }
-
-    fn close(&mut self) -> Result<(), StoreError> {
-        if self.replica.no_room().is_some() {
-            return Ok(());
-        }
-        self.replica.flush_to_segments()?;
-        self.replica.flush_store()
     }
 }
 

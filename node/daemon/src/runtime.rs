@@ -49,6 +49,7 @@ pub(crate) struct RuntimeShared {
     /// TLS configuration for new connections to the API.
     pub(crate) api_tls: watch::Sender<Arc<rustls::ServerConfig>>,
     pub(crate) positions: watch::Receiver<u64>,
+    pub(crate) visible_positions: watch::Receiver<u64>,
     pub(crate) active: Option<Active>,
     pub(crate) cluster: Option<Arc<ClusterChannel>>,
     pub(crate) credentials: watch::Receiver<Arc<Credentials>>,
@@ -136,6 +137,10 @@ impl Runtime {
     /// Returns a watch that wakes whenever the durable position grows.
     pub fn positions(&self) -> watch::Receiver<u64> {
         self.shared.positions.clone()
+    }
+
+    pub(crate) fn visible_positions(&self) -> watch::Receiver<u64> {
+        self.shared.visible_positions.clone()
     }
 
     /// Returns a watch that wakes whenever an operator heals links.

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod description;
+mod error;
 mod extras;
 pub(crate) mod fixed_settings;
 pub(crate) mod restore;
@@ -10,7 +11,7 @@ mod snapshot_records;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU64;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -25,9 +26,8 @@ use driftless_fleet::clock::{now_ms, now_seconds};
 use driftless_identity::caller::ServingNode;
 use driftless_identity::files::keep_private;
 use driftless_identity::{
-    ApiCertificate, IdentityError, JoinToken, JoiningNode, KubeconfigError, NodeIdentity, NodeRole,
-    ParseTokenError, SecretKey, SitePattern, TlsError, TokenPurpose, https_server_config_with, hub_resource,
-    write_admin_kubeconfig,
+    ApiCertificate, JoinToken, JoiningNode, NodeIdentity, NodeRole, SecretKey, SitePattern, TokenPurpose,
+    https_server_config_with, hub_resource, write_admin_kubeconfig,
 };
 use driftless_sync::proto::{EngineConfig, Interest, PeerInfo, PeerKind};
 use driftless_sync::quic;
@@ -37,7 +37,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::credentials::{implied_revocations, people};
-use super::enrolment::exchange::{self, JoinFailure};
+use super::enrolment::exchange;
 use super::enrolment::renewal::{self, Renewals};
 use super::enrolment::time::NodeTime;
 use super::enrolment::{admission, former_keys};
@@ -46,13 +46,14 @@ use super::links::revocation_notice::Notices;
 use super::links::traffic::LinkTraffic;
 use super::links::{self, endpoint, presence};
 use super::maintenance::{self, compaction, deletion, override_expiry};
-use super::options::{EdgeOptions, HubOptions};
+use super::options::{EdgeOptions, HubOptions, ReadDurability};
 use super::owner::DaemonNode;
 use super::runtime::{Active, Runtime, RuntimeShared};
 use crate::edge;
 use crate::options::api_url;
 
 use addresses::{Advertise, bind, host_name, hosts_of, local_address};
+pub use error::DaemonError;
 use extras::ContentSetup;
 pub use extras::ExtraOptions;
 use fixed_settings::{FixedSettings, StartCheck};
@@ -64,79 +65,6 @@ const CLOSE_GRACE: Duration = Duration::from_millis(500);
 /// Extra time, beyond a dead connection's timeout, after which two sessions with the same key are reported as a cloned
 /// node.
 const DUPLICATE_KEY_GRACE: Duration = Duration::from_secs(5);
-
-/// Reason why a node did not start. The data on disk is unchanged, except for the progress of a first start.
-/// The next start continues from there.
-#[derive(Debug, thiserror::Error)]
-pub enum DaemonError {
-    /// The store failed.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The replica could not be opened.
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    /// The identity is missing or invalid.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The token is invalid.
-    #[error(transparent)]
-    Token(#[from] ParseTokenError),
-    /// The node could not join the fleet.
-    #[error("joining failed: {0}")]
-    Join(#[from] JoinFailure),
-    /// The edge has neither an identity nor a token.
-    #[error("{} holds no identity yet: give a token with --join @FILE (made by `driftless token create --role edge` at a hub)", .0.display())]
-    NotJoined(PathBuf),
-    /// The hub has neither an identity nor a token, but a store that was restored without keys.
-    #[error("{} holds a store and no identity: give a token with --join @FILE, or restore a snapshot that has keys", .0.display())]
-    NoIdentity(PathBuf),
-    /// The data directory belongs to a hub, but was given to an edge, or the other way round.
-    #[error("{} belongs to {} {found}; start it with `driftless {found}`", dir.display(), if *.found == "edge" { "an" } else { "a" })]
-    OtherRole {
-        /// Path of the directory.
-        dir: PathBuf,
-        /// Kind of node that it belongs to.
-        found: &'static str,
-    },
-    /// The TLS configuration could not be made.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// The TLS configuration does not suit QUIC.
-    #[error(transparent)]
-    Cipher(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
-    /// The node cannot listen on an address.
-    #[error("cannot listen on {address} for {what}: {source}; choose another address with {flag}")]
-    Listen {
-        /// Purpose of the address.
-        what: &'static str,
-        /// The address.
-        address: SocketAddr,
-        /// Flag that changes the address.
-        flag: &'static str,
-        /// Error of the operating system.
-        source: std::io::Error,
-    },
-    /// The kubeconfig cannot be written.
-    #[error(transparent)]
-    Kubeconfig(#[from] KubeconfigError),
-    /// A file or directory of the data directory cannot be used.
-    #[error("{} cannot be used: {source}", path.display())]
-    File {
-        /// Path of the file.
-        path: PathBuf,
-        /// Error of the operating system.
-        source: std::io::Error,
-    },
-    /// The node's own documents cannot be written.
-    #[error("the node cannot write its own status: {0}")]
-    Write(#[from] WriteError),
-    /// The system has no randomness.
-    #[error("cannot get random bytes from the system: {0}")]
-    Random(#[from] getrandom::Error),
-    /// The node stopped because of an internal failure, or rejected one of its settings.
-    #[error("the node stopped: {0}")]
-    Stopped(String),
-}
 
 /// A node that runs until it is stopped or dropped.
 pub struct Daemon {
@@ -233,6 +161,7 @@ pub async fn start_hub_with(options: HubOptions, extras: ExtraOptions) -> Result
         site: None,
         active: None,
         cluster: None,
+        read_durability: ReadDurability::Local,
         keeping: ContentSetup::open(&options.data_dir, extras.content)?,
         ping_every: options.ping_every,
         scrub_within: options.scrub_within,
@@ -283,6 +212,7 @@ pub async fn start_edge_with(options: EdgeOptions, extras: ExtraOptions) -> Resu
         site: Some((namespace, site)),
         active: Some(active),
         cluster: Some(applier.task.cluster_channel()),
+        read_durability: extras.read_durability,
         keeping,
         ping_every: options.ping_every,
         scrub_within: options.scrub_within,
@@ -392,6 +322,7 @@ struct StartParameters {
     site: Option<(String, String)>,
     active: Option<Active>,
     cluster: Option<Arc<driftless_api::ClusterChannel>>,
+    read_durability: ReadDurability,
     keeping: ContentSetup,
     ping_every: Duration,
     scrub_within: Duration,
@@ -441,6 +372,7 @@ impl StartParameters {
                 tracing::warn!(%error, "cannot check whether an older release applied the active configuration");
             }
             let mut node = DaemonNode::new(replica, engine, scrub_within, Some(dir));
+            node.set_read_durability(self.read_durability);
             node.engine.offer_blobs();
             required.into_iter().for_each(|required| node.engine.require_scopes(required));
             node.check_disk_space();
@@ -483,9 +415,10 @@ impl StartParameters {
         })?;
         let api = listener.local_addr().unwrap_or(api);
         write_admin_kubeconfig(data_dir, &self.identity, &api_url(api))?;
-        let (positions, deadline, tag, people) = handle
+        let (positions, visible_positions, deadline, tag, people) = handle
             .read_async(|node| {
-                (node.positions(), node.deadline(), node.replica.tag(), people::load(&node.replica))
+                let people = people::load(&node.replica);
+                (node.positions(), node.visible_positions(), node.deadline(), node.replica.tag(), people)
             })
             .await
             .map_err(|stopped| DaemonError::Stopped(stopped.to_string()))?;
@@ -508,6 +441,7 @@ impl StartParameters {
             api_tls,
             stores: Default::default(),
             positions,
+            visible_positions,
             active: self.active,
             cluster: self.cluster,
             credentials,
@@ -525,7 +459,7 @@ impl StartParameters {
         };
         let runtime = Runtime::new(handle, shared);
         let (stop, stopping) = watch::channel(false);
-        let served = Api::new(Arc::new(runtime.clone()));
+        let served = Api::with_early_reads(Arc::new(runtime.clone()));
         let server = ApiServer {
             tls,
             identify: {
@@ -554,7 +488,7 @@ impl StartParameters {
     }
 }
 
-/// Ticks the engine at its deadlines.
+/// Ticks the engine at its deadlines, which include that of a deferred fsync.
 async fn tick(runtime: Runtime, mut deadline: watch::Receiver<Option<std::time::Instant>>) {
     loop {
         let next = *deadline.borrow_and_update();

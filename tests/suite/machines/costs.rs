@@ -68,6 +68,23 @@ fn patch_costs_one_write_and_one_fsync_and_get_wakes_no_other_thread() {
     assert!(each(calls.values().sum()) <= 30.0);
 }
 
+#[test]
+fn change_that_a_site_applies_costs_two_fsyncs_of_its_store() {
+    let mut fleet = TestFleet::new();
+    let edge = fleet.edge_with_arguments("hub-eu", "store-01", &["--on-change", "true"]).process_id();
+    let change = |value: u64| {
+        let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"a": value}});
+        let profile = json!({"apiVersion": "driftless.dev/v1", "kind": "Profile", "metadata": {"name": "base"}, "spec": spec});
+        fleet.apply("hub-eu", &profile.to_string()).ok();
+        fleet.wait_for_field("hub-eu", "profile/base", ".status.applied", "1");
+    };
+    change(0);
+    // Rendered files use `fsync`. Maintenance can come between an event and its marker, so the best change counts.
+    let counts = (1..=6).map(|value| Some(system_calls(&fleet, edge, || change(value))?["fdatasync"]));
+    let Some(counts) = counts.collect::<Option<Vec<u64>>>() else { return };
+    assert_eq!(counts.iter().min(), Some(&2), "{counts:?}");
+}
+
 /// Returns the number of times that a process's threads have slept and been woken.
 fn wake_ups(process: u32) -> u64 {
     let threads = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();

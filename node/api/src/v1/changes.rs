@@ -49,7 +49,8 @@ pub(crate) async fn changes(
         wait_for(grown, wait, stop).await?;
     }
     let mut follower = ChangeCursor::after(since);
-    let read = api.read_briefly(move |held| (follower.changes(held, limit), follower.position()));
+    // Clients keep the position as a cursor, so it must be durable here.
+    let read = api.read(move |held| (follower.changes(held, limit), follower.position()));
     let (changes, last) = read.await?;
     let changes = changes.map_err(|error| StatusError::expired(error.to_string()))?;
     let changes = changes.iter().map(|change| ChangedDocumentName {

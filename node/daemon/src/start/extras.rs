@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use super::DaemonError;
 use crate::edge::HealthCheck;
+use crate::options::ReadDurability;
 
 /// Directory of the blobs within the data directory.
 const CONTENT_DIR: &str = "content";
@@ -27,6 +28,8 @@ pub struct ExtraOptions {
     pub is_region_explicit: bool,
     /// The namespace that an edge must belong to; by default, that of its token.
     pub namespace: Option<String>,
+    /// Where a change must be on disk before an edge's HTTP API shows it. Hubs ignore it.
+    pub read_durability: ReadDurability,
 }
 
 /// A node's opened content store and planner, before the task that manages them is started.

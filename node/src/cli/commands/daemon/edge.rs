@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use driftless_core::store::StoreEngine;
 use driftless_daemon::edge::HealthCheck;
-use driftless_daemon::{EdgeOptions, ExtraOptions, run_edge_with};
+use driftless_daemon::{EdgeOptions, ExtraOptions, ReadDurability, run_edge_with};
 use serde::Deserialize;
 
 use super::settings::{self, Daemon};
@@ -88,6 +88,12 @@ pub struct EdgeArgs {
     /// The interval between runs of the --inventory-command [default: 60s]
     #[arg(long, value_name = "TIME", env = "DRIFTLESS_INVENTORY_EVERY")]
     pub inventory_every: Option<String>,
+    /// Where a change must be on disk before the API shows it: hub or local [default: hub]
+    ///
+    /// With hub, reads and watches of resources show a hub's change before this edge's fsync. Files,
+    /// commands, the cluster and acknowledgements always wait for that fsync.
+    #[arg(long, value_name = "WHERE", env = "DRIFTLESS_READ_DURABILITY")]
+    pub read_durability: Option<ReadDurability>,
     /// Settings that hubs and edges share.
     #[command(flatten)]
     pub daemon: Daemon,
@@ -114,6 +120,7 @@ pub(in crate::cli) struct EdgeSettingsFile {
     check_grace: Option<String>,
     inventory_command: Option<String>,
     inventory_every: Option<String>,
+    read_durability: Option<ReadDurability>,
     rate_limit: Option<NonZeroU64>,
     ping_every: Option<String>,
     scrub_within: Option<String>,
@@ -144,6 +151,7 @@ impl EdgeArgs {
             self.daemon.content_limit.or(file.content_limit),
             self.daemon.content_keep_free.or(file.content_keep_free),
         )?;
+        extras.read_durability = self.read_durability.or(file.read_durability).unwrap_or_default();
         extras.namespace = global.namespace.clone();
         extras.check = self.check.or(file.check).map(HealthCheck::new);
         if let Some(check) = &mut extras.check {
