@@ -73,8 +73,9 @@ pub(crate) struct RunningSimNode {
     /// Committed writes that await their fsync, each with its scope, its chain and that chain's last sequence number.
     pub(crate) unsynced_writes: DurabilityBarrier<((Scope, ChainId, u64), StagedSimWrite)>,
     pub(crate) outputs: DurabilityBarrier<Output>,
-    /// The version vectors as of the last fsync, while the replica is ahead of them.
-    pub(crate) synced: Option<DiskVectors>,
+    /// The version vectors as of the last fsync. They apply only while the replica has commits that await one.
+    pub(crate) synced: DiskVectors,
+    pub(crate) fsync_due: bool,
     /// Scopes that were on the disk at the start, and that the node has not wanted since.
     pub(crate) left_over: BTreeSet<Scope>,
 }
@@ -166,7 +167,8 @@ impl SimNode {
             written: vec![],
             unsynced_writes: DurabilityBarrier::default(),
             outputs: DurabilityBarrier::default(),
-            synced: None,
+            synced: DiskVectors::new(),
+            fsync_due: false,
             left_over,
         });
         Ok(())
@@ -175,8 +177,8 @@ impl SimNode {
     /// Returns the last sequence number of a chain that is on the node's disk.
     pub(crate) fn stored_seq(&self, scope: &Scope, chain: &ChainId) -> u64 {
         let vectors = match &self.running {
-            Some(RunningSimNode { synced: None, replica, .. }) => return replica.vector(scope).seq(chain),
-            Some(RunningSimNode { synced: Some(vectors), .. }) => vectors,
+            Some(running) if running.replica.is_synced() => return running.replica.vector(scope).seq(chain),
+            Some(running) => &running.synced,
             None => &self.at_rest,
         };
         vectors.get(scope).map_or(0, |vector| vector.seq(chain))
@@ -211,9 +213,10 @@ impl SimNode {
 impl RunningSimNode {
     /// Returns the durable version vectors.
     pub(crate) fn durable_vectors(&self) -> DiskVectors {
-        let current =
-            || self.replica.scopes().map(|scope| (scope.clone(), self.replica.vector(scope))).collect();
-        self.synced.clone().unwrap_or_else(current)
+        if !self.replica.is_synced() {
+            return self.synced.clone();
+        }
+        self.replica.scopes().map(|scope| (scope.clone(), self.replica.vector(scope))).collect()
     }
 
     fn cost(&self) -> HubCost {

@@ -25,9 +25,9 @@ impl SimWorld {
         let Some(running) = &mut self.nodes[node].running else { return Ok(()) };
         running.commit_due = false;
         let fsync_after_ms = self.churn.plan.fsync_after_ms;
-        let starts_fsync = fsync_after_ms > 0 && running.synced.is_none();
-        if starts_fsync {
-            running.synced = Some(running.durable_vectors());
+        let starts_fsync = fsync_after_ms > 0 && !std::mem::replace(&mut running.fsync_due, true);
+        if fsync_after_ms > 0 {
+            running.synced = running.durable_vectors();
         }
         let committed =
             if fsync_after_ms > 0 { running.replica.commit_unsynced() } else { running.replica.commit() };
@@ -66,7 +66,7 @@ impl SimWorld {
         if let Err(error) = synced.and_then(|()| replica.flush_if_due()) {
             return disks::fail(self, node, &error);
         }
-        running.synced = None;
+        running.fsync_due = false;
         self.acknowledge_durable(node);
         self.carry_out(node, vec![])
     }
