@@ -5,8 +5,13 @@
 
 mod scope;
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::ops::Range;
 use std::sync::Arc;
+
+use scope::ScopeRank;
 
 pub use driftless_kinds::{Kind, NameError, Placement, Writers};
 pub use scope::{Scope, ScopeKind};
@@ -19,10 +24,13 @@ pub const NAME_LABEL_BYTES_MAX: usize = 63;
 pub const FLEET_NAMESPACE: &str = "";
 
 /// The validated identity of a document: kind, namespace and name. It sorts in that order.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Document {
     kind: Kind,
-    namespace: Arc<str>,
+    scope_rank: ScopeRank,
+    namespace_bytes: u32,
+    /// The text of the scope, which contains the namespace. Nearly every lookup of a document begins with its scope.
+    scope_text: Arc<str>,
     name: Arc<str>,
 }
 
@@ -39,7 +47,7 @@ impl Document {
         let placement = kind.definition().placement;
         if placement == Placement::Collection {
             return if is_entry(name) {
-                Ok(Self { kind, namespace: namespace.into(), name: name.into() })
+                Ok(Self::unchecked(kind, namespace, name))
             } else {
                 Err(NameError::Entry(clip(name)))
             };
@@ -53,18 +61,34 @@ impl Document {
             Placement::Site | Placement::App if dotted => Err(NameError::Label(clip(name))),
             Placement::WithinSite if !dotted => Err(owner("site")),
             Placement::WithinApp if !dotted => Err(owner("app")),
-            _ => Ok(Self { kind, namespace: namespace.into(), name: name.into() }),
+            _ => Ok(Self::unchecked(kind, namespace, name)),
         }
     }
 
     /// Returns the lower bound for a range scan over names that start with `prefix`. It may not be a valid name.
     pub(crate) fn least(kind: Kind, namespace: &str, prefix: &str) -> Self {
-        Self { kind, namespace: namespace.into(), name: prefix.into() }
+        Self::unchecked(kind, namespace, prefix)
     }
 
     /// Returns a document of the same kind and namespace, without checking the name.
     pub(crate) fn sibling(&self, name: &str) -> Self {
-        Self { kind: self.kind, namespace: Arc::clone(&self.namespace), name: name.into() }
+        if scope_parts(self.kind, name) == scope_parts(self.kind, &self.name) {
+            Self { scope_text: Arc::clone(&self.scope_text), name: name.into(), ..*self }
+        } else {
+            Self::unchecked(self.kind, self.namespace(), name)
+        }
+    }
+
+    fn unchecked(kind: Kind, namespace: &str, name: &str) -> Self {
+        let (scope_rank, owner) = scope_parts(kind, name);
+        let namespace_bytes = u32::try_from(namespace.len()).expect("a namespace is shorter than 4 GiB");
+        Self {
+            kind,
+            scope_rank,
+            namespace_bytes,
+            scope_text: scope_rank.text(namespace, owner),
+            name: name.into(),
+        }
     }
 
     /// Returns the kind.
@@ -74,7 +98,12 @@ impl Document {
 
     /// Returns the namespace, which is empty for fleet-wide kinds.
     pub fn namespace(&self) -> &str {
-        &self.namespace
+        &self.scope_text[self.namespace_range()]
+    }
+
+    fn namespace_range(&self) -> Range<usize> {
+        let start = self.scope_rank.prefix().len();
+        start..start + self.namespace_bytes as usize
     }
 
     /// Returns the name within kind and namespace.
@@ -84,27 +113,12 @@ impl Document {
 
     /// Returns the site, app or collection at the start of the name, for kinds that belong to one.
     pub fn owner(&self) -> Option<&str> {
-        match self.kind.definition().placement {
-            Placement::Site | Placement::App => Some(&self.name),
-            Placement::Collection => self.name.split_once('/').map(|(collection, _)| collection),
-            _ => self.name.split_once('.').map(|(owner, _)| owner),
-        }
+        owner_in(self.kind, &self.name)
     }
 
-    /// Returns the document's scope. It depends only on the name.
+    /// Returns the document's scope, without allocating. It depends only on the name.
     pub fn scope(&self) -> Scope {
-        let namespace = &self.namespace;
-        match (self.kind.definition().placement, self.owner()) {
-            (Placement::Fleet, _) => Scope::fleet(),
-            (Placement::Profiles, _) | (Placement::ProfilesOrSite, None) => Scope::profiles(namespace),
-            (Placement::Quotas, _) => Scope::quotas(namespace),
-            (Placement::App | Placement::WithinApp, Some(app)) => Scope::catalog(namespace, app),
-            (Placement::Collection, Some(collection)) => Scope::entries(namespace, collection),
-            (Placement::Site | Placement::WithinSite | Placement::ProfilesOrSite, Some(site)) => {
-                Scope::site(namespace, site)
-            }
-            (_, None) => unreachable!("a {} without an owner is refused by Document::new", self.kind),
-        }
+        Scope::from_text(self.scope_rank, Arc::clone(&self.scope_text), self.namespace_bytes as usize)
     }
 
     /// Returns whether this is a site's single local override, which the site itself writes.
@@ -118,13 +132,45 @@ impl Document {
     }
 }
 
+impl Ord for Document {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let by_namespace = || {
+            self.scope_text.as_bytes()[self.namespace_range()]
+                .cmp(&other.scope_text.as_bytes()[other.namespace_range()])
+        };
+        self.kind.cmp(&other.kind).then_with(by_namespace).then_with(|| self.name.cmp(&other.name))
+    }
+}
+
+impl PartialOrd for Document {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Hash for Document {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.kind, self.namespace(), self.name()).hash(state);
+    }
+}
+
+impl fmt::Debug for Document {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Document")
+            .field("kind", &self.kind)
+            .field("namespace", &self.namespace())
+            .field("name", &self.name)
+            .finish()
+    }
+}
+
 impl fmt::Display for Document {
     /// Writes `Kind/namespace/name`, or `Kind/name` for fleet-wide kinds.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.namespace.is_empty() {
+        if self.namespace().is_empty() {
             write!(f, "{}/{}", self.kind, self.name)
         } else {
-            write!(f, "{}/{}/{}", self.kind, self.namespace, self.name)
+            write!(f, "{}/{}/{}", self.kind, self.namespace(), self.name)
         }
     }
 }
@@ -152,6 +198,28 @@ fn is_entry(text: &str) -> bool {
         })
 }
 
+fn owner_in(kind: Kind, name: &str) -> Option<&str> {
+    match kind.definition().placement {
+        Placement::Site | Placement::App => Some(name),
+        Placement::Collection => name.split_once('/').map(|(collection, _)| collection),
+        _ => name.split_once('.').map(|(owner, _)| owner),
+    }
+}
+
+/// Returns the type of a document's scope, and the site, app or collection that the scope is named after.
+fn scope_parts(kind: Kind, name: &str) -> (ScopeRank, Option<&str>) {
+    match (kind.definition().placement, owner_in(kind, name)) {
+        (Placement::Fleet, _) => (ScopeRank::Fleet, None),
+        (Placement::Profiles, _) | (Placement::ProfilesOrSite, None) => (ScopeRank::Profiles, None),
+        (Placement::Quotas, _) => (ScopeRank::Quotas, None),
+        (Placement::App | Placement::WithinApp, app) => (ScopeRank::Catalog, app),
+        (Placement::Collection, collection) => (ScopeRank::Entries, collection),
+        (Placement::Site | Placement::WithinSite | Placement::ProfilesOrSite, site) => {
+            (ScopeRank::Site, site)
+        }
+    }
+}
+
 fn clip(text: &str) -> String {
     text.chars().take(80).collect()
 }
@@ -176,6 +244,17 @@ mod tests {
         assert_eq!(Document::new(Kind::Hub, "", "hub-eu-1").unwrap().scope(), Scope::fleet());
         assert_eq!(scope_of(Kind::ContentQuota, "default"), "quotas/acme");
         assert_eq!(scope_of(Kind::Entry, "tills/Köln/17.b"), "entries/acme/tills");
+    }
+
+    #[test]
+    fn documents_sort_by_namespace_and_name_whatever_their_scopes() {
+        let names = [("a", "s.x"), ("a", "t"), ("a", "t.x"), ("a-b", "a"), ("b", "a.x")];
+        let documents =
+            names.map(|(namespace, name)| Document::new(Kind::Override, namespace, name).unwrap());
+        assert!(documents.is_sorted_by(|one, next| one < next));
+        assert_eq!(documents[0].sibling("t"), documents[1]);
+        assert_eq!(documents[0].sibling("s.y").scope(), Scope::site("a", "s"));
+        assert_eq!(Document::least(Kind::Hub, &"n".repeat(999), "").namespace().len(), 999);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 use std::sync::{Arc, LazyLock};
 
-use super::{NameError, clip, is_label};
+use super::{NAME_LABEL_BYTES_MAX, NameError, clip, is_label};
 
 /// The unit of replication: a set of documents that nodes store, send and evict as a whole.
 ///
@@ -61,7 +61,7 @@ pub enum ScopeKind<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ScopeRank {
+pub(super) enum ScopeRank {
     Fleet,
     Profiles,
     Site,
@@ -71,7 +71,21 @@ enum ScopeRank {
 }
 
 impl ScopeRank {
-    fn prefix(self) -> &'static str {
+    /// Returns the text of a scope of this type.
+    pub(super) fn text(self, namespace: &str, owner: Option<&str>) -> Arc<str> {
+        let parts = [self.prefix(), namespace, owner.map_or("", |_| "/"), owner.unwrap_or_default()];
+        // Valid names fit on the stack, which saves an allocation.
+        let mut buffer = [0; 3 * NAME_LABEL_BYTES_MAX];
+        let mut end = 0;
+        for part in parts {
+            let Some(free) = buffer.get_mut(end..end + part.len()) else { return parts.concat().into() };
+            free.copy_from_slice(part.as_bytes());
+            end += part.len();
+        }
+        std::str::from_utf8(&buffer[..end]).expect("joined strings are UTF-8").into()
+    }
+
+    pub(super) fn prefix(self) -> &'static str {
         match self {
             Self::Fleet => "fleet",
             Self::Profiles => "profiles/",
@@ -116,13 +130,13 @@ impl Scope {
     }
 
     fn new(rank: ScopeRank, namespace: &str, owner: Option<&str>) -> Self {
-        let prefix = rank.prefix();
-        let text: Arc<str> = match owner {
-            None => [prefix, namespace].concat().into(),
-            Some(owner) => [prefix, namespace, "/", owner].concat().into(),
-        };
+        Self::from_text(rank, rank.text(namespace, owner), namespace.len())
+    }
+
+    /// Creates a scope from the result of [`ScopeRank::text`].
+    pub(super) fn from_text(rank: ScopeRank, text: Arc<str>, namespace_bytes: usize) -> Self {
         // A valid namespace has at most 63 bytes. For an invalid one, a wrong end affects only printed text.
-        let namespace_end = u16::try_from(prefix.len() + namespace.len()).unwrap_or(u16::MAX);
+        let namespace_end = u16::try_from(rank.prefix().len() + namespace_bytes).unwrap_or(u16::MAX);
         Self { rank, namespace_end, hash: hash(&text), text }
     }
 
