@@ -22,7 +22,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use self::errors::Errors;
+use self::errors::{Errors, FieldPath};
 use self::shape::FieldShape;
 use self::values::{DEPTH_MAX, DOCUMENT_BYTES_MAX};
 
@@ -93,7 +93,7 @@ pub fn validate_named(kind: &str, name: &str, resource: &Value) -> Result<(), Ve
     }
     let Some(kind) = entry else { return Ok(()) };
     let mut errors = Errors::default();
-    shape::check(resource, &FieldShape::Fields(kind.fields), "", &mut errors);
+    shape::check(resource, &FieldShape::Fields(kind.fields), FieldPath::Printed(""), &mut errors);
     check_identity(kind, name, resource, &mut errors);
     specs::check_cross_field_rules(kind.kind, name, resource, &mut errors);
     errors.into_result()
@@ -130,7 +130,7 @@ pub fn validate_change(
 /// Checks the metadata of a resource alone.
 pub fn validate_metadata(metadata: &Value) -> Result<(), Vec<FieldError>> {
     let mut errors = Errors::default();
-    shape::check(metadata, &FieldShape::Fields(kinds::METADATA), "metadata", &mut errors);
+    shape::check(metadata, &FieldShape::Fields(kinds::METADATA), FieldPath::Printed("metadata"), &mut errors);
     errors.into_result()
 }
 
@@ -141,24 +141,30 @@ pub fn take_unknown(kind: &str, before: Option<&Value>, resource: &mut Value) ->
     let mut taken = vec![];
     if let Some(entry) = kinds::by_name(kind) {
         let before = before.unwrap_or(&Value::Null);
-        unknown::take(resource, before, &FieldShape::Fields(entry.fields), "", &mut taken);
+        unknown::take(
+            resource,
+            before,
+            &FieldShape::Fields(entry.fields),
+            FieldPath::Printed(""),
+            &mut taken,
+        );
     }
     taken
 }
 
 /// Checks `apiVersion`, `kind` and the rule for the name.
 fn check_identity(kind: &KindSchema, name: &str, resource: &Value, errors: &mut Errors) {
-    let text = |pointer| resource.pointer(pointer).and_then(Value::as_str);
-    if let Some(found) = text("/apiVersion").filter(|found| *found != API_VERSION) {
+    let own_name = resource["metadata"]["name"].as_str();
+    if let Some(found) = resource["apiVersion"].as_str().filter(|found| *found != API_VERSION) {
         errors.push("apiVersion", format!("{found:?} is not {API_VERSION}"));
     }
-    if let Some(found) = text("/kind").filter(|found| *found != kind.kind) {
+    if let Some(found) = resource["kind"].as_str().filter(|found| *found != kind.kind) {
         errors.push("kind", format!("{found:?} is not {}", kind.kind));
     }
-    if text("/metadata/name").is_some_and(|found| found != name) {
+    if own_name.is_some_and(|found| found != name) {
         errors.push("metadata.name", format!("is not {name:?}, the name of the document"));
     }
-    let is_named = !name.is_empty() || text("/metadata/name").is_some();
+    let is_named = !name.is_empty() || own_name.is_some();
     if let (true, Err(reason)) = (is_named, (kind.name_rule)(name)) {
         errors.push("metadata.name", reason);
     }

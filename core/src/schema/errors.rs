@@ -18,6 +18,27 @@ impl Errors {
     }
 }
 
+/// The dotted path of a value under validation. It is printed only for an error.
+#[derive(Clone, Copy)]
+pub(super) enum FieldPath<'a> {
+    /// A path that is already printed.
+    Printed(&'a str),
+    /// A key of the map at a path.
+    Key(&'a Self, &'a str),
+    /// An element of the list at a path.
+    Index(&'a Self, usize),
+}
+
+impl From<FieldPath<'_>> for String {
+    fn from(path: FieldPath<'_>) -> Self {
+        match path {
+            FieldPath::Printed(text) => text.to_owned(),
+            FieldPath::Key(map, key) => join(&Self::from(*map), key),
+            FieldPath::Index(list, index) => format!("{}[{index}]", Self::from(*list)),
+        }
+    }
+}
+
 /// Appends a key to a dotted path.
 pub(super) fn join(at: &str, key: &str) -> String {
     let mut out = String::with_capacity(at.len() + 1 + key.len());

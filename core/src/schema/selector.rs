@@ -59,17 +59,18 @@ impl<'a> Selector<'a> {
         };
         let mut selector = Self { match_all: false, labels: Vec::new(), claims: Vec::new() };
         for (key, value) in map {
-            let field = format!("{field}.{key}");
-            match key.as_str() {
-                "matchAll" => {
-                    selector.match_all =
-                        value.as_bool().ok_or_else(|| wrong_type(&field, "boolean", value))?;
-                }
-                "matchLabels" => read_equalities(value, &field, &mut selector.labels)?,
-                "matchExpressions" => read_terms(value, &field, &mut selector.labels)?,
-                "claims" => read_terms(value, &field, &mut selector.claims)?,
-                _ => return Err(FieldError::new(field, "unknown field")),
-            }
+            // The path is printed only for an error, so the parts report paths relative to their key.
+            let read = match key.as_str() {
+                "matchAll" => value
+                    .as_bool()
+                    .map(|match_all| selector.match_all = match_all)
+                    .ok_or_else(|| wrong_type("", "boolean", value)),
+                "matchLabels" => read_equalities(value, &mut selector.labels),
+                "matchExpressions" => read_terms(value, &mut selector.labels),
+                "claims" => read_terms(value, &mut selector.claims),
+                _ => Err(FieldError::new("", "unknown field")),
+            };
+            read.map_err(|error| FieldError::new(format!("{field}.{key}{}", error.field), error.message))?;
         }
         let terms = selector.labels.len() + selector.claims.len();
         match (selector.match_all, terms) {
@@ -161,62 +162,49 @@ impl Operator {
     }
 }
 
-fn read_equalities<'a>(
-    value: &'a Value,
-    field: &str,
-    out: &mut Vec<SelectorTerm<'a>>,
-) -> Result<(), FieldError> {
-    let map = value.as_object().ok_or_else(|| wrong_type(field, "map", value))?;
+fn read_equalities<'a>(value: &'a Value, out: &mut Vec<SelectorTerm<'a>>) -> Result<(), FieldError> {
+    let map = value.as_object().ok_or_else(|| wrong_type("", "map", value))?;
     for (key, value) in map {
-        let text = value.as_str().ok_or_else(|| wrong_type(&format!("{field}.{key}"), "string", value))?;
+        let text = value.as_str().ok_or_else(|| wrong_type(&format!(".{key}"), "string", value))?;
         out.push(SelectorTerm { key, operator: Operator::In, values: vec![text], is_label_equality: true });
     }
     Ok(())
 }
 
-fn read_terms<'a>(value: &'a Value, field: &str, out: &mut Vec<SelectorTerm<'a>>) -> Result<(), FieldError> {
-    let items = value.as_array().ok_or_else(|| wrong_type(field, "list", value))?;
+fn read_terms<'a>(value: &'a Value, out: &mut Vec<SelectorTerm<'a>>) -> Result<(), FieldError> {
+    let items = value.as_array().ok_or_else(|| wrong_type("", "list", value))?;
     for (index, item) in items.iter().enumerate() {
-        let field = format!("{field}[{index}]");
-        let map = item.as_object().ok_or_else(|| wrong_type(&field, "map", item))?;
-        out.push(read_term(map, &field)?);
+        let term = item.as_object().ok_or_else(|| wrong_type("", "map", item)).and_then(read_term);
+        out.push(term.map_err(|error| FieldError::new(format!("[{index}]{}", error.field), error.message))?);
     }
     Ok(())
 }
 
-fn read_term<'a>(map: &'a Map<String, Value>, field: &str) -> Result<SelectorTerm<'a>, FieldError> {
-    let text = |name: &str| {
-        let field = format!("{field}.{name}");
-        match map.get(name) {
-            Some(Value::String(text)) => Ok(text.as_str()),
-            Some(other) => Err(wrong_type(&field, "string", other)),
-            None => Err(FieldError::new(field, "is required")),
-        }
+fn read_term(map: &Map<String, Value>) -> Result<SelectorTerm<'_>, FieldError> {
+    let text = |name: &str| match map.get(name) {
+        Some(Value::String(text)) => Ok(text.as_str()),
+        Some(other) => Err(wrong_type(&format!(".{name}"), "string", other)),
+        None => Err(FieldError::new(format!(".{name}"), "is required")),
     };
     let key = text("key")?;
     let operator = text("operator")?;
     let operator = Operator::read(operator).ok_or_else(|| {
         let names = Operator::NAMES.join(", ");
-        FieldError::new(format!("{field}.operator"), format!("{operator:?} is not one of {names}"))
+        FieldError::new(".operator", format!("{operator:?} is not one of {names}"))
     })?;
     let mut values = Vec::new();
     if let Some(value) = map.get("values") {
-        let field = format!("{field}.values");
         for (index, item) in
-            value.as_array().ok_or_else(|| wrong_type(&field, "list", value))?.iter().enumerate()
+            value.as_array().ok_or_else(|| wrong_type(".values", "list", value))?.iter().enumerate()
         {
             let text = item.as_str();
-            values.push(text.ok_or_else(|| wrong_type(&format!("{field}[{index}]"), "string", item))?);
+            values.push(text.ok_or_else(|| wrong_type(&format!(".values[{index}]"), "string", item))?);
         }
     }
     let takes_values = matches!(operator, Operator::In | Operator::NotIn);
     match (takes_values, values.is_empty()) {
-        (true, true) => {
-            Err(FieldError::new(format!("{field}.values"), "In and NotIn need at least one value"))
-        }
-        (false, false) => {
-            Err(FieldError::new(format!("{field}.values"), "Exists and DoesNotExist take no values"))
-        }
+        (true, true) => Err(FieldError::new(".values", "In and NotIn need at least one value")),
+        (false, false) => Err(FieldError::new(".values", "Exists and DoesNotExist take no values")),
         _ => Ok(SelectorTerm { key, operator, values, is_label_equality: false }),
     }
 }

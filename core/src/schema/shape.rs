@@ -6,7 +6,7 @@
 
 use serde_json::{Map, Value};
 
-use super::errors::{Errors, join};
+use super::errors::{Errors, FieldPath};
 use super::names::{check_label_key, check_label_value, type_with_article, with_article};
 use super::selector::Selector;
 use super::values::check_tree;
@@ -78,7 +78,7 @@ pub(super) const fn required(name: &'static str, shape: FieldShape, doc: &'stati
 }
 
 /// Checks a value against a shape. `at` is the dotted path of the value.
-pub(super) fn check(value: &Value, shape: &FieldShape, at: &str, errors: &mut Errors) {
+pub(super) fn check(value: &Value, shape: &FieldShape, at: FieldPath<'_>, errors: &mut Errors) {
     match shape {
         FieldShape::Text => expect_text(value, at, errors, |_| Ok(())),
         FieldShape::Word(words) => expect_text(value, at, errors, |text| check_word(text, words)),
@@ -98,16 +98,16 @@ pub(super) fn check(value: &Value, shape: &FieldShape, at: &str, errors: &mut Er
         FieldShape::List(item) => match value {
             Value::Array(items) => {
                 for (index, element) in items.iter().enumerate() {
-                    check(element, item, &format!("{at}[{index}]"), errors);
+                    check(element, item, FieldPath::Index(&at, index), errors);
                 }
             }
             _ => expect(false, "list", value, at, errors),
         },
         FieldShape::Map(item) => each_entry(value, at, errors, |key, element, errors| {
-            check(element, item, &join(at, key), errors);
+            check(element, item, FieldPath::Key(&at, key), errors);
         }),
         FieldShape::Labels => each_entry(value, at, errors, |key, element, errors| {
-            check_label(key, element, &join(at, key), errors);
+            check_label(key, element, FieldPath::Key(&at, key), errors);
         }),
         FieldShape::Fields(fields) => match value {
             Value::Object(map) => check_fields(map, fields, at, errors),
@@ -117,17 +117,17 @@ pub(super) fn check(value: &Value, shape: &FieldShape, at: &str, errors: &mut Er
         FieldShape::Paths => match value {
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    expect_text(item, &format!("{at}[{index}]"), errors, check_path);
+                    expect_text(item, FieldPath::Index(&at, index), errors, check_path);
                 }
             }
             _ => expect(false, "list", value, at, errors),
         },
         FieldShape::PathMap => each_entry(value, at, errors, |key, element, errors| {
-            let at = join(at, key);
+            let at = FieldPath::Key(&at, key);
             if let Err(reason) = check_path(key) {
-                errors.push(&at, reason);
+                errors.push(at, reason);
             }
-            expect_text(element, &at, errors, |text| {
+            expect_text(element, at, errors, |text| {
                 if text.is_empty() { Err("must not be empty".into()) } else { Ok(()) }
             });
         }),
@@ -146,22 +146,22 @@ pub(super) fn did_you_mean<'a>(found: &str, known: impl Iterator<Item = &'a str>
         .map_or(String::new(), |(_, name)| format!("; did you mean {name}?"))
 }
 
-fn check_fields(map: &Map<String, Value>, fields: &[Field], at: &str, errors: &mut Errors) {
+fn check_fields(map: &Map<String, Value>, fields: &[Field], at: FieldPath<'_>, errors: &mut Errors) {
     for (key, value) in map {
         match fields.iter().find(|field| field.name == key) {
-            Some(field) => check(value, &field.shape, &join(at, key), errors),
+            Some(field) => check(value, &field.shape, FieldPath::Key(&at, key), errors),
             None => {
                 let hint = did_you_mean(key, fields.iter().map(|field| field.name));
-                errors.push(join(at, key), format!("unknown field{hint}"));
+                errors.push(FieldPath::Key(&at, key), format!("unknown field{hint}"));
             }
         }
     }
     for field in fields.iter().filter(|field| field.required && !map.contains_key(field.name)) {
-        errors.push(join(at, field.name), "is required");
+        errors.push(FieldPath::Key(&at, field.name), "is required");
     }
 }
 
-fn check_label(key: &str, value: &Value, at: &str, errors: &mut Errors) {
+fn check_label(key: &str, value: &Value, at: FieldPath<'_>, errors: &mut Errors) {
     if let Err(reason) = check_label_key(key) {
         errors.push(at, reason);
     }
@@ -197,17 +197,17 @@ pub(super) const SELECTOR_FIELDS: &[Field] = &[
     field("claims", FieldShape::List(&FieldShape::Fields(SELECTOR_TERM)), ""),
 ];
 
-fn check_selector(value: &Value, at: &str, errors: &mut Errors) {
+fn check_selector(value: &Value, at: FieldPath<'_>, errors: &mut Errors) {
     let before = errors.0.len();
     check(value, &FieldShape::Fields(SELECTOR_FIELDS), at, errors);
     if errors.0.len() == before
-        && let Err(error) = Selector::read(value, at)
+        && let Err(error) = Selector::read(value, "")
     {
-        errors.push(error.field, error.message);
+        errors.push(String::from(at) + &error.field, error.message);
     }
 }
 
-fn check_integer(value: &Value, min: i64, max: i64, at: &str, errors: &mut Errors) {
+fn check_integer(value: &Value, min: i64, max: i64, at: FieldPath<'_>, errors: &mut Errors) {
     match value.as_i64() {
         Some(n) if (min..=max).contains(&n) => {}
         Some(n) => errors.push(at, format!("{n} is outside {min} to {max}")),
@@ -227,13 +227,18 @@ pub(super) fn check_path(text: &str) -> Result<(), String> {
     ValuePath::parse(text).map(|_| ()).map_err(|error| format!("{text:?} is not a path: {error}"))
 }
 
-fn expect(holds: bool, expected: &str, found: &Value, at: &str, errors: &mut Errors) {
+fn expect(holds: bool, expected: &str, found: &Value, at: FieldPath<'_>, errors: &mut Errors) {
     if !holds {
         errors.push(at, format!("expected {}, found {}", with_article(expected), type_with_article(found)));
     }
 }
 
-fn expect_text(value: &Value, at: &str, errors: &mut Errors, rule: impl FnOnce(&str) -> Result<(), String>) {
+fn expect_text(
+    value: &Value,
+    at: FieldPath<'_>,
+    errors: &mut Errors,
+    rule: impl FnOnce(&str) -> Result<(), String>,
+) {
     match value {
         Value::String(text) => {
             if let Err(reason) = rule(text) {
@@ -258,7 +263,7 @@ fn quoting(value: &Value, separator: &str) -> String {
 
 fn each_entry(
     value: &Value,
-    at: &str,
+    at: FieldPath<'_>,
     errors: &mut Errors,
     mut visit: impl FnMut(&str, &Value, &mut Errors),
 ) {

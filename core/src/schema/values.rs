@@ -1,13 +1,12 @@
 //! Checks free-form configuration trees: nulls, markers, numbers and limits.
 //!
-//! Clients may send trees of any depth. The check of the depth therefore keeps its own stack, and comes first.
+//! Clients may send trees of any depth. The check of the depth therefore stops at the limit, and comes first.
 
 use serde_json::{Map, Value};
 
-use super::errors::{Errors, join};
+use super::errors::{Errors, FieldPath};
 use super::names::type_with_article;
 use crate::json::canonical::INTEGER_MAX;
-use crate::resolve::path::push_key;
 
 /// Maximum size of a live document, in bytes of compact JSON.
 pub const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
@@ -34,20 +33,14 @@ enum ValueContext {
     Element,
 }
 
-/// Returns whether a value is nested deeper than `limit`. Uses no recursion.
+/// Returns whether a value is nested deeper than `limit`. Recurses at most `limit` levels.
 pub(super) fn depth_exceeds(value: &Value, limit: usize) -> bool {
-    let mut pending = vec![(value, 0)];
-    while let Some((value, depth)) = pending.pop() {
-        if depth > limit {
-            return true;
-        }
-        match value {
-            Value::Array(items) => pending.extend(items.iter().map(|item| (item, depth + 1))),
-            Value::Object(map) => pending.extend(map.values().map(|item| (item, depth + 1))),
-            _ => {}
-        }
+    let exceeds = |item| limit == 0 || depth_exceeds(item, limit - 1);
+    match value {
+        Value::Array(items) => items.iter().any(exceeds),
+        Value::Object(map) => map.values().any(exceeds),
+        _ => false,
     }
-    false
 }
 
 /// Returns the size of the compact JSON in bytes. The caller must have checked the nesting.
@@ -70,60 +63,60 @@ pub(super) fn json_bytes(value: &Value) -> usize {
 }
 
 /// Checks a configuration tree. The caller must have checked the nesting.
-pub(super) fn check_tree(tree: &Value, at: &str, errors: &mut Errors) {
+pub(super) fn check_tree(tree: &Value, at: FieldPath<'_>, errors: &mut Errors) {
     let Value::Object(root) = tree else {
         errors.push(at, format!("expected a map, found {}", type_with_article(tree)));
         return;
     };
     for marker in [DELETE, NULL, REPLACE].into_iter().filter(|marker| root.contains_key(*marker)) {
-        errors.push(join(at, marker), "markers must be nested under a key, not at the root of the tree");
+        errors.push(
+            FieldPath::Key(&at, marker),
+            "markers must be nested under a key, not at the root of the tree",
+        );
     }
-    check_entries(root, &mut at.to_owned(), errors);
+    check_entries(root, at, errors);
 }
 
-/// Checks the values of a map. `at` is the map's path; it serves as a buffer and is restored on return.
-fn check_entries(map: &Map<String, Value>, at: &mut String, errors: &mut Errors) {
-    let end = at.len();
+/// Checks the values of a map.
+fn check_entries(map: &Map<String, Value>, at: FieldPath<'_>, errors: &mut Errors) {
     for (key, value) in map {
-        push_key(at, key);
-        check_value(value, ValueContext::Value, at, errors);
-        at.truncate(end);
+        check_value(value, ValueContext::Value, FieldPath::Key(&at, key), errors);
     }
 }
 
-fn check_value(value: &Value, context: ValueContext, at: &mut String, errors: &mut Errors) {
+fn check_value(value: &Value, context: ValueContext, at: FieldPath<'_>, errors: &mut Errors) {
     match value {
         Value::Null => errors.push(
-            &*at,
+            at,
             "null is refused, because patches give it another meaning: \
              write {$delete: true} to remove the key, {$null: true} for a literal null",
         ),
         Value::Number(number) => {
             let magnitude = number.as_u64().or_else(|| number.as_i64().map(i64::unsigned_abs));
             if magnitude.is_some_and(|magnitude| magnitude > INTEGER_MAX) {
-                errors.push(&*at, format!("integer {number} is outside +-2^53; write it as a string"));
+                errors.push(at, format!("integer {number} is outside +-2^53; write it as a string"));
             }
         }
         Value::String(text) if text.len() > VALUE_BYTES_MAX => {
-            errors.push(&*at, format!("{} bytes; the limit of a value is {VALUE_BYTES_MAX}", text.len()));
+            errors.push(at, format!("{} bytes; the limit of a value is {VALUE_BYTES_MAX}", text.len()));
         }
         Value::String(text) if has_private_key(text) => errors.push(
-            &*at,
+            at,
             "looks like a private key, and every node of the namespace would hold it for good: write a \
              reference such as {secretRef: {name: NAME, key: KEY}}, and keep the key in a secret store",
         ),
         Value::Array(items) => {
             let bytes = json_bytes(value);
             if bytes > VALUE_BYTES_MAX {
-                errors.push(&*at, format!("{bytes} bytes; the limit of a value is {VALUE_BYTES_MAX}"));
+                errors.push(at, format!("{bytes} bytes; the limit of a value is {VALUE_BYTES_MAX}"));
             }
             for (index, item) in items.iter().enumerate() {
-                check_value(item, ValueContext::Element, &mut format!("{at}[{index}]"), errors);
+                check_value(item, ValueContext::Element, FieldPath::Index(&at, index), errors);
             }
         }
         Value::Object(map) => {
             if let Err(reason) = check_markers(value, context) {
-                errors.push(&*at, reason);
+                errors.push(at, reason);
             }
             check_entries(map, at, errors);
         }
