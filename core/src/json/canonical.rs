@@ -75,7 +75,7 @@ pub(crate) fn canonical_object_without(
     object: &Map<String, Value>,
     without: &[&str],
 ) -> Result<Vec<u8>, CanonicalError> {
-    let mut out = Vec::with_capacity(256);
+    let mut out = Vec::with_capacity(1_024);
     write_object(&mut out, object.iter().filter(|(key, _)| !without.contains(&key.as_str())), 0)?;
     Ok(out)
 }
@@ -107,17 +107,26 @@ fn write_value(out: &mut Vec<u8>, value: &Value, depth: usize) -> Result<(), Can
 
 fn write_object<'a>(
     out: &mut Vec<u8>,
+    entries: impl Iterator<Item = (&'a String, &'a Value)> + Clone,
+    depth: usize,
+) -> Result<(), CanonicalError> {
+    // For ASCII keys, the order of bytes in which a map iterates is already that of UTF-16.
+    let keys = entries.clone().map(|(key, _)| key);
+    if keys.is_sorted_by(|key, next| key.is_ascii() && key < next) {
+        return write_sorted(out, entries, depth);
+    }
+    let mut entries: Vec<(&String, &Value)> = entries.collect();
+    entries.sort_by(|(a, _), (b, _)| a.encode_utf16().cmp(b.encode_utf16()));
+    write_sorted(out, entries.into_iter(), depth)
+}
+
+fn write_sorted<'a>(
+    out: &mut Vec<u8>,
     entries: impl Iterator<Item = (&'a String, &'a Value)>,
     depth: usize,
 ) -> Result<(), CanonicalError> {
-    let mut entries: Vec<(&String, &Value)> = entries.collect();
-    if entries.iter().all(|(key, _)| key.is_ascii()) {
-        entries.sort_by_key(|(key, _)| *key);
-    } else {
-        entries.sort_by(|(a, _), (b, _)| a.encode_utf16().cmp(b.encode_utf16()));
-    }
     out.push(b'{');
-    for (index, (key, value)) in entries.into_iter().enumerate() {
+    for (index, (key, value)) in entries.enumerate() {
         if index > 0 {
             out.push(b',');
         }
@@ -143,7 +152,7 @@ fn write_number(out: &mut Vec<u8>, number: &Number) -> Result<(), CanonicalError
         (None, Some(float)) => {
             out.extend_from_slice(ryu_js::Buffer::new().format_finite(float).as_bytes());
         }
-        _ => out.extend_from_slice(number.to_string().as_bytes()),
+        _ => serde_json::to_writer(out, number).expect("an integer is JSON, and memory takes it"),
     }
     Ok(())
 }

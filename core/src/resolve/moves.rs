@@ -143,7 +143,10 @@ impl RolloutMoves {
             }
         }
         all.sort_by(|a, b| (b.number, &b.id).cmp(&(a.number, &a.id)));
-        let since = BTreeMap::deserialize(&resource["status"]["since"]).unwrap_or_default();
+        let since = resource["status"]
+            .get("since")
+            .and_then(|since| BTreeMap::deserialize(since).ok())
+            .unwrap_or_default();
         let spec = &resource["spec"];
         let channels = entries(&spec["channels"]).map(|(channel, version)| (channel.as_str(), version));
         let slots = channels.chain([(REVISION_SLOT, &spec[REVISION_SLOT])]);

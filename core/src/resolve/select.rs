@@ -177,6 +177,9 @@ impl SelectedLayers<'_> {
 /// `{$replace: {}}` does block overrides.
 pub fn unprotected(spec: &Value) -> Vec<String> {
     let mut found = Vec::new();
+    if spec.get("enforced").is_none() {
+        return found;
+    }
     let Ok(spec) = ProfileSpec::read(spec) else { return found };
     let (Ok(paths), Some(values)) = (path_set(&spec.enforced, "spec.enforced", 0), spec.values) else {
         return found;
