@@ -151,7 +151,8 @@ impl Origin {
             author_seq: header.author_seq,
             time_ms: header.time_ms,
             by: header.by.as_str().into(),
-            reason: header.reason.as_str().into(),
+            // The default shares one allocation among all empty strings.
+            reason: if header.reason.is_empty() { Arc::default() } else { header.reason.as_str().into() },
             lamport: header.lamport,
         }
     }
@@ -291,10 +292,7 @@ impl DocumentState {
     }
 
     /// Returns the registers whose paths begin with `prefix`, as [`Self::registers`] does.
-    pub(crate) fn registers_from<'s>(
-        &'s self,
-        prefix: &'s str,
-    ) -> impl Iterator<Item = (&'s str, &'s [Stamped])> {
+    pub fn registers_from<'s>(&'s self, prefix: &'s str) -> impl Iterator<Item = (&'s str, &'s [Stamped])> {
         let rest = self.registers.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         rest.map(|(path, values)| (&**path, &**values)).take_while(move |(path, _)| path.starts_with(prefix))
     }
@@ -462,7 +460,9 @@ impl DocumentState {
 
     /// Makes an event the only head, and updates the causal metadata for it.
     fn advance_head(&mut self, event: &Event, role: &EventRole) {
-        self.heads = vec![event.id()];
+        self.heads.clear();
+        self.heads.reserve_exact(1);
+        self.heads.push(event.id());
         self.record_event(event, role);
     }
 
@@ -532,8 +532,10 @@ impl DocumentState {
     fn put(&mut self, path: &str, stamped: Stamped) {
         match self.registers.get_mut(path) {
             Some(values) => {
-                let superseded = std::mem::replace(values, vec![stamped]);
-                self.release_all(path, superseded);
+                let losers = values.split_off(1);
+                let winner = std::mem::replace(&mut values[0], stamped);
+                self.release(winner.stamp);
+                self.release_all(path, losers);
             }
             None => {
                 self.registers.insert(path.into(), vec![stamped]);

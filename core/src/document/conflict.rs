@@ -60,7 +60,8 @@ impl DocumentState {
         // In sorted order, a path is directly followed by the paths that it prefixes, so most registers need no search.
         let mut following = self.registers.keys().skip(1);
         let may_lose = |(path, values): &(&str, &[Stamped])| {
-            let may_be_hidden = following.next().is_some_and(|next| next.starts_with(path));
+            let may_be_hidden =
+                following.next().is_some_and(|next| next.len() > path.len() && next.starts_with(path));
             may_be_hidden || deletion.is_some() || values.len() > 1 || self.removals.contains_key(*path)
         };
         self.registers()

@@ -8,15 +8,15 @@
 //! [`resource`] adds them and [`flatten`] ignores them, so they are never stored as registers.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::Range;
 use std::sync::Arc;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::{DOCUMENT_BYTES_MAX, DOCUMENT_VALUES_MAX, DocumentState, Stamped, is_empty_map, same_value};
 use crate::event::{DEPTH_MAX, PATH_BYTES_MAX, RegisterOperation, VALUE_BYTES_MAX};
 use crate::ids::EventId;
-use crate::json::pointer::{below, unescape};
+use crate::json::pointer::{escape, unescape};
 use crate::name::Document;
 
 /// The `apiVersion` of every resource.
@@ -60,16 +60,33 @@ pub enum FlattenError {
 /// If a register and deeper paths coexist, the deeper ones win. The caller must add `resourceVersion`, which is
 /// specific to the serving replica.
 pub fn resource(document: &Document, state: &DocumentState) -> Value {
-    let mut root = nested(state.registers().map(winner));
-    root.insert("apiVersion".into(), API_VERSION.into());
-    root.insert("kind".into(), document.kind().name().into());
-    let metadata = map_at(&mut root, "metadata".into());
-    metadata.insert("name".into(), document.name().into());
-    match document.namespace() {
-        "" => drop(metadata.remove("namespace")),
-        namespace => drop(metadata.insert("namespace".into(), namespace.into())),
-    }
-    metadata.insert("generation".into(), json!(state.generation()));
+    with_implied(document, state, nested(state.registers().map(winner)))
+}
+
+/// Returns the same as [`resource`] by reusing `written`, of which the state must [show](FlatResource::is_shown_by)
+/// exactly the registers.
+pub(crate) fn resource_from(
+    document: &Document,
+    state: &DocumentState,
+    mut written: Map<String, Value>,
+) -> Value {
+    let metadata = map_at(&mut written, "metadata");
+    metadata.remove("resourceVersion");
+    metadata.remove("managedFields");
+    with_implied(document, state, written)
+}
+
+fn with_implied(document: &Document, state: &DocumentState, mut root: Map<String, Value>) -> Value {
+    set_or_remove(&mut root, "apiVersion", Some(API_VERSION));
+    set_or_remove(&mut root, "kind", Some(document.kind().name()));
+    let metadata = map_at(&mut root, "metadata");
+    set_or_remove(metadata, "name", Some(document.name()));
+    set_or_remove(
+        metadata,
+        "namespace",
+        Some(document.namespace()).filter(|namespace| !namespace.is_empty()),
+    );
+    set_or_remove(metadata, "generation", Some(state.generation()));
     let first = state.first();
     set_or_remove(metadata, "uid", first.map(|first| uid(&first.id)));
     let created = first.and_then(|first| state.origin(&first.id)).map(|origin| origin.time_ms);
@@ -134,20 +151,7 @@ fn close(root: &mut PendingObject, open: &mut Vec<(&str, PendingObject)>, leave:
 /// Non-empty maps are split, and lists stay whole. The result omits implied and derived fields. Errors name
 /// the exceeded limit.
 pub fn flatten(resource: &Value) -> Result<BTreeMap<String, Arc<str>>, FlattenError> {
-    let mut flat = Flattener { registers: Vec::new(), bytes: 0, text: Vec::new() };
-    let root = resource.as_object().ok_or_else(|| FlattenError::NotAMap(String::new()))?;
-    for (key, value) in root.iter().filter(|(key, _)| !IMPLIED.contains(&key.as_str())) {
-        let path = below("", key);
-        if key != "metadata" {
-            flat.split(path, value, 1)?;
-            continue;
-        }
-        let metadata = value.as_object().ok_or_else(|| FlattenError::NotAMap(path.clone()))?;
-        for (key, value) in metadata.iter().filter(|(key, _)| !IMPLIED_METADATA.contains(&key.as_str())) {
-            flat.split(below(&path, key), value, 2)?;
-        }
-    }
-    Ok(flat.registers.into_iter().collect())
+    Ok(FlatResource::of(resource)?.registers().map(|(path, value)| (path.to_owned(), value.into())).collect())
 }
 
 /// Returns the operations, sorted by path, that make the document's visible values equal `wanted`.
@@ -155,30 +159,36 @@ pub fn flatten(resource: &Value) -> Result<BTreeMap<String, Arc<str>>, FlattenEr
 /// An unchanged value is rewritten only to resolve a conflict. For a deleted or absent document every value is written,
 /// because the event starts a new incarnation.
 pub fn difference(state: &DocumentState, wanted: &BTreeMap<String, Arc<str>>) -> Vec<RegisterOperation> {
-    let put = |(path, value): (&String, &Arc<str>)| RegisterOperation::Put {
-        path: path.clone(),
-        value: value.clone(),
-    };
+    operations_to(state, wanted.iter().map(|(path, value)| (path.as_str(), Arc::clone(value))))
+}
+
+/// Implements [`difference`] for registers that are sorted by path.
+fn operations_to<'a, V: AsRef<str> + Into<Arc<str>> + Clone>(
+    state: &DocumentState,
+    wanted: impl Iterator<Item = (&'a str, V)> + Clone,
+) -> Vec<RegisterOperation> {
+    let put =
+        |(path, value): (&str, V)| RegisterOperation::Put { path: path.to_owned(), value: value.into() };
     if !state.is_live() {
-        return wanted.iter().map(put).collect();
+        return wanted.map(put).collect();
     }
     // Both sides are sorted by path, so this is a merge join.
     let mut operations = Vec::new();
-    let mut rest = wanted.iter().peekable();
+    let mut rest = wanted.peekable();
     let mut registers = state.registers().peekable();
     while let Some((path, values)) = registers.next() {
-        while let Some(new) = rest.next_if(|(new, _)| new.as_str() < path) {
+        while let Some(new) = rest.next_if(|(new, _)| *new < path) {
             operations.push(put(new));
         }
         match rest.next_if(|(same, _)| *same == path) {
             Some(same) => {
                 let may_be_hidden = registers.peek().is_some_and(|(next, _)| next.starts_with(path));
                 let is_up_to_date = state.removals(path).is_empty()
-                    && values.iter().all(|own| same_value(&own.value, same.1))
+                    && values.iter().all(|own| same_value(&own.value, same.1.as_ref()))
                     && !(may_be_hidden && is_shadowed(state, path, values));
                 operations.extend((!is_up_to_date).then(|| put(same)));
             }
-            None if all_empty_maps(values) && has_below(wanted, path) => {}
+            None if all_empty_maps(values) && has_below(rest.clone().map(|(next, _)| next), path) => {}
             None => operations.push(RegisterOperation::Delete { path: path.to_owned() }),
         }
     }
@@ -186,44 +196,102 @@ pub fn difference(state: &DocumentState, wanted: &BTreeMap<String, Arc<str>>) ->
     operations
 }
 
+/// The result of [`flatten`] in one buffer, so that a write allocates only for the registers that it changes.
+#[derive(Debug, Clone)]
+pub(crate) struct FlatResource {
+    text: String,
+    /// The path and the JSON value of each register within `text`, sorted by path.
+    registers: Vec<[Range<usize>; 2]>,
+}
+
+impl FlatResource {
+    pub(crate) fn of(resource: &Value) -> Result<Self, FlattenError> {
+        let mut flat = Flattener {
+            path: String::with_capacity(128),
+            text: Vec::with_capacity(2_048),
+            registers: Vec::with_capacity(48),
+        };
+        let root = resource.as_object().ok_or_else(|| FlattenError::NotAMap(String::new()))?;
+        for (key, value) in root.iter().filter(|(key, _)| !IMPLIED.contains(&key.as_str())) {
+            if key != "metadata" {
+                flat.split(key, value, 1)?;
+                continue;
+            }
+            flat.path.push_str("/metadata");
+            let metadata = value.as_object().ok_or_else(|| FlattenError::NotAMap(flat.path.clone()))?;
+            for (key, value) in metadata.iter().filter(|(key, _)| !IMPLIED_METADATA.contains(&key.as_str())) {
+                flat.split(key, value, 2)?;
+            }
+            flat.path.clear();
+        }
+        let Flattener { text, mut registers, .. } = flat;
+        registers.sort_unstable_by_key(|[path, _]| &text[path.clone()]);
+        Ok(Self { text: String::from_utf8(text).expect("paths and JSON are UTF-8"), registers })
+    }
+
+    /// Returns the JSON text of the register at `path`.
+    pub(crate) fn value(&self, path: &str) -> Option<&str> {
+        let index = self.registers.binary_search_by_key(&path, |[path, _]| &self.text[path.clone()]).ok()?;
+        Some(&self.text[self.registers[index][1].clone()])
+    }
+
+    /// Returns the [`difference`] from `state` to these registers.
+    pub(crate) fn difference_from(&self, state: &DocumentState) -> Vec<RegisterOperation> {
+        operations_to(state, self.registers())
+    }
+
+    /// Returns whether the visible values of `state` are exactly these registers.
+    pub(crate) fn is_shown_by(&self, state: &DocumentState) -> bool {
+        let winners = state.registers().map(|(path, values)| (path, &*values[0].value));
+        winners.filter(|(path, value)| *value != "{}" || !state.has_below(path)).eq(self.registers())
+    }
+
+    fn registers(&self) -> impl Iterator<Item = (&str, &str)> + Clone {
+        self.registers.iter().map(|[path, value]| (&self.text[path.clone()], &self.text[value.clone()]))
+    }
+}
+
 /// Accumulates the registers of a resource while enforcing the size limits.
 struct Flattener {
-    registers: Vec<(String, Arc<str>)>,
-    bytes: usize,
-    /// Reusable buffer for the JSON text of one value.
+    /// Pointer to the value that is being split.
+    path: String,
     text: Vec<u8>,
+    registers: Vec<[Range<usize>; 2]>,
 }
 
 impl Flattener {
-    /// Splits the value at `path`, which lies `depth` maps below the root.
-    fn split(&mut self, path: String, value: &Value, depth: usize) -> Result<(), FlattenError> {
-        if path.len() > PATH_BYTES_MAX {
-            return Err(FlattenError::PathTooLong(path.chars().take(80).collect()));
+    /// Splits the value under `key` of the current map, which lies `depth` maps below the root.
+    fn split(&mut self, key: &str, value: &Value, depth: usize) -> Result<(), FlattenError> {
+        let parent_end = self.path.len();
+        self.path.push('/');
+        self.path.push_str(&escape(key));
+        if self.path.len() > PATH_BYTES_MAX {
+            return Err(FlattenError::PathTooLong(self.path.chars().take(80).collect()));
         }
         if depth > DEPTH_MAX {
-            return Err(FlattenError::TooDeep(path));
+            return Err(FlattenError::TooDeep(self.path.clone()));
         }
         match value.as_object().filter(|map| !map.is_empty()) {
-            Some(map) => {
-                map.iter().try_for_each(|(key, value)| self.split(below(&path, key), value, depth + 1))
-            }
-            None => self.add_register(path, value),
+            Some(map) => map.iter().try_for_each(|(key, value)| self.split(key, value, depth + 1))?,
+            None => self.add_register(value)?,
         }
+        self.path.truncate(parent_end);
+        Ok(())
     }
 
-    fn add_register(&mut self, path: String, value: &Value) -> Result<(), FlattenError> {
+    fn add_register(&mut self, value: &Value) -> Result<(), FlattenError> {
         if !nests_within(value, DEPTH_MAX) {
-            return Err(FlattenError::TooDeep(path));
+            return Err(FlattenError::TooDeep(self.path.clone()));
         }
-        self.text.clear();
+        let path = self.text.len()..self.text.len() + self.path.len();
+        self.text.extend_from_slice(self.path.as_bytes());
         serde_json::to_writer(&mut self.text, value).expect("a value is JSON, and memory takes it");
-        let text = std::str::from_utf8(&self.text).expect("JSON is UTF-8");
-        if text.len() > VALUE_BYTES_MAX {
-            return Err(FlattenError::ValueTooLarge { path, bytes: text.len() });
+        let value = path.end..self.text.len();
+        if value.len() > VALUE_BYTES_MAX {
+            return Err(FlattenError::ValueTooLarge { path: self.path.clone(), bytes: value.len() });
         }
-        self.bytes += path.len() + text.len();
-        self.registers.push((path, text.into()));
-        match (self.bytes, self.registers.len()) {
+        self.registers.push([path, value]);
+        match (self.text.len(), self.registers.len()) {
             (bytes, _) if bytes > DOCUMENT_BYTES_MAX => Err(FlattenError::TooLarge),
             (_, count) if count > DOCUMENT_VALUES_MAX => Err(FlattenError::TooManyValues),
             _ => Ok(()),
@@ -241,19 +309,20 @@ fn nests_within(value: &Value, depth: usize) -> bool {
 }
 
 /// Returns the map under `key`, and creates it if necessary.
-fn map_at(map: &mut Map<String, Value>, key: String) -> &mut Map<String, Value> {
-    let slot = map.entry(key).or_insert(Value::Null);
-    if !slot.is_object() {
-        *slot = Value::Object(Map::new());
+fn map_at<'a>(map: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String, Value> {
+    if !map.get(key).is_some_and(Value::is_object) {
+        map.insert(key.into(), Value::Object(Map::new()));
     }
-    match slot {
-        Value::Object(map) => map,
-        _ => unreachable!("the slot was made a map"),
-    }
+    map.get_mut(key).and_then(Value::as_object_mut).expect("the value was made a map")
 }
 
-fn set_or_remove(map: &mut Map<String, Value>, key: &str, value: Option<String>) {
+fn set_or_remove(
+    map: &mut Map<String, Value>,
+    key: &str,
+    value: Option<impl Into<Value> + PartialEq<Value>>,
+) {
     match value {
+        Some(value) if map.get(key).is_some_and(|present| value == *present) => {}
         Some(value) => drop(map.insert(key.into(), value.into())),
         None => drop(map.remove(key)),
     }
@@ -280,12 +349,9 @@ fn is_shadowed(state: &DocumentState, path: &str, values: &[Stamped]) -> bool {
     !all_empty_maps(values) && state.has_below(path)
 }
 
-fn has_below(wanted: &BTreeMap<String, Arc<str>>, path: &str) -> bool {
-    let below = format!("{path}/");
-    wanted
-        .range::<str, _>((Bound::Included(below.as_str()), Bound::Unbounded))
-        .next()
-        .is_some_and(|(deeper, _)| deeper.starts_with(&below))
+/// Returns whether any of the sorted paths that follow `path` lies below it.
+fn has_below<'a>(following: impl Iterator<Item = &'a str>, path: &str) -> bool {
+    following.map_while(|next| next.strip_prefix(path)).any(|rest| rest.starts_with('/'))
 }
 
 fn all_empty_maps(values: &[Stamped]) -> bool {

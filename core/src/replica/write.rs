@@ -14,7 +14,7 @@ use serde_json::Value;
 use tracing::trace_span;
 
 use crate::document::checkpoint::{Checkpoint, CheckpointError};
-use crate::document::view::{FlattenError, difference};
+use crate::document::view::{FlatResource, FlattenError};
 use crate::document::{DELETED_PATH, DocumentState, view};
 use crate::event::{BatchId, EXTENSION_BATCH, EXTENSION_CHECKPOINT, Event, RegisterOperation};
 use crate::ids::{Author, EventId};
@@ -103,6 +103,8 @@ pub struct PlannedResource {
     /// The merge patch (RFC 7396) that led to the resource, if there was one.
     patch: Option<Value>,
     resource: Value,
+    /// The registers of `resource`, or the error that writing it returns.
+    registers: Result<FlatResource, FlattenError>,
 }
 
 /// A condition for a write, for optimistic concurrency control.
@@ -216,11 +218,28 @@ impl Replica {
         };
         let appended = self.documents.append(author, &events);
         let event = Some(self.poison_on_error(appended)?);
-        let view = self.documents.get(&write.document)?;
+        let view = self.view_after(&write.document, write.change)?;
         if let Some(view) = view.as_ref().filter(|_| !self.documents.is_outdated(&write.document)) {
             self.documents.storage.catalog.keep_view(&view.document, &view.resource);
         }
         Ok(AppliedWrite { event, view })
+    }
+
+    /// Returns the view of a document that `change` has just written. A planned resource becomes the view itself, unless
+    /// the document also has other values, such as those of a conflict.
+    fn view_after(&self, document: &Document, change: ChangeRequest) -> Result<Option<View>, StoreError> {
+        if let ChangeRequest::Planned(planned) = change
+            && let PlannedResource { resource: Value::Object(written), registers: Ok(registers), .. } =
+                *planned
+            && let Some(state) = self.documents.load(document)?
+            && state.is_live()
+            && registers.is_shown_by(&state)
+        {
+            let resource = Arc::new(view::resource_from(document, &state, written));
+            let version = self.documents.storage.version_of(document)?;
+            return Ok(Some(View { document: document.clone(), resource, version }));
+        }
+        self.documents.get(document)
     }
 
     /// Checks a write's permission, precondition and schema, and builds its events. Returns `None` if it changes
@@ -235,11 +254,11 @@ impl Replica {
         let document = &write.document;
         self.check_allowed(author, document)?;
         self.refresh_for_write(document)?;
-        let version = self.documents.storage.version_of(document)?;
-        if let Precondition::Version(expected) = write.precondition
-            && expected != version
-        {
-            return Err(WriteError::VersionMismatch { document: document.clone(), expected, found: version });
+        if let Precondition::Version(expected) = write.precondition {
+            let found = self.documents.storage.version_of(document)?;
+            if found != expected {
+                return Err(WriteError::VersionMismatch { document: document.clone(), expected, found });
+            }
         }
         let state = self.documents.load(document)?.unwrap_or_default();
         let Some(mut draft) = write.draft(&state)? else { return Ok(None) };
@@ -335,11 +354,10 @@ fn operations(
 ) -> Result<Vec<RegisterOperation>, WriteError> {
     let not_found = || Err(WriteError::NotFound(document.clone()));
     let put = |resource: &Value| -> Result<Vec<RegisterOperation>, WriteError> {
-        let before = exists.then(|| view::resource(document, state));
-        let wanted = validated(document, before.as_ref(), resource)?;
+        let wanted = validated(document, exists.then_some(state), resource)?;
         // A recreated document starts from an empty state.
         let fresh = DocumentState::default();
-        Ok(difference(if exists { state } else { &fresh }, &wanted))
+        Ok(wanted.difference_from(if exists { state } else { &fresh }))
     };
     match change {
         ChangeRequest::Create(_) if exists => Err(WriteError::AlreadyExists(document.clone())),
@@ -356,7 +374,7 @@ fn operations(
         // The author has seen the losing values. Rewrite the winners, and delete the registers that they shadow.
         ChangeRequest::Acknowledge(paths) => {
             let mut operations = if exists {
-                difference(state, &view::flatten(&view::resource(document, state))?)
+                FlatResource::of(&view::resource(document, state))?.difference_from(state)
             } else {
                 delete_registers(state)
             };
@@ -370,12 +388,17 @@ fn operations(
 /// Validates `resource` as a change from `before`, and flattens it into registers.
 fn validated(
     document: &Document,
-    before: Option<&Value>,
+    before: Option<&DocumentState>,
     resource: &Value,
-) -> Result<BTreeMap<String, Arc<str>>, WriteError> {
-    schema::validate_change(document.kind().name(), document.name(), before, resource)
+) -> Result<FlatResource, WriteError> {
+    let validate = |before: Option<Value>| {
+        schema::validate_change(document.kind().name(), document.name(), before.as_ref(), resource)
+    };
+    // Build the current resource only if validation fails, to allow fields that a newer version wrote.
+    validate(None)
+        .or_else(|_| validate(before.map(|state| view::resource(document, state))))
         .map_err(|errors| WriteError::Invalid { document: document.clone(), errors })?;
-    Ok(view::flatten(resource)?)
+    Ok(FlatResource::of(resource)?)
 }
 
 /// Computes the operations for the paths that a merge patch changes or mentions. Conflicts at other paths stay
@@ -388,28 +411,26 @@ fn patched(
     let current = || view::resource(document, state);
     let mut resource = current();
     merge_patch(&mut resource, patch);
-    // Compare with the current resource only if validation fails, to allow fields that a newer version wrote.
-    let wanted =
-        validated(document, None, &resource).or_else(|_| validated(document, Some(&current()), &resource))?;
-    patch_operations(state, || view::flatten(&current()), patch, &wanted)
+    let wanted = validated(document, Some(state), &resource)?;
+    patch_operations(state, || FlatResource::of(&current()), patch, &wanted)
 }
 
 /// Returns the operations from `state` to `wanted`, limited to the paths that change or that `patch` sets. `before`
 /// lazily returns the registers of the current resource.
 fn patch_operations(
     state: &DocumentState,
-    before: impl FnOnce() -> Result<BTreeMap<String, Arc<str>>, FlattenError>,
+    before: impl FnOnce() -> Result<FlatResource, FlattenError>,
     patch: &Value,
-    wanted: &BTreeMap<String, Arc<str>>,
+    wanted: &FlatResource,
 ) -> Result<Vec<RegisterOperation>, WriteError> {
-    let mut operations = difference(state, wanted);
+    let mut operations = wanted.difference_from(state);
     if operations.iter().all(|operation| patch_sets(patch, operation.path())) {
         return Ok(operations);
     }
     let before = before()?;
     operations.retain(|operation| {
         let path = operation.path();
-        before.get(path) != wanted.get(path) || patch_sets(patch, path)
+        before.value(path) != wanted.value(path) || patch_sets(patch, path)
     });
     Ok(operations)
 }
@@ -443,7 +464,7 @@ impl PlannedResource {
         let before = before.map(|view| Arc::clone(&view.resource));
         schema::validate_change(document.kind().name(), document.name(), before.as_deref(), &resource)
             .map_err(|errors| WriteError::Invalid { document: document.clone(), errors })?;
-        Ok(Self { before, patch, resource })
+        Ok(Self { before, patch, registers: FlatResource::of(&resource), resource })
     }
 
     /// Returns the resource as it is after the change.
@@ -457,14 +478,14 @@ impl PlannedResource {
         state: &DocumentState,
         exists: bool,
     ) -> Result<Vec<RegisterOperation>, WriteError> {
-        let wanted = || view::flatten(&self.resource);
+        let wanted = || self.registers.as_ref().map_err(FlattenError::clone);
         match (&self.before, &self.patch) {
             (None, _) if exists => Err(WriteError::AlreadyExists(document.clone())),
             (Some(_), _) if !exists => Err(WriteError::NotFound(document.clone())),
-            (None, _) => Ok(difference(&DocumentState::default(), &wanted()?)),
-            (Some(_), None) => Ok(difference(state, &wanted()?)),
+            (None, _) => Ok(wanted()?.difference_from(&DocumentState::default())),
+            (Some(_), None) => Ok(wanted()?.difference_from(state)),
             (Some(before), Some(patch)) => {
-                patch_operations(state, || view::flatten(before), patch, &wanted()?)
+                patch_operations(state, || FlatResource::of(before), patch, wanted()?)
             }
         }
     }
@@ -510,7 +531,10 @@ pub fn merge_patch(target: &mut Value, patch: &Value) {
             Value::Null => {
                 target.remove(key);
             }
-            value => merge_patch(target.entry(key.clone()).or_insert(Value::Null), value),
+            value => match target.get_mut(key) {
+                Some(present) => merge_patch(present, value),
+                None => merge_patch(target.entry(key.clone()).or_insert(Value::Null), value),
+            },
         }
     }
 }

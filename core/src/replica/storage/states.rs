@@ -46,7 +46,6 @@ impl ReplicaStorage {
             return Ok(None);
         };
         if let Some(resource) = self.catalog.view(document) {
-            let resource = Arc::clone(resource);
             return Ok(Some(View { document: document.clone(), resource, version: entry.version }));
         }
         let state = match self.load_recorded(document, entry.version)? {

@@ -4,6 +4,8 @@
 use serde_json::Map;
 
 use super::*;
+use crate::document::view;
+use crate::replica::PlannedResource;
 use crate::testing::random::{Random, seeds};
 
 const STEPS: u64 = 12;
@@ -31,10 +33,26 @@ fn merge_patch_matches_rfc_7396_for_any_prior_state() {
                 let expected = merged(Some(&before), &patch);
                 (ChangeRequest::MergePatch(json!({"spec": {"values": patch}})), expected)
             };
+            let change = if random.chance(500) { planned(hub, change) } else { change };
             write(hub, change.clone());
             assert_eq!(shown(hub), expected, "seed {seed}, step {step}: {before}, then {change:?}");
         }
     }
+}
+
+/// Returns the same change as a planned resource, which the replica reuses as the document's view.
+fn planned(hub: &Replica<MemoryStore>, change: ChangeRequest) -> ChangeRequest {
+    let before = hub.get(&document(Kind::Profile, "base")).unwrap().unwrap();
+    let planned = match change {
+        ChangeRequest::MergePatch(patch) => PlannedResource::merged(&before, patch),
+        ChangeRequest::Replace(mut resource) => {
+            resource["metadata"] =
+                json!({"uid": "1", "resourceVersion": "2", "managedFields": [], "generation": 0});
+            PlannedResource::new(&before.document, Some(&before), resource)
+        }
+        other => return other,
+    };
+    ChangeRequest::Planned(Box::new(planned.unwrap()))
 }
 
 /// RFC 7396, section 2.
@@ -53,7 +71,7 @@ fn merged(target: Option<&Value>, patch: &Value) -> Value {
 }
 
 fn map(random: &mut Random, depth: u64, is_patch: bool) -> Value {
-    let keys = ["a", "b", "c"].into_iter().filter(|_| random.chance(500)).collect::<Vec<_>>();
+    let keys = ["a", "a-b", "a/c"].into_iter().filter(|_| random.chance(500)).collect::<Vec<_>>();
     let entries = keys.into_iter().map(|key| (key.to_owned(), value(random, depth, is_patch)));
     Value::Object(entries.collect::<Map<_, _>>())
 }
@@ -86,5 +104,7 @@ fn exchange([a, b]: &mut [Replica<MemoryStore>; 2]) {
 
 fn shown(hub: &Replica<MemoryStore>) -> Value {
     let view = hub.get(&document(Kind::Profile, "base")).unwrap().unwrap();
+    let state = hub.state(&view.document).unwrap().unwrap();
+    assert_eq!(*view.resource, view::resource(&view.document, &state));
     view.resource["spec"]["values"].clone()
 }

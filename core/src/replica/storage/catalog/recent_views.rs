@@ -1,41 +1,55 @@
-//! Caches the JSON resources of recently written documents, which write responses and lists read right afterwards.
+//! Caches the JSON resources of recently written documents, which responses, lists and the next write read.
+//!
+//! The cache keeps only the newest resources alive. It refers to the others weakly, and so finds them for as long as a
+//! reader, such as a hub's read model, has them in memory anyway.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
 
 use serde_json::Value;
 
 use crate::name::Document;
 
-/// Maximum register size in bytes of the cached resources. A resource takes about five times as much memory.
+/// Maximum register size in bytes of the resources that the cache keeps alive, except that the newest always stays. A
+/// resource takes about five times as much memory.
 const BYTES_MAX: u64 = 256 << 10;
-/// Minimum size in bytes that each cached resource is charged.
+/// Minimum size in bytes that each such resource is charged.
 const BYTES_MIN: u64 = 1 << 10;
+/// Maximum number of documents. At the limit, the cache starts again empty.
+const DOCUMENTS_MAX: usize = 4_096;
 
-/// A two-generation cache of JSON resources by document. When it is full, the older generation is evicted.
+/// A cache of JSON resources by document.
 #[derive(Debug, Default)]
 pub(super) struct RecentViews {
-    young: BTreeMap<Document, Arc<Value>>,
-    young_bytes: u64,
-    old: BTreeMap<Document, Arc<Value>>,
+    current: BTreeMap<Document, Weak<Value>>,
+    /// The resources that the cache keeps alive, oldest first, each with its charge in bytes.
+    newest: VecDeque<(Arc<Value>, u64)>,
+    newest_bytes: u64,
 }
 
 impl RecentViews {
-    pub(super) fn get(&self, document: &Document) -> Option<&Arc<Value>> {
-        self.young.get(document).or_else(|| self.old.get(document))
+    pub(super) fn get(&self, document: &Document) -> Option<Arc<Value>> {
+        self.current.get(document)?.upgrade()
     }
 
     pub(super) fn keep(&mut self, document: &Document, resource: &Arc<Value>, bytes: u64) {
-        if self.young_bytes >= BYTES_MAX / 2 {
-            self.old = std::mem::take(&mut self.young);
-            self.young_bytes = 0;
+        if self.current.len() >= DOCUMENTS_MAX {
+            self.current.clear();
         }
-        self.young_bytes += bytes.max(BYTES_MIN);
-        self.young.insert(document.clone(), Arc::clone(resource));
+        self.current.insert(document.clone(), Arc::downgrade(resource));
+        let bytes = bytes.max(BYTES_MIN);
+        self.newest_bytes += bytes;
+        while self.newest_bytes > BYTES_MAX
+            && let Some((_, freed)) = self.newest.pop_front()
+        {
+            self.newest_bytes -= freed;
+        }
+        self.newest.push_back((Arc::clone(resource), bytes));
     }
 
     pub(super) fn forget(&mut self, document: &Document) {
-        self.young.remove(document);
-        self.old.remove(document);
+        if let Some(resource) = self.current.get_mut(document) {
+            *resource = Weak::new();
+        }
     }
 }
