@@ -10,7 +10,6 @@ use driftless_core::ids::Author;
 use driftless_core::name::Kind;
 use driftless_core::replica::{LabelSelector, Replica};
 use driftless_core::store::StoreError;
-use driftless_model::resources::hub::HubSpec;
 
 #[doc(hidden)]
 pub use crate::compat::hubs::*;
@@ -19,9 +18,12 @@ pub use crate::compat::hubs::*;
 pub fn enrolled(replica: &Replica) -> Result<Vec<(String, Option<Author>)>, StoreError> {
     let mut hubs = vec![];
     for hub in replica.names(Kind::Hub, None, &LabelSelector::new()) {
-        let key = match replica.get(&hub) {
-            Ok(Some(view)) => HubSpec::of(&view.resource).key.parse().ok(),
-            Ok(None) => continue,
+        let key = match replica.state(&hub) {
+            Ok(Some(state)) if state.is_live() => state
+                .values("/spec/key")
+                .first()
+                .and_then(|key| serde_json::from_str::<String>(&key.value).ok()?.parse().ok()),
+            Ok(_) => continue,
             // A hub whose document is damaged still counts, with an unknown key.
             Err(StoreError::Damaged { key: Some(_), .. }) => None,
             Err(error) => return Err(error),

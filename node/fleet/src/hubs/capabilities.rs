@@ -4,10 +4,13 @@
 
 use std::fmt;
 
+use driftless_core::authority::Enrolment;
 use driftless_core::capability::{Capabilities, Capability};
+use driftless_core::document::view;
 use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
-use driftless_core::replica::Replica;
+use driftless_core::replica::{LabelSelector, Replica};
 use driftless_core::store::StoreError;
+use driftless_model::meta::RawResource;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -15,6 +18,9 @@ use crate::site_reports::{HEALTHY, RESOLVER, reports};
 
 /// Maximum number of nodes listed in a message.
 const NAMED_MAX: usize = 5;
+/// The fields of a `HubStatus` that [`NodeVersion::of_hub`] reads, sorted.
+const HUB_VERSION_FIELDS: [&str; 4] =
+    ["/spec/capabilities", "/spec/entries", "/spec/rollouts", "/spec/version"];
 
 /// The version and capabilities that nodes announce since 0.3.0, in the `spec` of their `HubStatus` or in their site
 /// report.
@@ -92,15 +98,33 @@ impl NodeVersion {
 /// Returns the versions of all other hubs that are not revoked. The local node is excluded, because its status may
 /// predate its upgrade.
 pub fn other_hubs(replica: &Replica) -> Result<Vec<NodeVersion>, StoreError> {
+    if is_only_hub(replica) {
+        return Ok(vec![]);
+    }
     let others = super::enrolled(replica)?.into_iter().filter(|(_, key)| *key != Some(replica.author()));
     others
         .map(|(name, _)| {
             let status =
                 Document::new(Kind::HubStatus, FLEET_NAMESPACE, &name).expect("a hub's name is valid");
-            let status = replica.get(&status)?;
-            Ok(NodeVersion::of_hub(&name, status.as_ref().map_or(&Value::Null, |view| view.spec())))
+            let state = replica.state(&status)?.filter(|state| state.is_live());
+            // The rest of a status grows with the hub's sites.
+            let announced = state.map_or(Value::Null, |state| match state.values("/spec/version") {
+                [] => view::part(&state, &["/spec"]),
+                _ => view::part(&state, &HUB_VERSION_FIELDS),
+            });
+            Ok(NodeVersion::of_hub(&name, RawResource::new(&announced).spec()))
         })
         .collect()
+}
+
+/// Returns whether the fleet's only `Hub` document is this node's. Reads nothing from the store.
+fn is_only_hub(replica: &Replica) -> bool {
+    let hubs = replica.names(Kind::Hub, None, &LabelSelector::new());
+    let [hub] = hubs.as_slice() else { return false };
+    replica
+        .authority()
+        .enrolments(&replica.author())
+        .any(|own| matches!(own, Enrolment::Hub { name } if name == hub.name()))
 }
 
 /// Returns those of the nodes that lack a capability, or `None` if all have it.

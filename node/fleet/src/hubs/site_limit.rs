@@ -45,5 +45,5 @@ pub fn limit(profile: &Value) -> Option<&str> {
 
 /// Returns the number of sites that a resource's [`PERMIT`] annotation allows.
 pub fn permit(resource: &Value) -> Option<usize> {
-    ObjectMeta::of(resource).annotations.get(PERMIT)?.parse().ok()
+    RawMetadata::of(resource).annotation(PERMIT)?.parse().ok()
 }

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use driftless_core::document::view;
+use driftless_core::document::{DocumentState, view};
+use driftless_core::json::pointer;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, ReplicaView};
 use driftless_core::resolve::moves::REVISION_SLOT;
@@ -16,6 +17,9 @@ use driftless_model::meta::ResourceField;
 
 use super::{InputObject, NamespaceInputs, PinnedRevisionCache, SiteFacts, archive, profiles_and_overrides};
 use crate::follower::ChangeCursor;
+
+/// The fields of a profile that decide which sites it may affect, sorted.
+const SELECTING_FIELDS: [&str; 4] = ["/spec/lifecycle", "/spec/revision", "/spec/selector", "/status"];
 
 /// The profiles and overrides that may affect one site, as of its last resolution; empty before the first.
 #[derive(Debug, Default)]
@@ -168,12 +172,28 @@ impl<'a> OtherSitesFilter<'a> {
         let Some(site) = self.site.as_ref().filter(|_| is_profile) else { return false };
         // On error, return false: the caller then reads the document itself and reports the error.
         let Ok(Some(state)) = self.replica.state(document) else { return false };
-        let part = view::part(&state, &["/spec/lifecycle", "/spec/revision", "/spec/selector", "/status"]);
-        let part = RawResource::new(&part);
-        let has_revisions =
-            part.get(ResourceField::Status).is_some() || part.spec().get(REVISION_SLOT).is_some();
-        state.is_live() && !has_revisions && !SelectorReach::of_profile(part.spec()).includes(site)
+        state.is_live() && (lacks_required_label(&state, site) || is_out_of_reach(&state, site))
     }
+}
+
+/// Returns whether a profile has neither a pin nor a rollout, and does not select a site.
+fn is_out_of_reach(profile: &DocumentState, site: &SiteAttributes<'_>) -> bool {
+    let part = view::part(profile, &SELECTING_FIELDS);
+    let part = RawResource::new(&part);
+    let has_revisions = part.get(ResourceField::Status).is_some() || part.spec().get(REVISION_SLOT).is_some();
+    !has_revisions && !SelectorReach::of_profile(part.spec()).includes(site)
+}
+
+/// Decides the usual case of [`is_out_of_reach`] without building JSON: the profile selects by `matchLabels` alone, and
+/// the site lacks one of them.
+fn lacks_required_label(profile: &DocumentState, site: &SiteAttributes<'_>) -> bool {
+    let mut registers = SELECTING_FIELDS.iter().flat_map(|field| profile.registers_from(field));
+    let lacks = registers.try_fold(false, |lacks, (path, values)| {
+        let key = path.strip_prefix("/spec/selector/matchLabels/").filter(|key| !key.contains('/'))?;
+        let wanted: &str = serde_json::from_str(&values[0].value).ok()?;
+        Some(lacks || site.label(&pointer::unescape(key)) != Some(wanted))
+    });
+    lacks == Some(true)
 }
 
 #[cfg(test)]

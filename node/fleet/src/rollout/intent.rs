@@ -5,6 +5,7 @@
 //! rollouts that close the gap.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use driftless_core::name::Kind;
 use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMove, RolloutMoveState, RolloutMoves};
@@ -30,8 +31,8 @@ pub struct RolloutIntent<'a> {
     pub strategy: Option<&'a Value>,
     /// Whether the profile's deletion is going out in waves.
     pub is_deleting: bool,
-    /// The wanted revision or version, by slot.
-    targets: BTreeMap<&'a str, String>,
+    /// The wanted revision or version, by slot. It is computed on first use, because a revision hashes the whole spec.
+    targets: OnceLock<BTreeMap<&'a str, String>>,
     kind: Kind,
     resource: &'a Value,
 }
@@ -59,8 +60,13 @@ impl<'a> RolloutIntent<'a> {
         let is_deleting = kind == Kind::Profile
             && strategy.is_some()
             && RawMetadata::of(resource).annotation(DELETING).is_some();
+        Self { strategy, is_deleting, targets: OnceLock::new(), kind, resource }
+    }
+
+    fn by_slot(&self) -> &BTreeMap<&'a str, String> {
+        let Self { strategy, is_deleting, kind, resource, .. } = *self;
         let spec = RawResource::new(resource).spec();
-        let targets = match kind {
+        self.targets.get_or_init(|| match kind {
             Kind::Profile => {
                 let pin = ProfileSpecView::of(resource).revision;
                 let wanted = if is_deleting {
@@ -78,18 +84,17 @@ impl<'a> RolloutIntent<'a> {
                 .map(|(channel, to)| (channel, to.to_owned()))
                 .collect(),
             _ => BTreeMap::new(),
-        };
-        Self { strategy, is_deleting, targets, kind, resource }
+        })
     }
 
     /// Returns the wanted revision or version of a slot.
     pub fn target(&self, slot: &str) -> Option<&str> {
-        self.targets.get(slot).map(String::as_str)
+        self.by_slot().get(slot).map(String::as_str)
     }
 
     /// Returns each slot with its wanted revision or version.
     pub fn targets(&self) -> impl Iterator<Item = (&'a str, &str)> {
-        self.targets.iter().map(|(slot, target)| (*slot, target.as_str()))
+        self.by_slot().iter().map(|(slot, target)| (*slot, target.as_str()))
     }
 
     /// Returns whether two values of a slot name the same content. A revision may be abbreviated to any length.
@@ -101,6 +106,9 @@ impl<'a> RolloutIntent<'a> {
     /// Returns the slots whose wanted content has not been released to all sites.
     pub fn undelivered(&self) -> Vec<UndeliveredChange> {
         let moves = RolloutMoves::of(self.resource);
+        if self.kind == Kind::Profile && moves.base(REVISION_SLOT).is_empty() {
+            return vec![];
+        }
         let differs = |(slot, target): &(&str, &str)| {
             !moves.base(slot).is_empty() && !self.is_same(moves.base(slot), target)
         };

@@ -16,7 +16,7 @@ use driftless_model::{decode, encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{last_applied, refusal};
+use super::{is_pinned, last_applied, refusal};
 use crate::rollout::intent::RolloutIntent;
 
 /// The bases and staged targets in the status of a profile or app.
@@ -117,6 +117,9 @@ impl SubjectWrite<'_> {
     /// Records what a write without a strategy stages or releases: an edit under a pin is staged, and removing the pin
     /// releases the content.
     pub(super) fn follow_pin(&self, resource: &mut Value) {
+        if self.kind == Kind::Profile && !is_pinned(self.before) && !is_pinned(resource) {
+            return;
+        }
         let mut bases = StoredBases::of(resource);
         let (earlier, intent) =
             (RolloutIntent::of(self.kind, self.before), RolloutIntent::of(self.kind, resource));

@@ -38,10 +38,11 @@ impl RolloutWriter<'_> {
     fn follow_profile_edit(&mut self, profile: &View, before: &Value) -> Result<Vec<String>, WriteError> {
         if RolloutMoves::of(&profile.resource).base(REVISION_SLOT).is_empty() {
             let pin = ProfileSpecView::of(before).revision;
-            let is_released = !revision(profile.spec()).starts_with(pin);
-            let warning =
-                format!("it is no longer pinned to revision {pin}, so its content reaches all sites at once");
-            return Ok(is_released.then_some(warning).into_iter().collect());
+            let is_released = !pin.is_empty() && !revision(profile.spec()).starts_with(pin);
+            let warning = || {
+                format!("it is no longer pinned to revision {pin}, so its content reaches all sites at once")
+            };
+            return Ok(is_released.then(warning).into_iter().collect());
         }
         let [earlier, intent] =
             [before, &profile.resource].map(|resource| RolloutIntent::of(Kind::Profile, resource));
