@@ -9,6 +9,7 @@ mod internal_profiles;
 mod kubernetes;
 mod own;
 mod past;
+mod patching;
 mod rendering;
 mod resolving;
 mod reverting;

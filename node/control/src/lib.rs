@@ -42,6 +42,7 @@ pub mod documents;
 pub mod error;
 pub mod feed;
 pub mod impact;
+mod json_text;
 pub mod metadata;
 mod node;
 pub mod ownership;

@@ -18,7 +18,8 @@ use driftless_model::meta::{
 };
 use serde_json::{Map, Value, json};
 
-use crate::ownership::Ownership;
+use crate::json_text::entries;
+use crate::ownership::{CompactOwnership, Ownership};
 use long_text::{joined, split};
 
 /// Fields in the status of a profile or app that only decide how its writes merge with those of other hubs.
@@ -87,6 +88,28 @@ pub(crate) fn served_metadata(stored: &Value) -> (Value, Ownership) {
     let managers = decode_reserved(&mut metadata).unwrap_or_default();
     let owners = Ownership::from_texts(managers.values().map(String::as_str), stored, &metadata);
     (metadata, owners)
+}
+
+/// Returns the ownership of a stored resource, provided that clients see its metadata as stored except for the
+/// annotations of field managers. That excludes finalizers, owner references, generated names and long annotations.
+pub(crate) fn compact_ownership(stored: &Value) -> Option<CompactOwnership<'_>> {
+    use MetadataField::{Annotations, CreationTimestamp, Generation, Labels, Name, Namespace, Uid};
+    let metadata = RawMetadata::of(stored);
+    let is_plain = metadata.json().as_object()?.keys().all(|key| {
+        [Annotations, CreationTimestamp, Generation, Labels, Name, Namespace, Uid]
+            .iter()
+            .any(|field| field.key() == key)
+    });
+    let reserved = || {
+        entries(metadata.value(Annotations)).filter_map(|(key, text)| Some((key.strip_prefix(PREFIX)?, text)))
+    };
+    if !is_plain
+        || metadata.get(Annotations).is_some_and(|annotations| entries(annotations).next().is_none())
+        || !reserved().all(|(name, text)| name.starts_with(MANAGER) && text.is_string())
+    {
+        return None;
+    }
+    CompactOwnership::parse(stored, reserved().filter_map(|(_, text)| text.as_str()))
 }
 
 /// Converts reserved annotations to metadata fields in place, and returns the field manager annotations.

@@ -7,6 +7,7 @@
 //! The rules are those of Kubernetes (`structured-merge-diff` and `apimachinery/pkg/util/managedfields`). All functions
 //! are pure: the caller supplies the time. `structure.rs` defines how resources merge.
 
+mod compact;
 mod field_set;
 mod stored;
 mod structure;
@@ -26,6 +27,8 @@ use serde_json::{Value, json};
 use crate::GROUP_VERSION;
 use field_set::FieldSet;
 use structure::{FieldDiff, MergeShape, compare, fields_of, merged, with_named, without};
+
+pub(crate) use compact::CompactOwnership;
 
 /// Maximum number of `Update` managers per resource. Beyond it, the oldest are merged.
 const UPDATERS_MAX: usize = 10;
@@ -215,8 +218,8 @@ impl Ownership {
         let fields = fields_of(applied.config, MergeShape::Resource);
         let resource = merged(live, applied.config, MergeShape::Resource);
         let resource = match &last {
-            Some(last) => owners.pruned(resource, &last.fields, &fields),
-            None => resource,
+            Some(last) if !last.fields.is_subset(&fields) => owners.pruned(resource, &last.fields, &fields),
+            _ => resource,
         };
         let FieldDiff { removed, changed } = compare(Some(live), Some(&resource), MergeShape::Resource);
         let conflicts = owners.conflicts(&changed);

@@ -4,12 +4,11 @@
 //! lets a node reject a version from another node or from its own earlier run, so a client that fails over relists
 //! instead of missing changes.
 
-use std::collections::BTreeMap;
-
 use driftless_model::meta::{LAST_APPLIED_ANNOTATION, RawResource};
 use serde_json::Value;
 
 use crate::error::StatusError;
+use crate::json_text::{write_json, write_object};
 
 /// Number of bits for the counter. No log reaches 2^40 events.
 const POSITION_BITS: u32 = 40;
@@ -73,15 +72,46 @@ pub fn is_same_log(one: &str, other: &str) -> bool {
 /// The hash is part of `metadata.selfLink`. With it, another node can tell whether the client read the
 /// current content.
 pub fn content_hash(resource: &Value) -> String {
-    let resource = RawResource::new(resource);
-    let labels = resource.metadata().labels().filter(|labels| !labels.is_empty());
-    let annotations = resource.metadata().annotations().into_iter().flatten();
-    let mut annotations: BTreeMap<&str, &Value> =
-        annotations.map(|(key, text)| (key.as_str(), text)).collect();
-    annotations.remove(LAST_APPLIED_ANNOTATION);
-    let annotations = Some(annotations).filter(|annotations| !annotations.is_empty());
-    let written = serde_json::to_vec(&(labels, annotations, resource.spec())).expect("values are JSON");
-    blake3::hash(&written).to_hex()[..CONTENT_DIGITS].to_owned()
+    let mut hash = String::new();
+    HashedContent::of(resource).write_hash(&mut hash);
+    hash
+}
+
+/// The input of [`content_hash`]: the JSON list of a resource's labels, annotations and spec.
+pub(crate) struct HashedContent {
+    text: Vec<u8>,
+    spec_start: usize,
+}
+
+impl HashedContent {
+    pub(crate) fn of(resource: &Value) -> Self {
+        let resource = RawResource::new(resource);
+        let mut text = Vec::with_capacity(2_048);
+        text.push(b'[');
+        write_json(&mut text, &resource.metadata().labels().filter(|labels| !labels.is_empty()));
+        text.push(b',');
+        let annotations = resource.metadata().annotations().into_iter().flatten();
+        let mut annotations = annotations.filter(|(key, _)| *key != LAST_APPLIED_ANNOTATION).peekable();
+        match annotations.peek() {
+            Some(_) => write_object(&mut text, annotations),
+            None => write_json(&mut text, &Value::Null),
+        }
+        text.push(b',');
+        let spec_start = text.len();
+        write_json(&mut text, resource.spec());
+        text.push(b']');
+        Self { text, spec_start }
+    }
+
+    /// Appends the content hash.
+    pub(crate) fn write_hash(&self, out: &mut String) {
+        out.push_str(&blake3::hash(&self.text).to_hex()[..CONTENT_DIGITS]);
+    }
+
+    /// Returns the JSON of the spec.
+    pub(crate) fn spec(&self) -> &[u8] {
+        &self.text[self.spec_start..self.text.len() - 1]
+    }
 }
 
 fn clip(text: &str) -> String {
@@ -119,6 +149,17 @@ mod tests {
         assert_eq!(content_hash(&resource(applied, 1)), plain);
         assert_ne!(content_hash(&resource(json!({"labels": {"a": "b"}}), 1)), plain);
         assert_ne!(content_hash(&resource(json!({}), 2)), plain);
+    }
+
+    #[test]
+    fn content_hash_is_that_of_earlier_releases() {
+        let metadata = json!({"labels": {"a": "b"}, "annotations": {"c": "d", "e": "f"}});
+        for (resource, hashed) in [
+            (json!({}), "[null,null,null]"),
+            (json!({"metadata": metadata, "spec": {"x": 1}}), r#"[{"a":"b"},{"c":"d","e":"f"},{"x":1}]"#),
+        ] {
+            assert_eq!(content_hash(&resource), blake3::hash(hashed.as_bytes()).to_hex()[..16]);
+        }
     }
 
     #[test]

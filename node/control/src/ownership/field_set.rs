@@ -63,6 +63,15 @@ impl FieldSet {
         }
     }
 
+    /// Returns whether the other set has every member of this one.
+    pub(super) fn is_subset(&self, other: &Self) -> bool {
+        (!self.is_member || other.is_member)
+            && self
+                .below
+                .iter()
+                .all(|(element, here)| other.below(element).is_some_and(|there| here.is_subset(there)))
+    }
+
     /// Returns the members of either set.
     pub(super) fn union(&self, other: &Self) -> Self {
         let mut union = self.clone();

@@ -15,7 +15,7 @@ use super::{FieldManager, ManagerOperation, OwnedFields, Ownership, unowned};
 /// Encoding of the set of all fields of the resource.
 const ALL: &str = "all";
 /// Encoding of the set of fields that no other manager owns.
-const REST: &str = "rest";
+pub(super) const REST: &str = "rest";
 
 impl Ownership {
     /// Encodes each manager as a pair of strings: its identity, and its whole entry.
@@ -94,12 +94,10 @@ fn parsed(text: &str) -> Option<(FieldManager, Option<String>, Value)> {
 
 /// Returns the fields that a manager owns if it wrote the whole resource.
 fn all_fields(resource: &Value, metadata: &Value, operation: ManagerOperation) -> FieldSet {
-    // Hubs write the status of these kinds for rollouts.
-    let is_of_hubs = matches!(RawResource::new(resource).kind(), Some("Profile" | "App" | "Rollout"));
     let mut fields = FieldSet::default();
     for (key, value) in resource.as_object().into_iter().flatten() {
         let value = match key.as_str() {
-            "status" if is_of_hubs => continue,
+            "status" if has_status_of_hubs(resource) => continue,
             "metadata" => metadata,
             _ => value,
         };
@@ -112,4 +110,9 @@ fn all_fields(resource: &Value, metadata: &Value, operation: ManagerOperation) -
     }
     fields.remove(unowned());
     fields
+}
+
+/// Returns whether hubs write a resource's status for rollouts, so that no manager owns it.
+pub(super) fn has_status_of_hubs(resource: &Value) -> bool {
+    matches!(RawResource::new(resource).kind(), Some("Profile" | "App" | "Rollout"))
 }

@@ -1,6 +1,7 @@
 //! Computes the next state of a resource by applying a request to the form that clients see.
 //!
-//! It then updates field ownership, and converts the result to the stored form.
+//! It then updates field ownership, and converts the result to the stored form. A merge patch that only replaces values
+//! of its own manager changes neither ownership nor metadata, so it skips both conversions.
 
 use driftless_core::name::Document;
 use driftless_core::replica::{PlannedResource, View, merge_patch};
@@ -18,6 +19,7 @@ use serde_json::{Value, json};
 use super::metadata_rules::{self, normalized};
 use super::{FieldValidation, WriteOperation, WriteRequest, causes, json_patch, refusal, with_identity};
 use crate::error::{StatusCause, StatusError, named};
+use crate::json_text::entries;
 use crate::metadata;
 use crate::ownership::{ApplyParams, Ownership};
 use crate::{Control, GROUP_VERSION, resource_version};
@@ -33,6 +35,40 @@ pub(super) enum NextState {
 
 /// Computes the state that a request leads to, and warnings about the request.
 pub(super) fn next_state(
+    control: &Control,
+    held: &NodeReplica,
+    request: &WriteRequest,
+    before: Option<&View>,
+) -> Result<(NextState, Vec<String>), StatusError> {
+    match before.and_then(|before| with_replaced_values(request, before)) {
+        Some(resource) => Ok((validated(held, request, before, resource)?, vec![])),
+        None => through_served_form(control, held, request, before),
+    }
+}
+
+/// Applies a merge patch directly to the stored form, if it only replaces values of the spec or of labels, and leaves
+/// the ownership as it is. Otherwise, or if there is anything to report, returns `None`.
+fn with_replaced_values(request: &WriteRequest, before: &View) -> Option<Value> {
+    let WriteOperation::Merge(patch) = &request.operation else { return None };
+    let is_of_content = entries(patch).all(|(key, below)| {
+        key == ResourceField::Spec.key()
+            || (key == ResourceField::Metadata.key()
+                && entries(below).all(|(key, _)| key == MetadataField::Labels.key()))
+    });
+    if !is_of_content || !metadata::compact_ownership(&before.resource)?.is_kept_by(&request.manager, patch) {
+        return None;
+    }
+    let written = entries(&before.resource).filter(|(key, _)| *key != ResourceField::Status.key());
+    let mut resource: Value = written.map(|(key, value)| (key.clone(), value.clone())).collect();
+    MetadataMut::existing(&mut resource)?.remove_all(MetadataField::SERVER_MANAGED);
+    merge_patch(&mut resource, patch);
+    let is_clean = take_unknown(request, Some(before), &mut resource).is_empty()
+        && metadata_rules::check(&request.document, Some(&before.resource), &resource).is_ok();
+    is_clean.then_some(resource)
+}
+
+/// Applies any request to the form that clients see, and converts the result back.
+fn through_served_form(
     control: &Control,
     held: &NodeReplica,
     request: &WriteRequest,
@@ -120,12 +156,19 @@ fn into_stored(
     resource: Value,
     owners: &Ownership,
 ) -> Result<NextState, StatusError> {
-    let document = &request.document;
     let is_gone = is_released_for_deletion(&resource);
-    let mut resource = metadata::to_stored(resource, owners, before.map(|view| &*view.resource));
-    if is_gone {
-        return Ok(NextState::Gone(resource));
-    }
+    let resource = metadata::to_stored(resource, owners, before.map(|view| &*view.resource));
+    if is_gone { Ok(NextState::Gone(resource)) } else { validated(held, request, before, resource) }
+}
+
+/// Adds the status that hubs maintain to a resource in stored form, and validates it against its rollouts and schema.
+fn validated(
+    held: &NodeReplica,
+    request: &WriteRequest,
+    before: Option<&View>,
+    mut resource: Value,
+) -> Result<NextState, StatusError> {
+    let document = &request.document;
     if let Some(error) = keep_status(held, document, before, &mut resource).map_err(StatusError::internal)? {
         return Err(StatusError::invalid(named(document), causes(vec![error])));
     }
@@ -148,7 +191,11 @@ fn is_released_for_deletion(resource: &Value) -> bool {
 fn can_refer_to_managers(operation: &WriteOperation) -> bool {
     match operation {
         WriteOperation::Merge(patch) => RawMetadata::of(patch).get(MetadataField::ManagedFields).is_some(),
-        WriteOperation::JsonPatch(_) => true,
+        WriteOperation::JsonPatch(patch) => {
+            decode::<Vec<JsonPatchOperand<'_>>>(patch).iter().any(|operation| {
+                operation.from.into_iter().chain([operation.path]).any(|path| !path.starts_with("/spec/"))
+            })
+        }
         WriteOperation::Create(_)
         | WriteOperation::Replace(_)
         | WriteOperation::Apply { .. }
@@ -223,11 +270,12 @@ fn patched(control: &Control, before: &View, live: &Value, patch: &Value) -> Res
     })
 }
 
-/// The path of a JSON Patch operation, and its value if that is a string.
+/// The paths of a JSON Patch operation, and its value if that is a string.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct JsonPatchOperand<'a> {
     path: &'a str,
+    from: Option<&'a str>,
     value: &'a str,
 }
 
@@ -318,11 +366,7 @@ fn without_unknown(
     before: Option<&View>,
     resource: &mut Value,
 ) -> Result<Vec<String>, StatusError> {
-    if request.field_validation == FieldValidation::Reject {
-        return Ok(vec![]);
-    }
-    let before = before.map(|view| &*view.resource);
-    let unknown = schema::take_unknown(request.document.kind().name(), before, resource);
+    let unknown = take_unknown(request, before, resource);
     let unknown: Vec<String> = unknown.into_iter().map(|field| format!("unknown field {field:?}")).collect();
     match request.field_validation {
         FieldValidation::Strict if !unknown.is_empty() => {
@@ -331,4 +375,12 @@ fn without_unknown(
         FieldValidation::Warn => Ok(unknown),
         _ => Ok(vec![]),
     }
+}
+
+/// Removes the fields that are not in the kind's schema and returns their paths, unless validation is to reject them.
+fn take_unknown(request: &WriteRequest, before: Option<&View>, resource: &mut Value) -> Vec<String> {
+    if request.field_validation == FieldValidation::Reject {
+        return vec![];
+    }
+    schema::take_unknown(request.document.kind().name(), before.map(|view| &*view.resource), resource)
 }

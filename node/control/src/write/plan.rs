@@ -132,7 +132,9 @@ impl WritePlan {
                     "{document} was written, but updating its rollout failed: {error}"
                 ))
             })?);
-            if document.kind() != Kind::Rollout {
+            if document.kind() != Kind::Rollout
+                && held.version(&document) != view.as_ref().map(|view| view.version)
+            {
                 view = held.get(&document).map_err(StatusError::internal)?.or(view);
             }
         }

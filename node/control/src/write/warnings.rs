@@ -1,5 +1,6 @@
 //! Warnings about accepted changes, as `Warning` headers that kubectl shows.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use driftless_core::name::{Document, Kind};
@@ -77,12 +78,12 @@ pub fn of_resource(
                 .then(|| format!("{kind}: {message}"))
         });
     let idle = of_profile(document, resource).into_iter().chain(is_unmatched.then(|| NO_SITE.to_owned()));
-    let name = format!("{}/{}", ServedKind::by_kind(document.kind()).singular, document.name());
+    let singular = ServedKind::by_kind(document.kind()).singular;
     let undelivered =
         if ignored.contains(&WarningCode::Undelivered) { vec![] } else { of_undelivered(document, resource) };
     let all = of_sites.iter().cloned().chain(bad).chain(undelivered).chain(idle);
     let wanted = all.filter(|warning| !ignored.contains(&WarningCode::NothingMatched) || warning != NO_SITE);
-    wanted.map(|warning| format!("{name}: {warning}")).collect()
+    wanted.map(|warning| [singular, "/", document.name(), ": ", &warning].concat()).collect()
 }
 
 /// Returns warnings about content of a profile or app that a pin or a stopped rollout keeps from its sites.
@@ -146,17 +147,22 @@ struct WarningSelector {
 /// The part of a status that warnings read.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct WarningStatus {
-    conditions: Vec<WarningCondition>,
+struct WarningStatus<'a> {
+    #[serde(borrow)]
+    conditions: Vec<WarningCondition<'a>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct WarningCondition {
-    r#type: String,
-    status: String,
-    reason: String,
-    message: String,
+struct WarningCondition<'a> {
+    #[serde(borrow)]
+    r#type: Cow<'a, str>,
+    #[serde(borrow)]
+    status: Cow<'a, str>,
+    #[serde(borrow)]
+    reason: Cow<'a, str>,
+    #[serde(borrow)]
+    message: Cow<'a, str>,
 }
 
 /// Returns warnings about parts of a profile that have no effect.
