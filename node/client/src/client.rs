@@ -189,7 +189,9 @@ impl NodeClient {
     pub async fn text(&self, request: ClientRequest<'_>) -> Result<String, ClientError> {
         let (status, _, bytes) = self.bytes(request).await?;
         if status.is_success() {
-            Ok(String::from_utf8_lossy(&bytes).into_owned())
+            // Strict validation is several times faster than the lossy conversion.
+            Ok(std::str::from_utf8(&bytes)
+                .map_or_else(|_| String::from_utf8_lossy(&bytes).into_owned(), str::to_owned))
         } else {
             Err(ClientError::Refused(Box::new(ClientErrorStatus::read(status, &bytes))))
         }
@@ -216,8 +218,9 @@ impl NodeClient {
             self.return_to_pool(sender);
             Ok((parts.status, parts.headers, bytes))
         };
-        let late = ClientError::Late { server: self.server().to_owned(), seconds: timeout.as_secs(), doubt };
-        tokio::time::timeout(timeout, whole).await.unwrap_or(Err(late))
+        let late =
+            |_| ClientError::Late { server: self.server().to_owned(), seconds: timeout.as_secs(), doubt };
+        tokio::time::timeout(timeout, whole).await.map_err(late)?
     }
 
     /// Requests a stream of JSON lines, such as a watch. The stream owns its connection.
@@ -242,8 +245,8 @@ impl NodeClient {
             Ok((body, sender))
         };
         let seconds = STREAM_START_TIMEOUT.as_secs();
-        let late = ClientError::Late { server: self.server().to_owned(), seconds, doubt: "" };
-        tokio::time::timeout(STREAM_START_TIMEOUT, started).await.unwrap_or(Err(late))
+        let late = |_| ClientError::Late { server: self.server().to_owned(), seconds, doubt: "" };
+        tokio::time::timeout(STREAM_START_TIMEOUT, started).await.map_err(late)?
     }
 
     /// Reads a whole response body, up to [`RESPONSE_BYTES_MAX`].
@@ -313,8 +316,8 @@ impl NodeClient {
             .method(request.method.clone())
             .uri(self.endpoint.path(request.path))
             .header(HOST, self.endpoint.authority())
-            .header(USER_AGENT, concat!("driftless/", env!("CARGO_PKG_VERSION")))
-            .header(ACCEPT, accept);
+            .header(USER_AGENT, HeaderValue::from_static(concat!("driftless/", env!("CARGO_PKG_VERSION"))))
+            .header(ACCEPT, HeaderValue::from_static(accept));
         if let Some(token) = &self.token {
             builder = builder.header(AUTHORIZATION, token);
         }
@@ -402,8 +405,7 @@ impl NodeClient {
 
     fn take_idle(&self) -> Option<HttpConnection> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        idle.retain(|sender| !sender.is_closed());
-        idle.pop()
+        std::iter::from_fn(|| idle.pop()).find(|sender| !sender.is_closed())
     }
 
     fn return_to_pool(&self, sender: HttpConnection) {

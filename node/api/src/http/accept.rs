@@ -35,6 +35,9 @@ impl Representation {
     /// Returns the first supported representation in order of descending `q` weight, or `None` if the client accepts
     /// none.
     fn parse(headers: &HeaderMap) -> Option<Self> {
+        if headers.get_all(header::ACCEPT).iter().all(|value| value == "application/json") {
+            return Some(Self::Json);
+        }
         let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
         let mut alternatives: Vec<(f32, Option<Self>)> =
             values.flat_map(|value| value.split(',')).filter_map(alternative).collect();

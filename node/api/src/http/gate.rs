@@ -33,7 +33,8 @@ pub(crate) async fn gate(State(api): State<Api>, request: Request, next: Next) -
     let timed = RequestTimer::begin(&request);
     // If the client accepts no supported representation, `admit` rejects the request.
     let form = Representation::negotiate(&request).unwrap_or(Representation::Json);
-    let is_watch = query(request.uri()).is_ok_and(|query: ListQuery| is_true(query.watch.as_deref()));
+    let is_watch = form != Representation::Json
+        && query(request.uri()).is_ok_and(|query: ListQuery| is_true(query.watch.as_deref()));
     let response = match admit(&api, request) {
         Ok((request, permit)) => {
             let response = next.run(request).await;
@@ -52,9 +53,9 @@ pub(crate) async fn gate(State(api): State<Api>, request: Request, next: Next) -
 
 fn admit(api: &Api, mut request: Request) -> Result<(Request, Option<RequestPermits>), StatusError> {
     let _step = tracing::trace_span!("check").entered();
-    let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
+    let route = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
     // Without a rule, the path or method does not exist. Only authenticated callers may learn that.
-    let rule = route.and_then(|route| RouteRule::of_route(request.method(), &route));
+    let rule = route.and_then(|route| RouteRule::of_route(request.method(), route));
     if rule.is_some_and(|rule| rule.needs == RoutePermission::Nothing) {
         return Ok((request, None));
     }
@@ -151,9 +152,12 @@ pub(crate) fn holder_of(
         newcomer.inspect(|newcomer| newcomer.mark_authenticated());
         return Ok(holder);
     }
+    if let Some(holder) = newcomer.and_then(|connection| connection.verified_holder(token)) {
+        return Ok(holder);
+    }
     match api.backend().bearer(token) {
         Ok(holder) => {
-            newcomer.inspect(|newcomer| newcomer.mark_authenticated());
+            newcomer.inspect(|newcomer| newcomer.mark_verified(token, &holder));
             Ok(holder)
         }
         Err(why) => {
@@ -171,6 +175,9 @@ struct StalenessQuery {
 }
 
 fn check_staleness(api: &Api, uri: &Uri) -> Result<(), StatusError> {
+    if uri.query().is_none() {
+        return Ok(());
+    }
     let Some(text) = query::<StalenessQuery>(uri)?.max_staleness else { return Ok(()) };
     let limit_ms = parse_duration(&text).ok_or_else(|| {
         StatusError::bad_request(format!("max-staleness: {text:?} is not a duration such as 30s"))
@@ -204,17 +211,17 @@ fn add_proxy_headers(response: &mut Response) {
 
 fn add_freshness_headers(api: &Api, headers: &mut HeaderMap) {
     let Freshness { as_of_ms, last_contact_ms } = api.backend().freshness();
-    let time = |time_ms: Option<u64>| time_ms.map_or("unknown".to_owned(), rfc3339);
-    let position = *api.backend().positions().borrow();
-    for (name, value) in [
-        (POSITION, position.to_string()),
-        (AS_OF, time(as_of_ms)),
-        (LAST_CONTACT, time(last_contact_ms)),
-        (NODE, api.local().node.clone()),
-    ] {
-        // Node names are host names. A name that no header can carry is left out.
-        if let Ok(value) = HeaderValue::from_str(&value) {
-            headers.insert(name, value);
-        }
+    let time = |time_ms: Option<u64>| {
+        let known = time_ms.and_then(|time_ms| HeaderValue::try_from(rfc3339(time_ms)).ok());
+        known.unwrap_or(HeaderValue::from_static("unknown"))
+    };
+    let as_of = time(as_of_ms);
+    let last_contact = if last_contact_ms == as_of_ms { as_of.clone() } else { time(last_contact_ms) };
+    headers.insert(POSITION, HeaderValue::from(*api.backend().positions().borrow()));
+    headers.insert(AS_OF, as_of);
+    headers.insert(LAST_CONTACT, last_contact);
+    // Node names are host names. A name that no header can carry is left out.
+    if let Ok(node) = HeaderValue::from_str(&api.local().node) {
+        headers.insert(NODE, node);
     }
 }

@@ -82,6 +82,9 @@ async fn within_limit(body: Body, bytes_max: usize) -> Result<Option<Bytes>, axu
         if kept.len() + frame.len() > bytes_max {
             return Ok(None);
         }
+        if kept.is_empty() && frames.is_end_stream() {
+            return Ok(Some(frame));
+        }
         kept.extend_from_slice(&frame);
     }
     Ok(Some(kept.into()))

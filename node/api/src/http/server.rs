@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls_pki_types::CertificateDer;
@@ -140,7 +141,7 @@ impl ApiServer {
             connections.spawn(async move {
                 tokio::select! {
                     () = served => {}
-                    () = newcomer.evicted() => {}
+                    () = polled_when_woken(newcomer.evicted()) => {}
                 }
                 // Release the slot only after the connection is closed.
                 drop(place);
@@ -205,16 +206,14 @@ impl ApiServer {
                 Ok::<_, Infallible>(responses.monitor(response, credential))
             }
         });
-        let connection = hyper::server::conn::http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_TIMEOUT)
-            .max_buf_size(HEAD_BYTES_MAX)
-            .serve_connection(TokioIo::new(stream), service);
+        let connection = http1().serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
         let served = tokio::select! {
             served = connection.as_mut() => served,
-            () = monitor.lapsed() => return tracing::debug!("connection closed: its credential is no longer valid"),
-            () = stopped(&mut stop) => {
+            () = polled_when_woken(monitor.lapsed()) => {
+                return tracing::debug!("connection closed: its credential is no longer valid");
+            }
+            () = polled_when_woken(stopped(&mut stop)) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -225,8 +224,20 @@ impl ApiServer {
     }
 }
 
+/// Returns the settings of a connection.
+fn http1() -> hyper::server::conn::http1::Builder {
+    let mut builder = hyper::server::conn::http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+    builder
+}
+
 /// Returns when the node stops.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     // If the sender was dropped, the node is gone and the server stops too.
     let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// Awaits a rare event with a waker of its own, so that a connection does not poll it again for each request.
+async fn polled_when_woken(event: impl Future<Output = ()>) {
+    FuturesUnordered::from_iter([event]).next().await;
 }

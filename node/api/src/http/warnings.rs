@@ -51,7 +51,8 @@ pub(crate) fn with(mut answer: Response, warnings: &[String]) -> Response {
 
 /// Quotes a warning for a header: RFC 7234, code 299, on one line.
 fn quoted(warning: &str) -> HeaderValue {
-    let mut text = String::from("299 - \"");
+    let mut text = String::with_capacity(warning.len().min(CHARS_MAX) + 16);
+    text.push_str("299 - \"");
     for character in warning.chars().take(CHARS_MAX) {
         match character {
             '"' | '\\' => text.extend(['\\', character]),

@@ -19,6 +19,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::credential::CredentialHolder;
 use super::{
     CONNECTIONS_MAX, UNAUTHENTICATED_HEAD_TIMEOUT, UNAUTHENTICATED_MAX, UNAUTHENTICATED_PER_ADDRESS_MAX,
 };
@@ -99,6 +100,7 @@ impl ConnectionSlots {
         let place = Arc::new(ConnectionSlot {
             peer,
             unauthenticated: Mutex::new(Some(stranger)),
+            verified: Mutex::default(),
             last_active: Mutex::new(Instant::now()),
             evict: Notify::new(),
             is_rejection_logged: AtomicBool::new(false),
@@ -140,6 +142,8 @@ struct ConnectionSlot {
     unauthenticated: Mutex<Option<UnauthenticatedPermits>>,
     /// Time of the last handshake, request or response.
     last_active: Mutex<Instant>,
+    /// The hash of the access token that was last verified on this connection, and its holder.
+    verified: Mutex<Option<(blake3::Hash, CredentialHolder)>>,
     evict: Notify,
     is_rejection_logged: AtomicBool,
 }
@@ -159,6 +163,20 @@ impl ConnectionHandle {
     /// Records a handshake, request or response, which resets the idle timeout of an unauthenticated connection.
     pub(super) fn record_activity(&self) {
         *self.0.last_active.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
+    /// Marks the connection as authenticated by an access token, whose signature later requests need not verify again.
+    pub(crate) fn mark_verified(&self, token: &str, holder: &CredentialHolder) {
+        self.mark_authenticated();
+        *self.0.verified.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((blake3::hash(token.as_bytes()), Arc::clone(holder)));
+    }
+
+    /// Returns the holder of `token` if it is the last one verified, and has since neither expired nor been revoked.
+    pub(crate) fn verified_holder(&self, token: &str) -> Option<CredentialHolder> {
+        let (hash, holder) = self.0.verified.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        // A proxy sends the tokens of many users over one connection. Hashes are compared in constant time.
+        (hash == blake3::hash(token.as_bytes()) && holder().is_some()).then_some(holder)
     }
 
     /// Completes when the connection is evicted, or has been idle for too long without authenticating.
@@ -233,6 +251,20 @@ mod tests {
         assert!(places.admit(peer(5)).await.is_none(), "no known caller leaves");
         drop(known);
         assert!(places.admit(peer(5)).await.is_some());
+    }
+
+    #[tokio::test]
+    async fn verified_token_is_reused_only_for_itself_and_while_it_is_valid() {
+        let places = ConnectionSlots::new(ConnectionLimits::of(None));
+        let (_place, connection) = places.admit(SocketAddr::from(([127, 0, 0, 1], 9))).await.unwrap();
+        let caller = Arc::new(crate::Caller { name: "user/mia".into(), roles: vec![], site: None });
+        let until_revoked = Arc::downgrade(&caller);
+        let holder: CredentialHolder = Arc::new(move || until_revoked.upgrade().as_deref().cloned());
+        connection.mark_verified("token of mia", &holder);
+        assert!(connection.verified_holder("token of mia").is_some());
+        assert!(connection.verified_holder("token of ann").is_none());
+        drop(caller);
+        assert!(connection.verified_holder("token of mia").is_none());
     }
 
     #[tokio::test]
