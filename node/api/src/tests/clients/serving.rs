@@ -26,6 +26,10 @@ struct LoopbackHub {
 
 impl LoopbackHub {
     async fn start() -> Self {
+        Self::serving(ApiHarness::hub().router).await
+    }
+
+    async fn serving(router: Router) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let now = driftless_fleet::clock::now_seconds();
         let identity = NodeIdentity::create_fleet(dir.path(), "hub-eu-1", "eu", &[], now).unwrap();
@@ -34,9 +38,10 @@ impl LoopbackHub {
             tls: signal::channel(Arc::new(https_server_config(&identity).unwrap())).1,
             identify: Arc::new(move |chain| {
                 let peer = PeerIdentity::from_connection_certs(&fleet, chain).ok()?;
-                Some(Arc::new(move || Some(Caller::from(&peer))))
+                let caller = Caller::from(&peer);
+                Some(Arc::new(move || Some(caller.clone())))
             }),
-            router: Api::new(Arc::new(TestBackend::hub())).router(),
+            router,
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -192,4 +197,54 @@ async fn shutdown_ends_watches() {
     let ended = tokio::time::timeout(Duration::from_secs(20), watch.into_body().collect()).await;
     assert!(ended.is_ok(), "the watch did not end with the node");
     assert!(TcpStream::connect(hub.address).await.is_err());
+}
+
+/// Counts everything from TLS to the commit, which all runs on this thread. With 300 profiles, each has left the
+/// replica's own cache of views before its turn comes again.
+#[test]
+fn patch_of_one_value_takes_at_most_400_allocations() {
+    const PATCHES: usize = 10;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let [few, many] = [PATCHES, 300].map(|count| {
+        let rig = ApiHarness::hub();
+        let hub = runtime.block_on(LoopbackHub::serving(rig.router.clone()));
+        let mut stream = runtime.block_on(hub.connect(true, &["http/1.1"]));
+        runtime.block_on(create_profiles_and_sites(&rig, count));
+        let mut response = vec![0; 16 << 10];
+        let mut allocations = [0; PATCHES];
+        for (number, counted) in allocations.iter_mut().enumerate() {
+            let patch = json!({"spec": {"values": {"pos": {"replicas": 77}}}}).to_string();
+            let request = format!(
+                "PATCH {PROFILES}/p{number} HTTP/1.1\r\nHost: hub\r\nAccept: application/json\r\n\
+                 Content-Type: application/merge-patch+json\r\nContent-Length: {}\r\n\r\n{patch}",
+                patch.len()
+            );
+            rig.bench.pass(400);
+            let exchange = async {
+                stream.write_all(request.as_bytes()).await.unwrap();
+                let length = stream.read(&mut response).await.unwrap();
+                let text = std::str::from_utf8(&response[..length]).unwrap();
+                assert!(text.contains(r#""replicas":77"#) && text.ends_with('}'), "{text}");
+            };
+            *counted = allocation_counter::measure(|| runtime.block_on(exchange)).count_total;
+        }
+        allocations.sort_unstable();
+        allocations[PATCHES / 2]
+    });
+    assert!(few <= 400 && many <= 400.min(few + 20), "{few} with few profiles and sites, {many} with many");
+}
+
+/// Creates sites, and as many profiles of 1 KB that select none of them.
+async fn create_profiles_and_sites(rig: &ApiHarness, count: usize) {
+    for name in (0..count).map(|number| format!("s{number}")) {
+        put_directly(rig, Kind::Site, &name, site(&name, "de")).await;
+    }
+    let mut profile = store_base();
+    profile["spec"]["selector"]["matchLabels"]["class"] = json!("tower");
+    profile["spec"]["values"]["settings"] =
+        (10..34).map(|number| (format!("setting-{number}"), format!("value of {number}"))).collect();
+    for number in 0..count {
+        profile["metadata"]["name"] = json!(format!("p{number}"));
+        rig.create("profiles", &profile).await;
+    }
 }
