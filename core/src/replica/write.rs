@@ -19,7 +19,7 @@ use crate::document::{DELETED_PATH, DocumentState, view};
 use crate::event::{BatchId, EXTENSION_BATCH, EXTENSION_CHECKPOINT, Event, RegisterOperation};
 use crate::ids::{Author, EventId};
 use crate::json::pointer;
-use crate::name::Document;
+use crate::name::{Document, Kind};
 use crate::replica::Replica;
 use crate::replica::storage::signer::OWN;
 use crate::replica::storage::states::View;
@@ -263,6 +263,10 @@ impl Replica {
         let state = self.documents.load(document)?.unwrap_or_default();
         let Some(mut draft) = write.draft(&state)? else { return Ok(None) };
         draft.extensions.extend(batch.map(|batch| (EXTENSION_BATCH, batch.to_vec())));
+        // An unshared state was just decoded from its record. Caching it spares applying the events a second read.
+        if Arc::strong_count(&state) == 1 && state.is_live() && document.kind() != Kind::Entry {
+            self.documents.storage.catalog.keep_state(document, Arc::clone(&state));
+        }
         let events = draft.events(&self.documents.storage, author, write, state)?;
         Ok(Some(PreparedWrite { author, events }))
     }
