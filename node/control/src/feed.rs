@@ -9,6 +9,7 @@
 //! reads the replica.
 
 pub mod changes;
+pub mod encode;
 pub mod object;
 pub mod source;
 
