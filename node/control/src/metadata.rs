@@ -89,6 +89,12 @@ pub(crate) fn served_metadata(stored: &Value) -> (Value, Ownership) {
     (metadata, owners)
 }
 
+/// Converts a stored resource to its served form without `managedFields`.
+pub fn into_served_unmanaged(mut stored: Value) -> Value {
+    stored.get_mut("metadata").map(decode_reserved);
+    stored
+}
+
 /// Converts reserved annotations to metadata fields in place, and returns the field manager annotations.
 fn decode_reserved(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
     if !RawMetadata::new(metadata).annotations()?.keys().any(|key| is_reserved(key)) {

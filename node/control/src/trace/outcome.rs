@@ -136,7 +136,7 @@ fn unresolved(site: &ResolvedSite) -> Option<TraceReason> {
         return Some(TraceReason::new("ResolutionFailed", format!("{reason}: {message}")));
     }
     let empty_is_allowed = SitePolicyView::of(&site.facts.resource).allow_empty;
-    let mut conditions = site.outcome.conditions.iter().map(decode::<Condition>);
+    let mut conditions = site.outcome.conditions.iter().cloned();
     let message = conditions.find(|condition| condition.r#type == "NoProfile")?.message;
     (!empty_is_allowed)
         .then(|| TraceReason::new("NoProfile", format!("{message}; the site keeps what it runs")))
