@@ -3,12 +3,14 @@
 
 mod auditing;
 mod clients;
+mod fleet_size;
 mod impacts;
 mod informing;
 mod internal_profiles;
 mod kubernetes;
 mod own;
 mod past;
+mod patching;
 mod rendering;
 mod resolving;
 mod reverting;
