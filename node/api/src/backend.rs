@@ -54,6 +54,12 @@ pub trait Backend: Send + Sync + 'static {
         SitePresence::default()
     }
 
+    /// Returns the sequence number of the last change of presence, and the sites that have changed since the number
+    /// `after` if those are still known. Returns `None` if the node does not track changes, so that callers must poll.
+    fn presence_changes(&self, _after: u64) -> Option<(u64, Option<Vec<Scope>>)> {
+        None
+    }
+
     /// Returns whether this node has a session with the hub identified by `key`. The default is `false`.
     fn has_link_to_hub(&self, _key: Author) -> bool {
         false
@@ -282,6 +288,10 @@ impl LocalNode for BackendNode {
 
     fn presence(&self, namespace: &str, site: &str) -> SitePresence {
         self.0.presence(namespace, site)
+    }
+
+    fn presence_changes(&self, after: u64) -> Option<(u64, Option<Vec<Scope>>)> {
+        self.0.presence_changes(after)
     }
 
     fn has_link_to_hub(&self, key: Author) -> bool {

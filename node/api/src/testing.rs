@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use driftless_core::ids::FleetId;
 use driftless_core::ids::WriterEpoch;
+use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 use driftless_core::replica::ReplicaConfig;
 use driftless_core::store::MemoryStore;
@@ -39,6 +40,8 @@ pub struct TestBackend {
     pub active: Option<signal::Sender<Option<Arc<Value>>>>,
     /// Values that [`Backend::presence`] returns, by site name.
     pub presences: Mutex<BTreeMap<String, SitePresence>>,
+    /// The sites that [`Self::set_presence`] changed, in order.
+    presence_changes: Mutex<Vec<Scope>>,
 }
 
 impl TestBackend {
@@ -92,6 +95,7 @@ impl TestBackend {
             operations: Mutex::new(Vec::new()),
             active: None,
             presences: Mutex::default(),
+            presence_changes: Mutex::default(),
         }
     }
 
@@ -109,6 +113,13 @@ impl TestBackend {
         let node = format!("{site}-a");
         let local = ServingNode { node, site: Some((namespace.into(), site.into())), ..self.local };
         Self { local, active: Some(signal::Sender::new(None)), ..self }
+    }
+
+    /// Sets the presence of a site. From the first call on, the node tracks such changes instead of being polled.
+    pub fn set_presence(&self, namespace: &str, site: &str, presence: SitePresence) {
+        let expected = "no test panics while it holds this";
+        self.presences.lock().expect(expected).insert(site.to_owned(), presence);
+        self.presence_changes.lock().expect(expected).push(Scope::site(namespace, site));
     }
 
     /// Advances the clock.
@@ -160,6 +171,11 @@ impl Backend for TestBackend {
     fn presence(&self, _namespace: &str, site: &str) -> SitePresence {
         let presences = self.presences.lock().expect("no test panics while it holds this");
         presences.get(site).cloned().unwrap_or_default()
+    }
+
+    fn presence_changes(&self, after: u64) -> Option<(u64, Option<Vec<Scope>>)> {
+        let changes = self.presence_changes.lock().expect("no test panics while it holds this");
+        (!changes.is_empty()).then(|| (changes.len() as u64, Some(changes[after as usize..].to_vec())))
     }
 
     fn operate(&self, operation: NodeOperation) -> BackendFuture<'_, Result<Value, StatusError>> {

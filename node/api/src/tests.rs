@@ -3,6 +3,7 @@
 
 mod auditing;
 mod clients;
+mod fleet_size;
 mod impacts;
 mod informing;
 mod internal_profiles;

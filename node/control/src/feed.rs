@@ -4,39 +4,47 @@
 //! change gets the next number from a node-wide counter. That number is the `resourceVersion`, so a watch can resume
 //! from any version that a client has seen.
 //!
-//! A feed is created when a client first requests its kind. It has no background task: readers update it on demand and
-//! share the work, and a get updates only the requested object. [`changes`] contains the state machine, and [`source`]
-//! reads the replica.
+//! A feed has only the objects that clients have read or written by name, until a list or a watch needs all of them. It
+//! has no background task: readers update it on demand and share the work. [`changes`] contains the state machine,
+//! [`source`] follows a whole kind, and `named` updates single objects.
 
 pub mod changes;
 pub mod encode;
+mod named;
 pub mod object;
+mod packed_text;
 pub mod source;
+mod status_refresh;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
-use driftless_fleet::node_replica::NodeReplica;
-use driftless_model::meta::{MetadataField, MetadataMut, RawResource, ResourceField, ResourceMut};
 use serde_json::Value;
 use tokio::sync::{Mutex as Turn, watch as signal};
 use tokio::time::Instant;
 use tracing::{Instrument as _, trace_span};
 
 use self::changes::{ChangeCounter, FeedObject, FeedState, VersionExpired};
-use self::object::{FeedKey, opening};
+pub use self::named::{AfterWrite, after_write};
+use self::object::{EncodedResource, FeedKey, FeedObjectState, opening, served_text};
+use self::packed_text::{PackedText, TextPacker};
 use self::source::FeedSource;
 use crate::Control;
 use crate::GROUP_VERSION;
 use crate::error::StatusError;
-use crate::feed::object::render_stored;
-use crate::read_model::statuses::{StatusTracker, is_computed};
+use crate::read_model::statuses::{ComputedStatus, StatusEffort, is_computed};
 use crate::resource_version::ResourceVersionCodec;
 use crate::threads::run_uncancellable;
+
+/// Minimum interval between refreshes of computed statuses that are triggered only by watches.
+pub const STATUSES_EVERY: Duration = Duration::from_secs(1);
+/// Number of objects from which a feed compresses them.
+const PACKED_OBJECTS_MIN: usize = 128;
 
 /// A node's change feeds, and the resource version counter that they share.
 pub struct Feeds {
@@ -48,6 +56,8 @@ pub struct Feeds {
 /// Watch cache of one kind.
 pub struct Feed {
     subject: ResourceType,
+    opening: String,
+    packer: OnceLock<Arc<TextPacker>>,
     changes: RwLock<FeedState>,
     /// Update state, locked so that only one reader at a time updates the feed.
     source: Turn<FeedSource>,
@@ -56,7 +66,7 @@ pub struct Feed {
     repairs: AtomicU64,
     /// Wakes watches after an update with changes.
     updates: signal::Sender<u64>,
-    /// Whether any client has started a watch on this feed.
+    /// Whether any client has started a watch of more than one object.
     pub is_watched: AtomicBool,
 }
 
@@ -72,16 +82,12 @@ struct FeedProgress {
 }
 
 /// Consistency that a reader requires from a feed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadConsistency {
-    /// All durable documents, each with a status at least as new as the document.
-    Written,
     /// All durable documents. Computed statuses are at most a second old.
     Documents,
     /// All durable documents, and the statuses that follow from them. Presence is at most a second old.
     Statuses,
-    /// Like `Statuses`, plus the current presence of this site.
-    Site(Document),
 }
 
 impl Feeds {
@@ -113,7 +119,7 @@ impl Control {
     /// Returns the feed of a kind, creating it on first use.
     pub fn feed(&self, subject: ResourceType) -> Arc<Feed> {
         let feeds = self.feeds();
-        let start = || Arc::new(Feed::new(subject, &feeds.numbers, *self.node().positions().borrow()));
+        let start = || Arc::new(Feed::new(self, subject));
         Arc::clone(feeds.lock().entry(subject).or_insert_with(start))
     }
 
@@ -136,59 +142,14 @@ impl Control {
     }
 }
 
-/// Rendered resource for the response to a write.
-pub struct AfterWrite {
-    /// The resource as JSON.
-    pub text: String,
-    /// Its computed status as JSON; `None` for kinds without one.
-    pub status: Option<Arc<str>>,
-}
-
-/// Renders a resource after a write on this node, as clients now see it.
-///
-/// Another write may have followed. A dry run shows what the write would make, with the version that it leaves.
-pub async fn after_write(
-    control: &Control,
-    view: &View,
-    is_dry_run: bool,
-) -> Result<AfterWrite, StatusError> {
-    let feed = control.feed(ResourceType::Documents(view.document.kind()));
-    // The feed computes a status along with each new state. A no-op write has no new state, so its status may need
-    // refreshing.
-    let is_new_state = feed.reached().documents < Some(view.version);
-    feed.catch_up(control, if is_new_state { ReadConsistency::Written } else { ReadConsistency::Documents })
-        .await?;
-    let versions = control.feeds().versions();
-    let object = feed.changes().object(&FeedKey::of(&view.document)).cloned();
-    if let Some(object) = object.as_ref().filter(|_| !is_dry_run) {
-        let mut text = String::new();
-        object.write_to(&mut text, &feed.opening(), versions);
-        return Ok(AfterWrite { text, status: object.state.status.clone() });
-    }
-    // A resource that the write deleted gets the feed's newest version.
-    let gone = Some(feed.changes().last()).filter(|_| !is_dry_run);
-    let version = object.map(|object| object.number).or(gone).map(|number| versions.format(number));
-    let mut resource = render_stored(control, view);
-    MetadataMut::of(&mut resource).set_or_remove(MetadataField::ResourceVersion, version);
-    let durable = *control.node().positions().borrow();
-    if let Some((_, status)) =
-        StatusTracker::default().of(control, std::slice::from_ref(view), durable).await?.pop()
-    {
-        ResourceMut::new(&mut resource).set(ResourceField::Status, status);
-    }
-    Ok(AfterWrite {
-        text: resource.to_string(),
-        status: RawResource::new(&resource)
-            .get(ResourceField::Status)
-            .map(|status| status.to_string().into()),
-    })
-}
-
 impl Feed {
-    fn new(subject: ResourceType, numbers: &ChangeCounter, position: u64) -> Self {
+    fn new(control: &Control, subject: ResourceType) -> Self {
+        let changes = FeedState::new(&control.feeds().numbers, *control.node().positions().borrow());
         Self {
             subject,
-            changes: RwLock::new(FeedState::new(numbers, position)),
+            opening: opening(subject.api_version(), subject.name()),
+            packer: OnceLock::new(),
+            changes: RwLock::new(if control.local().site.is_some() { changes.for_edge() } else { changes }),
             source: Turn::default(),
             reached: Mutex::default(),
             repairs: AtomicU64::new(0),
@@ -217,11 +178,11 @@ impl Feed {
     }
 
     /// Returns the JSON prefix of every object, up to the value of its `resourceVersion`.
-    pub fn opening(&self) -> String {
-        opening(self.subject.api_version(), self.subject.name())
+    pub fn opening(&self) -> &str {
+        &self.opening
     }
 
-    /// Updates the feed to the consistency that `need` requires. Returns the time at which a watch should call this
+    /// Updates all objects to the consistency that `need` requires. Returns the time at which a watch should call this
     /// again even if nothing is written.
     ///
     /// Costs what changed. Concurrent readers wait for one update, and share its result.
@@ -234,12 +195,9 @@ impl Feed {
         let is_repaired = self.repairs.load(Ordering::Acquire) < repairs;
         let durable = *control.node().positions().borrow();
         let reached = self.reached();
-        let is_of_documents = matches!(need, ReadConsistency::Written | ReadConsistency::Documents);
-        let position = if is_of_documents { reached.documents } else { reached.statuses };
-        let is_recent =
-            need == ReadConsistency::Written || reached.next_poll.is_none_or(|at| Instant::now() < at);
-        if position >= Some(durable) && is_recent && !is_repaired && !matches!(need, ReadConsistency::Site(_))
-        {
+        let position = if need == ReadConsistency::Documents { reached.documents } else { reached.statuses };
+        let is_recent = reached.next_poll.is_none_or(|at| Instant::now() < at);
+        if position >= Some(durable) && is_recent && !is_repaired {
             return Ok(reached.next_poll);
         }
         let (feed, control) = (Arc::clone(self), control.clone());
@@ -249,6 +207,7 @@ impl Feed {
             let mut source = std::mem::take(&mut *guard);
             if feed.repairs.load(Ordering::Acquire) < repairs {
                 source = FeedSource::default();
+                feed.changes_mut().announce_all();
             }
             let reached = source.catch_up(&control, &feed, need, durable).await?;
             *guard = source;
@@ -260,56 +219,52 @@ impl Feed {
         run_uncancellable(update.instrument(trace_span!("answer"))).await?
     }
 
-    /// Updates a single object as [`ReadConsistency::Statuses`] would, and returns it. The cost normally does not
-    /// depend on other pending changes.
-    pub async fn one(
-        self: &Arc<Self>,
+    /// Sets the states that documents had at log position `position`, with new statuses. `None` deletes an object.
+    async fn publish(
+        &self,
         control: &Control,
-        document: &Document,
-    ) -> Result<Option<Arc<FeedObject>>, StatusError> {
-        let name = FeedKey::of(document);
-        let object = || self.changes().object(&name).cloned();
-        if self.repairs.load(Ordering::Acquire) < control.count_repairs().await? {
-            self.catch_up(control, ReadConsistency::Statuses).await?;
-        }
-        let durable = *control.node().positions().borrow();
-        let reached = self.reached();
-        if reached.statuses >= Some(durable) && reached.next_poll.is_none_or(|at| Instant::now() < at) {
-            return Ok(object());
-        }
-        let mut newer = None;
-        if reached.documents < Some(durable) {
-            let (own, shown) = (document.clone(), object().map(|object| object.state.position));
-            let read = move |held: &NodeReplica| {
-                (held.version(&own) != shown).then(|| (held.get(&own), held.position()))
-            };
-            match control.read_briefly(read).await? {
-                None if shown.is_none() => return Ok(None),
-                None => {}
-                Some((Ok(Some(view)), position)) => newer = Some((view, position)),
-                // A deleted or damaged document needs a full update.
-                Some(_) => return self.catch_up(control, ReadConsistency::Statuses).await.map(|_| object()),
+        documents: Vec<(Document, Option<View>)>,
+        position: u64,
+        effort: StatusEffort,
+    ) -> Result<(), StatusError> {
+        let numbers = &control.feeds().numbers;
+        let mut views = Vec::with_capacity(documents.len());
+        for (document, view) in documents {
+            match view {
+                Some(view) => views.push(view),
+                None => self.changes_mut().set(numbers, position, FeedKey::of(&document), None),
             }
         }
-        let (feed, own, document) = (Arc::clone(self), control.clone(), document.clone());
-        let update = async move {
-            let is_done = feed.source.lock().await.catch_up_one(&own, &feed, &document, newer, durable).await;
-            feed.notify_watches();
-            is_done
-        };
-        if !run_uncancellable(update).await?? {
-            self.catch_up(control, ReadConsistency::Statuses).await?;
+        let statuses = ComputedStatus::of_each(control, &views, position, effort).await?;
+        let mut computed: Vec<_> = views.into_iter().zip(statuses).collect();
+        // Assign change numbers in the order of the writes.
+        computed.sort_unstable_by_key(|(view, _)| view.version);
+        for (view, status) in computed {
+            let (key, text) = (FeedKey::of(&view.document), served_text(&view));
+            // Profiles have little in common, and are written most often.
+            let is_profile = view.document.kind() == Kind::Profile;
+            let is_packed = !is_profile && self.changes().object_count() >= PACKED_OBJECTS_MIN;
+            let packer = is_packed.then(|| self.packer.get_or_init(|| TextPacker::new(&text)));
+            let written =
+                Arc::new(EncodedResource::with_text(&view.resource, PackedText::new(&text, packer)));
+            let state = FeedObjectState { position: view.version, written, status };
+            let mut changes = self.changes_mut();
+            changes.set(numbers, position.max(view.version), key.clone(), Some(state));
+            if is_profile && control.local().site.is_none() {
+                changes.keep_parsed(&key, view);
+            }
         }
-        Ok(object())
+        self.notify_watches();
+        Ok(())
     }
 
     fn notify_watches(&self) {
         let last = self.changes().last();
-        self.updates.send_if_modified(|notified| std::mem::replace(notified, last) != last);
+        self.updates.send_if_modified(|notified| std::mem::replace(notified, last.max(*notified)) < last);
     }
 
     /// Returns whether the node computes statuses for these objects.
-    fn has_statuses(&self) -> bool {
+    pub fn has_statuses(&self) -> bool {
         matches!(self.subject, ResourceType::Documents(kind) if is_computed(kind))
     }
 
@@ -324,25 +279,18 @@ pub fn expired(_: VersionExpired) -> StatusError {
 }
 
 impl FeedObject {
-    /// Returns the resource reduced to the metadata that selectors read.
-    pub fn selectable(&self) -> &Value {
-        &self.state.written.selectable
-    }
-
     /// Returns the resource in this state, with `version` as its `resourceVersion`.
     pub fn to_json(&self, feed: &Feed, version: &str) -> Value {
         let mut text = String::new();
-        self.state.write_to(&mut text, &feed.opening(), version);
+        self.state.write_to(&mut text, feed.opening(), version);
         serde_json::from_str(&text).expect("a feed stores valid JSON")
     }
 
-    /// Returns the resource without a computed status, with its own version.
-    pub fn written_json(&self, feed: &Feed, versions: ResourceVersionCodec) -> Value {
-        let mut resource = self.to_json(feed, &versions.format(self.number));
-        if let Some(fields) = resource.as_object_mut().filter(|_| self.state.status.is_some()) {
-            fields.remove("status");
-        }
-        resource
+    /// Returns the resource without a computed status.
+    pub fn written_json(&self, feed: &Feed, version: &str) -> Value {
+        let mut text = String::new();
+        self.state.written.write_to(&mut text, feed.opening(), version, None);
+        serde_json::from_str(&text).expect("a feed stores valid JSON")
     }
 
     /// Appends the object's JSON to `out`, with its own `resourceVersion`.

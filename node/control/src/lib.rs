@@ -84,7 +84,7 @@ struct ControlState {
     node: Arc<dyn LocalNode>,
     versions: ResourceVersionCodec,
     feeds: Feeds,
-    sites: read_model::site_status::SiteCaches,
+    sites: read_model::caches::SiteCaches,
     rollout_waits: rollouts::RolloutWaits,
     recent: Mutex<recent_changes::RecentChanges>,
     revision_specs: change_state::RevisionSpecCache,
@@ -166,7 +166,11 @@ impl Control {
     ) -> Result<T, StatusError> {
         let slot = ResultSlot::default();
         let answer = slot.clone();
-        let command = Box::new(move |held: &mut NodeReplica| answer.fill(command(held)));
+        let control = self.clone();
+        let command = Box::new(move |held: &mut NodeReplica| {
+            answer.fill(command(held));
+            control.note_changes(held);
+        });
         self.node().write(command).await.map_err(|error| StatusError::unavailable(error.to_string()))?;
         slot.take().ok_or_else(|| StatusError::internal("the writer thread dropped a write"))
     }

@@ -112,6 +112,12 @@ pub(crate) fn compact_ownership(stored: &Value) -> Option<CompactOwnership<'_>> 
     CompactOwnership::parse(stored, reserved().filter_map(|(_, text)| text.as_str()))
 }
 
+/// Converts a stored resource to its served form without `managedFields`.
+pub fn into_served_unmanaged(mut stored: Value) -> Value {
+    stored.get_mut("metadata").and_then(decode_reserved);
+    stored
+}
+
 /// Converts reserved annotations to metadata fields in place, and returns the field manager annotations.
 fn decode_reserved(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
     if !RawMetadata::new(metadata).annotations()?.keys().any(|key| is_reserved(key)) {

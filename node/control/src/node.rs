@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use driftless_core::ids::Author;
+use driftless_core::name::Scope;
 use driftless_fleet::hub_answers::{Deliveries, HubResponse};
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_identity::caller::ServingNode;
@@ -40,6 +41,10 @@ pub trait LocalNode: Send + Sync + 'static {
 
     /// Returns the liveness of a site, as far as this node knows it.
     fn presence(&self, namespace: &str, site: &str) -> SitePresence;
+
+    /// Returns the sequence number of the last change of presence, and the sites that have changed since the number
+    /// `after` if those are still known. Returns `None` if the node does not track changes, so that callers must poll.
+    fn presence_changes(&self, after: u64) -> Option<(u64, Option<Vec<Scope>>)>;
 
     /// Returns whether this node has a session with the hub that has this key.
     fn has_link_to_hub(&self, key: Author) -> bool;

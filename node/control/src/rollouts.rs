@@ -13,7 +13,6 @@ use driftless_core::resolve::SelectorReach;
 use driftless_core::resolve::moves::SiteRank;
 use driftless_fleet::hubs;
 use driftless_fleet::rollout::{Rollout, RolloutSite, RolloutWait, SiteRolloutProgress};
-use driftless_model::meta::RawResource;
 
 use crate::Control;
 use crate::error::StatusError;
@@ -93,9 +92,9 @@ pub async fn with_sites<T: Send + 'static>(
                 }
                 return None;
             }
-            let desired = outcome.failed.as_ref().map_or(Ok(&*outcome.config_hash), |(_, why)| Err(&**why));
+            let desired = outcome.failed.as_ref().map_or(Ok(site.desired_alias()), |(_, why)| Err(&**why));
             let is_online = control.node().presence(name.namespace(), name.name()).is_connected;
-            let report = RawResource::new(site.facts.report.as_deref()?).status();
+            let report = site.facts.aliased_status();
             let progress = |id: &str, has_activated| {
                 SiteRolloutProgress::of_rollout(report, desired, id, has_activated, is_online)
             };

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 /// Maximum number of requirements in one selector.
 const REQUIREMENTS_MAX: usize = 64;
+const NAME_POINTER: &str = "/metadata/name";
 
 /// Error from parsing a selector, with the offending part and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,7 +72,11 @@ impl ListLabelSelector {
     /// Returns whether the labels of this resource satisfy every requirement.
     pub fn matches(&self, resource: &Value) -> bool {
         let labels = resource.pointer("/metadata/labels");
-        let label = |key: &str| labels.and_then(|labels| labels.get(key)).and_then(Value::as_str);
+        self.matches_labels(|key| labels?.get(key)?.as_str())
+    }
+
+    /// Like [`Self::matches`], with a function that returns the value of a label.
+    pub fn matches_labels<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.requirements.iter().all(|requirement| requirement.test.holds(label(&requirement.key)))
     }
 }
@@ -157,7 +162,7 @@ impl FieldSelector {
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         Self::parse_with(
             text,
-            &[("metadata.name", "/metadata/name"), ("metadata.namespace", "/metadata/namespace")],
+            &[("metadata.name", NAME_POINTER), ("metadata.namespace", "/metadata/namespace")],
         )
     }
 
@@ -193,9 +198,17 @@ impl FieldSelector {
         })
     }
 
+    /// Returns whether a resource with this name satisfies a selector from [`Self::parse`].
+    pub fn matches_name(&self, namespace: &str, name: &str) -> bool {
+        self.terms.iter().all(|(pointer, equal, value)| {
+            let found = if *pointer == NAME_POINTER { name } else { namespace };
+            (found == value) == *equal
+        })
+    }
+
     /// Returns the only name that can match, if the selector fixes it.
     pub fn name(&self) -> Option<&str> {
-        self.fixed("/metadata/name")
+        self.fixed(NAME_POINTER)
     }
 
     /// Returns the only value that can match at a pointer, if the selector fixes it.

@@ -23,8 +23,8 @@ use serde_json::Value;
 use crate::Control;
 use crate::change_state::{ChangeCheck, SiteDelivery, SiteObservation};
 use crate::error::StatusError;
+use crate::read_model::recent_sites::sites_named;
 use crate::read_model::resolved_sites::every_site;
-use crate::read_model::site_status::resolved;
 use crate::threads::blocking;
 use driftless_model::encode;
 use driftless_model::v1::change_state::{ChangeState, ChangeStateCounts};
@@ -187,10 +187,8 @@ impl Control {
         let mut traced = vec![];
         for (namespace, mut traces) in by_namespace {
             let sites = if is_one {
-                let documents = traces.iter().map(|trace| trace.document.clone()).collect();
-                let sites =
-                    resolved(self, &namespace, crate::documents::views(self, documents).await?).await?;
-                Arc::new(sites.into_iter().map(|site| (site.facts.document.clone(), site)).collect())
+                let documents: Vec<_> = traces.iter().map(|trace| trace.document.clone()).collect();
+                Arc::new(sites_named(self, &namespace, &documents).await?)
             } else {
                 every_site(self, &namespace).await?
             };

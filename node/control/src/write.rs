@@ -70,6 +70,7 @@ use crate::documents::views;
 use crate::error::{StatusCause, StatusError, named};
 use crate::impact::{ImpactComparison, warnings_about};
 use crate::read_model::resolved_sites::{SiteUsage, site_usage};
+use crate::read_model::selected_sites::site_usage_max;
 use crate::read_model::sites::every_fact_and;
 use crate::threads::blocking;
 use crate::{Control, GROUP_VERSION};
@@ -98,8 +99,14 @@ pub async fn write(control: &Control, mut request: WriteRequest) -> Result<Write
     }
     // A client that sets its own limit also expects warnings about sites that would fail, which requires resolving
     // them.
-    let usage = site_usage(control, &request.document).await?;
-    if let Some(usage) = usage.filter(|usage| request.max_sites.is_none() || usage.sites == 0) {
+    let expects_warnings =
+        request.max_sites.is_some_and(|limit| !matches!(limit, site_limits::MaxSites::Permit(_)));
+    for is_exact in [false, true] {
+        let usage = match is_exact {
+            false => site_usage_max(control, &request.document).await?,
+            true => site_usage(control, &request.document).await?,
+        };
+        let Some(usage) = usage.filter(|usage| !expects_warnings || usage.sites == 0) else { continue };
         request = match write_without_resolving(control, request, Some(usage)).await? {
             Break(outcome) => return Ok(outcome),
             Continue(request) => request,

@@ -7,7 +7,9 @@
 pub(crate) mod archive;
 mod as_of;
 mod changes;
+mod compact;
 mod object;
+mod object_list;
 mod one_site;
 mod pinned_revisions;
 mod read_model;
@@ -36,6 +38,7 @@ use driftless_model::meta::ResourceMut;
 use driftless_model::resources::overrides::OverrideExpiryView;
 use driftless_model::resources::profile::ProfileSpecView;
 use object::InputObject;
+use object_list::ObjectList;
 use one_site::OtherSitesFilter;
 
 pub use as_of::{HistoryCompacted, PastDocuments};
@@ -55,17 +58,20 @@ pub use crate::compat::inputs::*;
 #[derive(Debug, Clone)]
 pub struct NamespaceInputs {
     namespace: String,
-    profiles: Vec<InputObject>,
-    selector_overrides: Vec<InputObject>,
-    /// Overrides of single sites, by site.
-    site_overrides: Arc<BTreeMap<String, Vec<InputObject>>>,
+    profiles: ObjectList,
+    selector_overrides: ObjectList,
+    /// Overrides of single sites.
+    site_overrides: ObjectList,
     /// Time of the last write to each site's local override, by site.
     local_written_ms: Arc<BTreeMap<String, u64>>,
-    apps: Vec<InputObject>,
-    releases: Vec<InputObject>,
+    apps: ObjectList,
+    releases: ObjectList,
 }
 
 /// The per-site inputs of resolution: a `Site` resource and the status that the site reports.
+///
+/// Those of a [compact](ReadModel::compact) model have only the spec in `resource`, and only the
+/// [aliased status](Self::aliased_status) in `report`.
 #[derive(Debug, Clone)]
 pub struct SiteFacts {
     /// The `Site` document.
@@ -74,11 +80,15 @@ pub struct SiteFacts {
     pub resource: Arc<Value>,
     /// The `SiteStatus` resource, if the site ever reported.
     pub report: Option<Arc<Value>>,
-    labels: BTreeMap<String, String>,
-    claims: BTreeMap<String, String>,
+    /// The uid, if `resource` lacks it.
+    uid: Option<Box<str>>,
+    /// The strings that the aliases in `report` replace, if it has aliases.
+    aliased: Option<Box<[Box<str>]>>,
+    labels: Arc<BTreeMap<String, String>>,
+    claims: Arc<BTreeMap<String, String>>,
     /// Overrides that the site reports as expired, by name, each with the expiry time that has passed.
     expired: BTreeMap<String, String>,
-    activated: BTreeMap<String, u64>,
+    activated: Arc<BTreeMap<String, u64>>,
     stamp: [u64; 2],
 }
 
@@ -157,7 +167,7 @@ impl NamespaceInputs {
         let mut desired = Self::empty(namespace);
         for (kind, objects) in [(Kind::App, &mut desired.apps), (Kind::Release, &mut desired.releases)] {
             replica.get_each(&replica.names(kind, namespace)?, &mut |view| {
-                pins.applying_in(replica, view).map(|object| objects.push(object))
+                pins.applying_in(replica, view).map(|object| objects.insert(object))
             })?;
         }
         let documents: Vec<Document> = documents.into_iter().collect();
@@ -166,7 +176,7 @@ impl NamespaceInputs {
             if document.kind() == Kind::Profile {
                 let profile = pins.applying_in(replica, view)?;
                 if profile.specs().any(|spec| matters(SelectorReach::of_profile(spec))) {
-                    desired.profiles.push(profile);
+                    desired.profiles.insert(profile);
                 } else {
                     pins.forget(&document);
                 }
@@ -174,7 +184,7 @@ impl NamespaceInputs {
                 if document.is_local_override() {
                     desired.note_local(&document, replica.state(&document)?.as_deref());
                 }
-                desired.overrides_of(document.owner()).push(InputObject::of(view));
+                desired.overrides_of(document.owner()).insert(InputObject::of(view));
             }
             Ok(())
         })?;
@@ -184,12 +194,12 @@ impl NamespaceInputs {
     fn empty(namespace: &str) -> Self {
         Self {
             namespace: namespace.to_owned(),
-            profiles: Vec::new(),
-            selector_overrides: Vec::new(),
-            site_overrides: Arc::default(),
+            profiles: ObjectList::default(),
+            selector_overrides: ObjectList::default(),
+            site_overrides: ObjectList::default(),
             local_written_ms: Arc::default(),
-            apps: Vec::new(),
-            releases: Vec::new(),
+            apps: ObjectList::default(),
+            releases: ObjectList::default(),
         }
     }
 
@@ -228,11 +238,9 @@ impl NamespaceInputs {
     /// Replaces the object of this name, adds it, or removes it.
     fn put(&mut self, document: &Document, object: Option<InputObject>) {
         let Some(objects) = self.objects_mut(document) else { return };
-        match (index_of(objects, document), object) {
-            (Ok(at), Some(object)) => objects[at] = object,
-            (Ok(at), None) => drop(objects.remove(at)),
-            (Err(at), Some(object)) => objects.insert(at, object),
-            (Err(_), None) => {}
+        match object {
+            Some(object) => objects.insert(object),
+            None => objects.remove(document.name()),
         }
     }
 
@@ -266,9 +274,7 @@ impl NamespaceInputs {
 
     /// Returns the named profiles in the given order, as stored and regardless of pins.
     pub fn profiles<'n>(&self, names: impl Iterator<Item = &'n str>) -> Vec<Arc<Value>> {
-        let by_name: BTreeMap<&str, &InputObject> =
-            self.profiles.iter().map(|object| (&*object.name, object)).collect();
-        names.filter_map(|name| Some(Arc::clone(&by_name.get(name)?.written))).collect()
+        names.filter_map(|name| Some(Arc::clone(&self.profiles.get(name)?.written))).collect()
     }
 
     fn object(&self, document: &Document) -> Option<&InputObject> {
@@ -278,22 +284,34 @@ impl NamespaceInputs {
             Kind::Release => &self.releases,
             Kind::Override => match document.owner() {
                 None => &self.selector_overrides,
-                Some(site) => self.site_overrides.get(site)?,
+                Some(_) => &self.site_overrides,
             },
             _ => return None,
         };
-        objects.get(index_of(objects, document).ok()?)
+        objects.get(document.name())
     }
 
     /// Returns the inputs for resolving one site.
     pub fn inputs<'a>(&'a self, site: &'a SiteFacts) -> Inputs<'a> {
-        let own = self.site_overrides.get(site.document.name());
+        self.inputs_with(site, self.profiles.iter())
+    }
+
+    /// Like [`Self::inputs`], for a site that only the named profiles select.
+    pub fn inputs_among<'a>(&'a self, site: &'a SiteFacts, profiles: &[String]) -> Inputs<'a> {
+        self.inputs_with(site, profiles.iter().filter_map(|name| self.profiles.get(name)))
+    }
+
+    fn inputs_with<'a>(
+        &'a self,
+        site: &'a SiteFacts,
+        profiles: impl Iterator<Item = &'a InputObject>,
+    ) -> Inputs<'a> {
+        let own = self.site_overrides.owned_by(site.document.name());
         let is_over = |object: &ObjectInput<'_>| site.reports_expired(object, &self.local_written_ms);
-        let overrides =
-            self.selector_overrides.iter().chain(own.into_iter().flatten()).map(InputObject::input);
+        let overrides = self.selector_overrides.iter().chain(own).map(InputObject::input);
         let overrides = overrides.filter(|object| !is_over(object));
         Inputs {
-            profiles: self.profiles.iter().map(|profile| profile.input_at(site)).collect(),
+            profiles: profiles.map(|profile| profile.input_at(site)).collect(),
             overrides: overrides.collect(),
             apps: self.apps.iter().flat_map(|app| app.targets_at(site).chain([app.input()])).collect(),
             releases: self.releases.iter().map(InputObject::input).collect(),
@@ -313,7 +331,7 @@ impl NamespaceInputs {
         let (moving_profiles, still): (Vec<_>, _) =
             self.profiles.iter().partition(|profile| profile.moving.is_some());
         let profiles = still.into_iter().map(InputObject::input).collect();
-        let own = self.site_overrides.values().flatten();
+        let own = self.site_overrides.iter();
         let overrides = self.selector_overrides.iter().chain(own).map(InputObject::input).collect();
         ManyInputs {
             moving_profiles,
@@ -343,10 +361,10 @@ impl NamespaceInputs {
     /// hashes imply equal resolutions.
     pub fn stamp(&self, site: &SiteFacts) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new();
-        let own = self.site_overrides.get(site.document.name()).map_or(&[][..], Vec::as_slice);
-        for objects in [&self.profiles[..], &self.selector_overrides, own, &self.apps, &self.releases] {
-            hasher.update(&(objects.len() as u64).to_be_bytes());
-            for object in objects {
+        let own = self.site_overrides.owned_by(site.document.name()).cloned().collect();
+        for objects in [&self.profiles, &self.selector_overrides, &own, &self.apps, &self.releases] {
+            hasher.update(&(objects.iter().count() as u64).to_be_bytes());
+            for object in objects.iter() {
                 hasher.update(object.name.as_bytes()).update(&[0]).update(&object.version.to_be_bytes());
             }
         }
@@ -365,7 +383,7 @@ impl NamespaceInputs {
         }
     }
 
-    fn objects_mut(&mut self, document: &Document) -> Option<&mut Vec<InputObject>> {
+    fn objects_mut(&mut self, document: &Document) -> Option<&mut ObjectList> {
         match document.kind() {
             Kind::Profile => Some(&mut self.profiles),
             Kind::Override => Some(self.overrides_of(document.owner())),
@@ -375,10 +393,10 @@ impl NamespaceInputs {
         }
     }
 
-    fn overrides_of(&mut self, site: Option<&str>) -> &mut Vec<InputObject> {
+    fn overrides_of(&mut self, site: Option<&str>) -> &mut ObjectList {
         match site {
             None => &mut self.selector_overrides,
-            Some(site) => Arc::make_mut(&mut self.site_overrides).entry(site.to_owned()).or_default(),
+            Some(_) => &mut self.site_overrides,
         }
     }
 }
@@ -390,7 +408,7 @@ impl<'a> ManyInputs<'a> {
     where
         'a: 's,
     {
-        let mut inputs = self.objects.inputs(site.input(), site.claims.clone());
+        let mut inputs = self.objects.inputs(site.input(), BTreeMap::clone(&site.claims));
         inputs.profiles.extend(self.moving_profiles.iter().map(|profile| profile.input_at(site)));
         inputs.apps.extend(self.moving_apps.iter().flat_map(|app| app.targets_at(site)));
         if !site.expired.is_empty() {
@@ -426,19 +444,29 @@ impl SiteFacts {
     /// Returns whether `self` and `other` produce the same resolution for any set of objects.
     pub fn resolves_like(&self, other: &Self) -> bool {
         self.resource == other.resource
+            && self.labels == other.labels
             && (&self.claims, &self.expired, &self.activated)
                 == (&other.claims, &other.expired, &other.activated)
     }
 
     /// Replaces the `Site` resource, to preview a change.
     pub fn with(self, resource: Value) -> Self {
-        Self::new(self.document, Arc::new(resource), self.report, [u64::MAX; 2])
+        let labels = Arc::new(labels_of(&resource));
+        Self { resource: Arc::new(resource), labels, stamp: [u64::MAX; 2], ..self }
+    }
+
+    /// Returns whether the replica still has these versions of the site and of its report.
+    pub fn is_current(&self, replica: &Replica) -> bool {
+        let report = Document::new(Kind::SiteStatus, self.document.namespace(), self.document.name());
+        let versions =
+            [replica.version(&self.document), report.ok().and_then(|report| replica.version(&report))];
+        replica.outdated() == 0 && versions.map(Option::unwrap_or_default) == self.stamp
     }
 
     fn new(document: Document, resource: Arc<Value>, report: Option<Arc<Value>>, stamp: [u64; 2]) -> Self {
-        let labels = text_map(resource.pointer("/metadata/labels"));
+        let labels = Arc::new(labels_of(&resource));
         let reported = |field| text_map(report.as_deref().and_then(|report| report.pointer(field)));
-        let claims = reported("/status/claims");
+        let claims = Arc::new(reported("/status/claims"));
         let expired = reported("/status/expired");
         let taken_up = report
             .as_deref()
@@ -450,7 +478,9 @@ impl SiteFacts {
             labels,
             claims,
             expired,
-            activated: taken_up.unwrap_or_default(),
+            activated: Arc::new(taken_up.unwrap_or_default()),
+            uid: None,
+            aliased: None,
             stamp,
         }
     }
@@ -477,7 +507,7 @@ impl SiteFacts {
             overrides: Vec::new(),
             apps: Vec::new(),
             releases: Vec::new(),
-            claims: self.claims.clone(),
+            claims: BTreeMap::clone(&self.claims),
         }
     }
 
@@ -515,10 +545,8 @@ pub fn is_archive_name(document: &Document) -> bool {
     archive::origin(document).is_some()
 }
 
-/// Binary-searches `objects` for a document's name, returning its index or the insertion point.
-fn index_of(objects: &[InputObject], document: &Document) -> Result<usize, usize> {
-    debug_assert!(objects.is_sorted_by_key(|object| &object.name));
-    objects.binary_search_by(|object| (*object.name).cmp(document.name()))
+fn labels_of(resource: &Value) -> BTreeMap<String, String> {
+    text_map(resource.pointer("/metadata/labels"))
 }
 
 /// Lists a namespace's profiles and overrides, sorted by kind and name.

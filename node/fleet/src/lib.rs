@@ -50,6 +50,7 @@ pub mod follower;
 pub mod hub_answers;
 pub mod hubs;
 pub mod inputs;
+pub mod interner;
 pub mod node_replica;
 pub mod override_expiry;
 pub mod own_revocation;

@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use driftless_control::authorization::check_reading;
 use driftless_control::error::StatusError;
 use driftless_control::feed::ResourceType;
-use driftless_control::feed::{ReadConsistency, object};
+use driftless_control::feed::object;
 use driftless_control::metadata::to_served;
 use driftless_control::write::warnings::of_provisional;
 use driftless_core::name::{Document, Kind};
@@ -62,7 +62,8 @@ pub(crate) async fn batch_get(
     let mut feeds = BTreeMap::new();
     for kind in kinds {
         let feed = api.feed(ResourceType::Documents(kind));
-        feed.catch_up(&api, ReadConsistency::Documents).await?;
+        let own: Vec<Document> = valid.iter().filter(|document| document.kind() == kind).cloned().collect();
+        feed.update_named(&api, &own).await?;
         feeds.insert(kind, feed);
     }
     // A client would mistake a damaged resource for a missing one, and plan to create it.
@@ -85,7 +86,7 @@ pub(crate) async fn batch_get(
         let document = document.as_ref()?;
         let feed = &feeds[&document.kind()];
         let object = feed.changes().object(&object::FeedKey::of(document)).cloned()?;
-        let mut resource = object.written_json(feed, api.feeds().versions());
+        let mut resource = object.written_json(feed, &api.feeds().versions().format(object.number));
         if let Some(status) = rollout_states.get(document) {
             ResourceMut::new(&mut resource).set(ResourceField::Status, status.clone());
         }

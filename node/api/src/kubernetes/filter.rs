@@ -76,9 +76,12 @@ impl ListFilter {
 
     /// Returns whether a list or watch includes an object of a feed.
     pub(super) fn lists_object(&self, feed: &Feed, object: &FeedObject) -> bool {
-        self.selects(object.selectable())
-            && !(self.hides_internal_profiles
-                && is_internal_profile(&object.name.name, || Some(object.to_json(feed, ""))))
+        let (namespace, name) = (&*object.name.namespace, &*object.name.name);
+        self.namespace.as_deref().is_none_or(|own| own == namespace)
+            && self.fields.matches_name(namespace, name)
+            && self.labels.matches_labels(|key| object.state.written.label(key))
+            && self.may_read(namespace, name)
+            && !(self.hides_internal_profiles && is_internal_profile(name, || Some(object.to_json(feed, ""))))
     }
 
     /// Returns whether a list includes a document.
@@ -112,11 +115,11 @@ impl ListFilter {
         document.is_ok_and(|document| self.caller.may_read_document(&self.local, &document).is_ok())
     }
 
-    /// Returns the only site that the filter can cover, if it fixes one.
-    pub(crate) fn site(&self) -> Option<Document> {
-        let kind = ResourceType::Documents(Kind::Site);
-        let namespace = self.namespace.as_deref().filter(|_| self.subject == kind)?;
-        Document::new(Kind::Site, namespace, self.fields.name()?).ok()
+    /// Returns the only document that the filter can cover, if it fixes one.
+    pub(super) fn only_document(&self) -> Option<Document> {
+        let ResourceType::Documents(kind) = self.subject else { return None };
+        let namespace = self.namespace.as_deref().or(self.fields.fixed("/metadata/namespace"));
+        Document::new(kind, namespace.unwrap_or_default(), self.fields.name()?).ok()
     }
 
     /// Returns the names of up to `limit` candidate documents that sort after `after`, without reading the documents.

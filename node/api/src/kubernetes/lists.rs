@@ -1,30 +1,27 @@
 //! Paginated lists of a feed's objects, as JSON or as a `Table`.
 
+mod body;
 pub(super) mod large;
 
 use std::sync::Arc;
 
 use axum::Json;
-use axum::body::{Body, Bytes};
-use axum::http::header;
+use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use driftless_control::error::{ResourceName, StatusCause, StatusError};
-use driftless_control::feed::ResourceType;
-use driftless_control::feed::changes::FeedObject;
+use driftless_control::feed::changes::{FeedObject, FeedState};
 use driftless_control::feed::object::FeedKey;
 use driftless_control::feed::{Feed, ReadConsistency};
-use driftless_control::read_model::presence::with_times;
-use driftless_control::resource_version::ResourceVersionCodec;
-use driftless_control::threads::blocking;
 use driftless_core::name::{Document, Kind};
 use driftless_model::encode;
 use driftless_model::meta::ListMeta;
 use serde_json::Value;
 
+use self::body::ListBody;
 use super::filter::ListFilter;
-use super::table::{RowObject, table};
+use super::table::{RowObject, RowSource, table_of_rows};
 use crate::Api;
-use crate::http::request::{ListQuery, is_true};
+use crate::http::request::{ListQuery, is_true, wants_table};
 
 /// Buffer size at which a chunk of a streamed response is sent, in bytes.
 pub(super) const PART_BYTES: usize = 64 << 10;
@@ -40,7 +37,7 @@ pub(super) async fn list(
     feed: Arc<Feed>,
     filter: &ListFilter,
     query: &ListQuery,
-    wants_table: bool,
+    headers: &HeaderMap,
 ) -> Result<Response, StatusError> {
     let versions = api.feeds().versions();
     // The current state satisfies any version of this feed, unless the client requests an exact match.
@@ -51,19 +48,27 @@ pub(super) async fn list(
     let is_any = query.resource_version == "0" && from.is_none();
     let limit = query.limit.filter(|limit| *limit > 0 && !is_any);
     let limit = limit.and_then(|limit| usize::try_from(limit).ok());
-    if let Some(limit) = limit.filter(|_| exactly.is_none() && filter.site().is_none())
-        && large::should_bypass_feed(api, &feed, from.as_ref()).await?
-    {
-        return large::page(api, feed, filter, from, limit, wants_table.then(|| query.rows())).await;
+    let body = ListBody::new(api, Arc::clone(&feed), wants_table(headers).then(|| query.rows()));
+    let only = filter.only_document();
+    let may_bypass = (limit.is_some() || body.rows.is_some()) && exactly.is_none() && only.is_none();
+    // kubectl fetches all pages, but only five a second. Kubernetes lets a server ignore the limit.
+    let limit = limit.filter(|_| body.rows.is_none() || !is_kubectl(headers));
+    if may_bypass && large::should_bypass_feed(api, &feed, from.as_ref()).await? {
+        return large::list(body, filter.clone(), from, limit).await;
     }
-    feed.catch_up(api, need(api, filter.site()).await).await?;
+    match &only {
+        Some(document) => drop(current(api, &feed, document).await?),
+        None => drop(feed.catch_up(api, ReadConsistency::Statuses).await?),
+    }
     let limit = limit.unwrap_or(usize::MAX);
     let after = from.as_ref().map(|from| &from.after);
     let mut objects = Vec::new();
     let mut left = 0;
     let last = {
         let changes = feed.changes();
-        for object in changes.objects(after).filter(|object| filter.lists_object(&feed, object)) {
+        for object in
+            candidates(&changes, only.as_ref(), after).filter(|object| filter.lists_object(&feed, object))
+        {
             if objects.len() < limit {
                 objects.push(Arc::clone(object));
             } else {
@@ -83,19 +88,22 @@ pub(super) async fn list(
         metadata.continue_token = ContinueToken { version, after: last.name.clone() }.to_text();
         metadata.remaining_item_count = (!filter.has_selector()).then_some(left);
     }
-    let metadata = encode(&metadata);
-    if !wants_table {
-        return Ok(json_list(&feed, versions, &metadata, objects));
-    }
-    let rows = query.rows();
-    let api = api.clone();
-    // Rendering thousands of rows takes milliseconds, so it runs on a blocking thread to avoid delaying other requests.
-    let table = blocking(move || {
-        let resource = |object: &Arc<FeedObject>| object.to_json(&feed, &versions.format(object.number));
-        let resources = objects.iter().map(resource).collect();
-        shown_as_table(&api, feed.subject(), resources, metadata, rows)
-    });
-    Ok(Json(table.await?).into_response())
+    Ok(body.respond(objects, metadata))
+}
+
+/// Returns the objects that sort after `after`: all of them, or `only` that of one document.
+pub(super) fn candidates<'a>(
+    changes: &'a FeedState,
+    only: Option<&Document>,
+    after: Option<&FeedKey>,
+) -> impl Iterator<Item = &'a Arc<FeedObject>> {
+    let one = only.and_then(|document| changes.object(&FeedKey::of(document)));
+    let all = only.is_none().then(|| changes.objects(after));
+    one.filter(|object| after < Some(&object.name)).into_iter().chain(all.into_iter().flatten())
+}
+
+fn is_kubectl(headers: &HeaderMap) -> bool {
+    headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"kubectl"))
 }
 
 /// Rejects incompatible combinations of list and watch parameters, as Kubernetes does.
@@ -142,78 +150,36 @@ pub(super) fn one(
 ) -> Response {
     let version = api.feeds().versions().format(object.number);
     if wants_table {
-        let metadata = encode(&ListMeta::at_version(version.clone()));
-        let resources = vec![object.to_json(feed, &version)];
-        return Json(shown_as_table(api, feed.subject(), resources, metadata, query.rows())).into_response();
+        return Json(shown_as_table(api, feed, object, version, query.rows())).into_response();
     }
     let mut text = String::new();
-    object.state.write_to(&mut text, &feed.opening(), &version);
+    object.state.write_to(&mut text, feed.opening(), &version);
     ([(header::CONTENT_TYPE, "application/json")], text).into_response()
 }
 
-/// Returns the consistency required for reading one site, or several for `None`.
-///
-/// A client may poll one site until its `Synced` condition is true, so that site's presence must reflect all durable
-/// events.
-pub(super) async fn need(api: &Api, site: Option<Document>) -> ReadConsistency {
-    let Some(site) = site else { return ReadConsistency::Statuses };
-    api.backend().look_again().await;
-    ReadConsistency::Site(site)
+/// Returns one object with its current status.
+pub(super) async fn current(
+    api: &Api,
+    feed: &Arc<Feed>,
+    document: &Document,
+) -> Result<Option<Arc<FeedObject>>, StatusError> {
+    // A client may poll one site until its `Synced` condition is true, so its presence must reflect all durable events.
+    if document.kind() == Kind::Site {
+        api.backend().look_again().await;
+    }
+    feed.one(api, document, ReadConsistency::Statuses).await
 }
 
-/// Renders resources of a feed as a table.
+/// Renders one object of a feed as a table.
 pub(super) fn shown_as_table(
     api: &Api,
-    subject: ResourceType,
-    resources: Vec<Value>,
-    metadata: Value,
+    feed: &Feed,
+    object: &FeedObject,
+    version: String,
     rows: RowObject,
 ) -> Value {
-    let resources: Vec<Value> = match subject {
-        ResourceType::Documents(Kind::Site) => {
-            resources.into_iter().map(|site| with_times(api, site)).collect()
-        }
-        _ => resources,
-    };
-    table(subject, &resources, metadata, rows, api.now_ms())
-}
-
-/// Streams a JSON list in chunks, so that a long list is never fully serialised in memory.
-fn json_list(
-    feed: &Feed,
-    versions: ResourceVersionCodec,
-    metadata: &Value,
-    objects: Vec<Arc<FeedObject>>,
-) -> Response {
-    let opening = feed.opening();
-    let mut text = list_opening(feed, metadata);
-    let mut objects = objects.into_iter().peekable();
-    let mut is_over = false;
-    let parts = std::iter::from_fn(move || {
-        if is_over {
-            return None;
-        }
-        while text.len() < PART_BYTES {
-            let Some(object) = objects.next() else { break };
-            object.write_to(&mut text, &opening, versions);
-            if objects.peek().is_some() {
-                text.push(',');
-            }
-        }
-        is_over = objects.peek().is_none();
-        if is_over {
-            text.push_str("]}");
-        }
-        Some(Ok::<_, std::convert::Infallible>(Bytes::from(std::mem::take(&mut text))))
-    });
-    let body = Body::from_stream(futures_util::stream::iter(parts));
-    ([(header::CONTENT_TYPE, "application/json")], body).into_response()
-}
-
-/// Returns the JSON of a list up to its first item.
-fn list_opening(feed: &Feed, metadata: &Value) -> String {
-    let (api_version, kind) = (feed.subject().api_version(), feed.subject().name());
-    format!(r#"{{"kind":"{kind}List","apiVersion":"{api_version}","metadata":{metadata},"items":["#)
+    let sources = vec![RowSource::of(api, feed, object, &version, rows)];
+    encode(&table_of_rows(feed.subject(), sources, ListMeta::at_version(version), rows, api.now_ms()))
 }
 
 /// Decoded `continue` token: where the next page of a list starts.

@@ -38,7 +38,7 @@ pub(crate) async fn list(
     if is_true(query.watch.as_deref()) {
         return watch::watch(api, feed, filter, &query, wants_table, stop.map(|Extension(stop)| stop)).await;
     }
-    lists::list(&api, feed, &filter, &query, wants_table).await
+    lists::list(&api, feed, &filter, &query, &headers).await
 }
 
 /// `GET /api/v1/namespaces/{name}`. Every valid name is a namespace, because writing into it creates it.

@@ -8,7 +8,6 @@ use driftless_control::as_of;
 use driftless_control::authorization::check_reading;
 use driftless_control::error::StatusError;
 use driftless_control::feed::ResourceType;
-use driftless_control::feed::object::FeedKey;
 use driftless_control::feed::object::render_stored;
 use driftless_core::name::Kind;
 use serde_json::{Value, json};
@@ -47,7 +46,7 @@ pub(crate) async fn list(
     let answer = if is_true(query.watch.as_deref()) {
         watch::watch(api.clone(), feed, filter, &query, wants_table, stop.map(|Extension(stop)| stop)).await?
     } else {
-        lists::list(&api, feed, &filter, &query, wants_table).await?
+        lists::list(&api, feed, &filter, &query, &headers).await?
     };
     Ok(api.warn_of_damage(&caller, target.namespace.as_deref(), Some(target.served.kind), answer))
 }
@@ -90,13 +89,7 @@ pub(crate) async fn read(
         _ => {}
     }
     let feed = api.feed(ResourceType::Documents(target.served.kind));
-    let object = if document.kind() == Kind::Site {
-        feed.catch_up(&api, lists::need(&api, Some(document.clone())).await).await?;
-        feed.changes().object(&FeedKey::of(&document)).cloned()
-    } else {
-        feed.one(&api, &document).await?
-    };
-    let Some(object) = object else {
+    let Some(object) = lists::current(&api, &feed, &document).await? else {
         // A damaged document is also missing from the feed, but must not be reported as deleted.
         api.fail_if_damaged(vec![document]).await?;
         return Err(StatusError::not_found(target.named(&name)));

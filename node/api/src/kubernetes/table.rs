@@ -7,9 +7,14 @@ mod configuration;
 mod fleet;
 mod sites;
 
-use driftless_control::feed::ResourceType;
+use driftless_control::Control;
+use driftless_control::feed::changes::FeedObject;
+use driftless_control::feed::{Feed, ResourceType};
+use driftless_control::read_model::statuses::ComputedStatus;
 use driftless_core::name::Kind;
 use driftless_format::time::{human_duration, parse_rfc3339};
+use driftless_model::meta::{ResourceField, ResourceMut};
+use driftless_model::resources::site::ServedSiteStatus;
 use driftless_model::resources::table::{
     PartialObjectMetadata, ResourceTable, ResourceTableRow, TableColumnDefinition,
 };
@@ -57,7 +62,7 @@ impl TableCells {
 pub(crate) enum RowObject {
     /// Rows carry no object.
     None,
-    /// Rows carry `PartialObjectMetadata`, the default.
+    /// Rows carry `PartialObjectMetadata` without `managedFields`, the default.
     Metadata,
     /// Rows carry the whole resource.
     Whole,
@@ -74,6 +79,53 @@ impl RowObject {
     }
 }
 
+/// What one row is rendered from.
+pub(crate) struct RowSource {
+    resource: Value,
+    /// The status of a site, which takes the place of that in `resource`.
+    site_status: Option<ServedSiteStatus>,
+}
+
+impl RowSource {
+    /// Prepares an object of a feed, with `version` as its `resourceVersion`.
+    pub(crate) fn of(
+        control: &Control,
+        feed: &Feed,
+        object: &FeedObject,
+        version: &str,
+        rows: RowObject,
+    ) -> Self {
+        let resource = match rows {
+            RowObject::Whole => object.written_json(feed, version),
+            RowObject::None | RowObject::Metadata => {
+                object.state.written.to_json_unmanaged(feed.opening(), version)
+            }
+        };
+        Self::new(control, resource, object.state.status.as_ref(), rows)
+    }
+
+    /// Combines a resource with its computed status. That of a site becomes JSON only if the row carries it.
+    pub(crate) fn new(
+        control: &Control,
+        mut resource: Value,
+        status: Option<&ComputedStatus>,
+        rows: RowObject,
+    ) -> Self {
+        let site_status = match status {
+            Some(ComputedStatus::Site(source)) => Some(source.for_table(control)),
+            _ => None,
+        };
+        if let Some(status) = status.filter(|_| site_status.is_none() || rows == RowObject::Whole) {
+            let mut json: Value = serde_json::from_str(&status.text()).expect("a status is JSON");
+            if let Some((presence, with_times)) = json.get_mut("presence").zip(site_status.as_ref()) {
+                *presence = encode(&with_times.presence);
+            }
+            ResourceMut::new(&mut resource).set(ResourceField::Status, json);
+        }
+        Self { resource, site_status }
+    }
+}
+
 /// Renders objects of one kind. `metadata` is that of the list, or empty for a watch event.
 pub(crate) fn table(
     subject: ResourceType,
@@ -82,25 +134,40 @@ pub(crate) fn table(
     object: RowObject,
     now_ms: u64,
 ) -> Value {
+    let sources =
+        resources.iter().map(|resource| RowSource { resource: resource.clone(), site_status: None });
+    encode(&table_of_rows(subject, sources.collect(), metadata, object, now_ms))
+}
+
+/// Like [`table`], for resources with computed statuses.
+pub(crate) fn table_of_rows<Metadata>(
+    subject: ResourceType,
+    sources: Vec<RowSource>,
+    metadata: Metadata,
+    object: RowObject,
+    now_ms: u64,
+) -> ResourceTable<Metadata> {
+    let (resources, statuses): (Vec<_>, Vec<_>) =
+        sources.into_iter().map(|source| (source.resource, source.site_status)).unzip();
     let TableCells { columns, rows } = match subject {
-        ResourceType::Namespaces => fleet::namespace_cells(resources, now_ms),
-        ResourceType::Documents(kind) => cells(kind, resources, now_ms),
+        ResourceType::Namespaces => fleet::namespace_cells(&resources, now_ms),
+        ResourceType::Documents(Kind::Site) => sites::site_cells(&resources, statuses, now_ms),
+        ResourceType::Documents(kind) => cells(kind, &resources, now_ms),
     };
-    let row = |(cells, resource): (Vec<Value>, &Value)| {
+    let row = |(cells, resource): (Vec<Value>, Value)| {
         let object = match object {
             RowObject::None => Value::Null,
-            RowObject::Metadata => encode(&PartialObjectMetadata::of(resource)),
-            RowObject::Whole => resource.clone(),
+            RowObject::Metadata => encode(&PartialObjectMetadata::of(&resource)),
+            RowObject::Whole => resource,
         };
         ResourceTableRow { cells, object, ..Default::default() }
     };
-    encode(&ResourceTable::new(metadata, columns, rows.into_iter().zip(resources).map(row).collect()))
+    ResourceTable::new(metadata, columns, rows.into_iter().zip(resources).map(row).collect())
 }
 
 /// Computes the cells of a kind. One without columns of its own shows the name and the age.
 fn cells(kind: Kind, resources: &[Value], now_ms: u64) -> TableCells {
     match kind {
-        Kind::Site => sites::site_cells(resources, now_ms),
         Kind::Machine => sites::machine_cells(resources, now_ms),
         Kind::DriftReport => sites::drift_report_cells(resources, now_ms),
         Kind::Profile => configuration::profile_cells(resources, now_ms),

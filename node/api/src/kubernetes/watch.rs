@@ -14,9 +14,9 @@ use axum::response::{IntoResponse, Response};
 use driftless_control::error::StatusError;
 use driftless_control::feed::changes::{EventType, FeedObject};
 use driftless_control::feed::object::FeedKey;
-use driftless_control::feed::{Feed, ReadConsistency, expired};
+use driftless_control::feed::{Feed, ReadConsistency, STATUSES_EVERY, expired};
+use driftless_core::name::Document;
 use driftless_model::encode;
-use driftless_model::meta::ListMeta;
 use driftless_model::resources::watch_event::{ResourceWatchEvent, ResourceWatchEventType};
 use serde::Serialize;
 use serde_json::json;
@@ -24,7 +24,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
 
 use super::filter::ListFilter;
-use super::lists::{PART_BYTES, large, shown_as_table};
+use super::lists::{PART_BYTES, candidates, large, shown_as_table};
 use super::table::{RowObject, table};
 use crate::Api;
 use crate::http::request::{ListQuery, is_true};
@@ -49,13 +49,14 @@ pub(crate) async fn watch(
             "too many requests: the limit is 1024 concurrent watches and long polls",
         )
     })?;
-    feed.is_watched.store(true, std::sync::atomic::Ordering::Relaxed);
+    let only = filter.only_document();
+    feed.is_watched.fetch_or(only.is_none(), std::sync::atomic::Ordering::Relaxed);
     let sends_initial = is_true(query.send_initial_events.as_deref());
     let start = api.feeds().versions().parse(&query.resource_version);
     // As in Kubernetes, a timeout of 0 means the server's default.
     let lasts = query.timeout_seconds.filter(|seconds| *seconds > 0).map_or(WATCH_MAX, Duration::from_secs);
     let mut watcher = ResourceWatcher {
-        durable: api.backend().positions(),
+        durable: api.node().positions(),
         feed_updates: feed.subscribe(),
         after: 0,
         initial: Vec::new(),
@@ -69,7 +70,8 @@ pub(crate) async fn watch(
         failure: None,
         is_over: false,
         stop,
-        opening: feed.opening(),
+        only,
+        status_due: Instant::now(),
         feed,
         filter,
         api,
@@ -113,8 +115,10 @@ struct ResourceWatcher {
     bookmarks: bool,
     as_table: bool,
     rows: RowObject,
-    /// Start of each object's JSON, up to its version.
-    opening: String,
+    /// The document that the client watches by name, in which case no other is read.
+    only: Option<Document>,
+    /// Time at which the status of `only` is next refreshed.
+    status_due: Instant,
     /// Error to send as the first and only event, if the watch cannot start.
     failure: Option<StatusError>,
     is_over: bool,
@@ -134,17 +138,29 @@ struct BookmarkMetadata {
 impl ResourceWatcher {
     /// Starts at the feed's current version, and queues the current objects if `wants_initial` is set.
     async fn begin(&mut self, wants_initial: bool) -> Result<(), StatusError> {
-        self.feed.catch_up(&self.api, ReadConsistency::Statuses).await?;
+        self.catch_up(ReadConsistency::Statuses).await?;
         let changes = self.feed.changes();
         self.after = changes.last();
         if !wants_initial {
             return Ok(());
         }
-        let selected = changes.objects(None).filter(|object| self.filter.lists_object(&self.feed, object));
+        let selected = candidates(&changes, self.only.as_ref(), None)
+            .filter(|object| self.filter.lists_object(&self.feed, object));
         self.initial = selected.cloned().collect();
         // Send in ascending version order, because the client may resume from any version that it has seen.
         self.initial.sort_by_key(|object| std::cmp::Reverse(object.number));
         Ok(())
+    }
+
+    /// Updates the watched objects, and returns the time at which their statuses are next due.
+    async fn catch_up(&mut self, need: ReadConsistency) -> Result<Option<Instant>, StatusError> {
+        let Some(document) = &self.only else { return self.feed.catch_up(&self.api, need).await };
+        let is_due = Instant::now() >= self.status_due;
+        self.feed.one(&self.api, document, if is_due { ReadConsistency::Statuses } else { need }).await?;
+        if is_due {
+            self.status_due = Instant::now() + STATUSES_EVERY;
+        }
+        Ok(self.feed.has_statuses().then_some(self.status_due))
     }
 
     /// Resumes from the version of a list that bypassed the feed. Returns false if the client must relist.
@@ -216,7 +232,7 @@ impl ResourceWatcher {
         }
         self.durable.mark_unchanged();
         self.feed_updates.mark_unchanged();
-        let poll_at = self.feed.catch_up(&self.api, ReadConsistency::Documents).await?;
+        let poll_at = self.catch_up(ReadConsistency::Documents).await?;
         self.take_changes(lines)?;
         if !lines.is_empty() {
             return Ok(());
@@ -243,17 +259,15 @@ impl ResourceWatcher {
 
     /// Appends the next changes that match the client's filter to `lines`, up to one chunk.
     fn take_changes(&mut self, lines: &mut String) -> Result<(), StatusError> {
-        let feed = Arc::clone(&self.feed);
-        let changes = feed.changes();
-        for change in changes.after(self.after).map_err(expired)? {
-            if let Some((event, object)) = change.event(|object| self.filter.lists_object(&self.feed, object))
-            {
-                self.write(lines, event, object, change.number);
-            }
-            self.after = change.number;
-            if lines.len() >= PART_BYTES {
-                break;
-            }
+        while lines.len() < PART_BYTES {
+            // The object is rendered after the feed's lock is released.
+            let next = self.feed.changes().after(self.after).map_err(expired)?.find_map(|change| {
+                self.after = change.number;
+                let (event, object) = change.event(|object| self.filter.lists_object(&self.feed, object))?;
+                Some((event, Arc::clone(object)))
+            });
+            let Some((event, object)) = next else { break };
+            self.write(lines, event, &object, self.after);
         }
         Ok(())
     }
@@ -261,14 +275,12 @@ impl ResourceWatcher {
     fn write(&self, lines: &mut String, event: EventType, object: &FeedObject, number: u64) {
         let version = self.api.feeds().versions().format(number);
         if self.as_table {
-            let resources = vec![object.to_json(&self.feed, &version)];
-            let metadata = encode(&ListMeta::at_version(version));
-            let table = shown_as_table(&self.api, self.feed.subject(), resources, metadata, self.rows);
+            let table = shown_as_table(&self.api, &self.feed, object, version, self.rows);
             lines.push_str(&ResourceWatchEvent::line(event.name().into(), table));
             return;
         }
         lines.extend([r#"{"type":""#, event.name(), r#"","object":"#]);
-        object.state.write_to(lines, &self.opening, &version);
+        object.state.write_to(lines, self.feed.opening(), &version);
         lines.push_str("}\n");
     }
 

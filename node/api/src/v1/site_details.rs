@@ -7,8 +7,7 @@ use axum::{Extension, Json};
 use driftless_control::authorization::check_reading_site;
 use driftless_control::documents::{document, views};
 use driftless_control::error::{StatusError, named};
-use driftless_control::read_model::presence::PresenceSnapshot;
-use driftless_control::read_model::site_status::status;
+use driftless_control::read_model::site_status::SiteStatusSource;
 use driftless_control::read_model::sites::some_sites;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
@@ -57,9 +56,9 @@ pub(crate) async fn site(
     let resource: ResourceView<Value> = decode(&site.facts.resource);
     let details = SiteDetails {
         name,
-        labels: resource.metadata.labels,
+        labels: Some(site.facts.labels().clone()).filter(|labels| !labels.is_empty()),
         spec: resource.spec,
-        status: status(&api, &site, &PresenceSnapshot::now(&api, &document)),
+        status: SiteStatusSource::now(&api, &site).to_json(),
         links,
         overrides: overrides.iter().map(override_summary).collect(),
         drift,

@@ -25,7 +25,6 @@ use driftless_model::resources::site::SiteSpec;
 use driftless_model::resources::view::ResourceView;
 use driftless_model::v1::sites::{SITE_PROBLEMS, SitePage, SitePageItem, SitePageRequest};
 use driftless_model::{decode, encode};
-use serde_json::{Value, json};
 use tokio::sync::{Mutex as Turn, watch};
 use tokio::time::Instant;
 
@@ -63,8 +62,8 @@ pub(super) struct Listing {
 #[derive(Clone)]
 struct SiteRow {
     site: Arc<ResolvedSite>,
-    /// The site's labels plus its region label, as a resource that label selectors can match.
-    selectable: Arc<Value>,
+    /// The region, which selectors see as a label.
+    region: Option<Arc<str>>,
     /// Whether the desired configuration that the site reports differs from the one that this node resolves.
     has_other_desired_hash: bool,
     /// Whether the site has each of the [`SITE_PROBLEMS`].
@@ -93,7 +92,9 @@ pub(crate) async fn sites(
         let search = filter.search.trim().to_lowercase();
         let is_wanted = |row: &&SiteRow| {
             row.site.facts.document.name().contains(&search)
-                && (labels.is_empty() || labels.matches(&row.selectable))
+                && labels.matches_labels(|key| {
+                    row.region.as_deref().filter(|_| key == REGION_LABEL).or(row.site.label(key))
+                })
                 && filter.profile.as_ref().is_none_or(|profile| row.site.outcome.profiles.contains(profile))
         };
         let mut rows: Vec<&SiteRow> = listing.rows.iter().filter(is_wanted).collect();
@@ -174,8 +175,6 @@ impl SiteRow {
     fn of(site: &Arc<ResolvedSite>) -> Self {
         let reported_hash = site.reported_desired_hash();
         let resource: ResourceView<SiteSpec> = decode(&site.facts.resource);
-        let mut labels = resource.metadata.labels.unwrap_or_default();
-        labels.extend(resource.spec.region.map(|region| (REGION_LABEL.to_owned(), region)));
         Self {
             has_other_desired_hash: reported_hash.is_some_and(|hash| hash != site.outcome.config_hash),
             problems: [
@@ -185,7 +184,7 @@ impl SiteRow {
                 failure(site).is_some(),
                 why_false(site.compliant(true)).is_some(),
             ],
-            selectable: Arc::new(json!({"metadata": {"labels": labels}})),
+            region: resource.spec.region.map(Arc::from),
             site: Arc::clone(site),
         }
     }
@@ -202,7 +201,7 @@ impl SiteRow {
         SitePageItem {
             name: name.name().to_owned(),
             region: resource.spec.region.unwrap_or_default(),
-            labels: resource.metadata.labels,
+            labels: Some(site.facts.labels().clone()).filter(|labels| !labels.is_empty()),
             problems: problems.map(|(problem, _)| problem.to_owned()).collect(),
             why: why.unwrap_or_else(|| site.applied_condition().message),
             ..Default::default()

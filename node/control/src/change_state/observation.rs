@@ -6,7 +6,6 @@ use std::cell::OnceCell;
 use driftless_fleet::site_reports::reports;
 use driftless_format::time::parse_rfc3339;
 use driftless_model::decode;
-use driftless_model::meta::RawResource;
 use driftless_model::v1::change_state::ChangeState;
 use serde::Deserialize;
 
@@ -17,7 +16,7 @@ const REPORTED_PROFILES_MAX: usize = 256;
 
 /// A resolved site, with its report decoded at most once.
 pub struct SiteObservation<'a> {
-    pub(super) site: &'a ResolvedSite,
+    pub(crate) site: &'a ResolvedSite,
     /// Whether every node runs the desired configuration.
     pub(super) runs_desired: bool,
     nodes: OnceCell<Vec<NodeSources<'a>>>,
@@ -106,15 +105,15 @@ impl<'a> SiteObservation<'a> {
 
     /// Returns whether every node activated its configuration at or after a time, by its own clock.
     pub(super) fn has_activated_since(&self, time_ms: u64) -> bool {
-        let activated_ms = self.nodes().iter().map(|node| parse_rfc3339(node.active.applied_at));
+        let activated_ms =
+            self.nodes().iter().map(|node| parse_rfc3339(self.site.facts.text_of(node.active.applied_at)));
         activated_ms.min().flatten().is_some_and(|activated_ms| activated_ms >= time_ms)
     }
 
     fn nodes(&self) -> &[NodeSources<'a>] {
         let site: &'a ResolvedSite = self.site;
         self.nodes.get_or_init(|| {
-            let status = site.facts.report.as_deref().map(|report| RawResource::new(report).status());
-            let nodes = status.into_iter().flat_map(reports).map(|report| {
+            let nodes = reports(site.facts.aliased_status()).map(|report| {
                 let view = report.view();
                 let is_running = view.active_hash().is_some_and(|hash| view.runs(hash));
                 NodeSources { active: decode(report.field("active")), is_running }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::moves::{REVISION_SLOT, RolloutMove, RolloutMoveState, RolloutMoves};
 use driftless_core::resolve::{revision, short};
-use driftless_fleet::rollout::RolloutIntent;
+use driftless_fleet::rollout::{RolloutIntent, strategy};
 use driftless_model::meta::{LAST_APPLIED_ANNOTATION, RawMetadata, RawResource};
 use driftless_model::resources::app::AppResourceSpec;
 use driftless_model::resources::profile::ProfileSpecView;
@@ -105,8 +105,8 @@ impl SubjectSlots {
     ) -> Self {
         let subject = RolloutSubjectState::of(document, resource);
         let wanted = if document.kind() == Kind::Profile {
-            let intent = RolloutIntent::of(Kind::Profile, resource);
-            let last = intent.target(REVISION_SLOT).filter(|_| intent.strategy.is_some());
+            let intent = subject.has_strategy.then(|| RolloutIntent::of(Kind::Profile, resource));
+            let last = intent.as_ref().and_then(|intent| intent.target(REVISION_SLOT));
             vec![WantedSlot::intended(REVISION_SLOT, last.unwrap_or(&subject.newest))]
         } else {
             let applied = applied_channels(resource);
@@ -242,7 +242,7 @@ impl RolloutSubjectState {
             document: document.clone(),
             moves: RolloutMoves::of(resource),
             newest: if is_profile { revision(RawResource::new(resource).spec()) } else { String::new() },
-            has_strategy: RolloutIntent::of(document.kind(), resource).strategy.is_some(),
+            has_strategy: strategy(resource).is_some(),
             pin: ProfileSpecView::of(resource).revision.to_owned(),
         }
     }

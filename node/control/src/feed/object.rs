@@ -8,30 +8,34 @@ use std::sync::Arc;
 use driftless_core::name::Document;
 use driftless_core::replica::View;
 use driftless_model::meta::{MetadataField, MetadataMut, RawMetadata};
-use serde::Serialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use crate::metadata;
-use crate::ownership::Ownership;
-use crate::{Control, GROUP_VERSION, resource_version};
-use driftless_model::kinds::ServedKind;
+use super::encode::{self_link, write_served};
+use super::packed_text::PackedText;
+use crate::read_model::statuses::{ComputedStatus, is_computed};
+use crate::{Control, metadata};
 
 /// Initial buffer capacity for a serialised resource, in bytes; enough for most.
 const TEXT_BYTES: usize = 4 << 10;
+/// Approximate size of an object apart from its texts, in bytes.
+const OBJECT_BYTES: usize = 1 << 10;
+/// A string that sorts after every name.
+pub(super) const AFTER_ALL_NAMES: &str = "\u{10ffff}";
 
 /// Namespace and name, which are unique among the objects of a feed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeedKey {
     /// The namespace; empty for fleet-wide kinds.
-    pub namespace: String,
+    pub namespace: Arc<str>,
     /// The name within the namespace.
-    pub name: String,
+    pub name: Arc<str>,
 }
 
 impl FeedKey {
     /// Creates the key of an object.
     pub fn new(namespace: &str, name: &str) -> Self {
-        Self { namespace: namespace.to_owned(), name: name.to_owned() }
+        Self { namespace: namespace.into(), name: name.into() }
     }
 
     /// Returns the key of a document.
@@ -41,116 +45,129 @@ impl FeedKey {
 }
 
 /// State of an object in a feed: its stored content, and the status that this node computed.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct FeedObjectState {
     /// Log position of the last event of the document.
     pub position: u64,
     /// The stored part of the resource, encoded once.
     pub written: Arc<EncodedResource>,
-    /// Computed status as JSON; `None` for kinds without one.
-    pub status: Option<Arc<str>>,
+    /// Computed status; `None` for kinds without one.
+    pub status: Option<ComputedStatus>,
 }
 
 /// Serialised part of a resource that comes from its stored document.
-#[derive(Debug)]
 pub struct EncodedResource {
-    /// The resource reduced to the metadata that selectors read.
-    pub selectable: Value,
-    /// Distinguishes an object from a later one of the same name.
-    pub(super) uid: Value,
+    /// The uid, and then the key and the value of each label, separated by NUL, which no valid label contains.
+    uid_and_labels: Box<str>,
     /// JSON of all fields after `metadata.resourceVersion`, without the closing brace.
-    text: Box<str>,
+    text: PackedText,
 }
 
 impl EncodedResource {
-    /// Serialises a resource without its version, and without its status if the node computes that.
+    /// Serialises a resource that is not a document, without its version, and without its status if the node computes
+    /// that.
     pub fn new(resource: &Value, is_status_computed: bool) -> Self {
-        Self::with(
-            RawMetadata::of(resource).json().clone(),
-            &Ownership::default(),
-            resource,
-            is_status_computed,
-        )
+        let mut metadata = RawMetadata::of(resource).json().clone();
+        MetadataMut::new(&mut metadata).remove(MetadataField::ResourceVersion);
+        let mut text = metadata.to_string().split_off(1);
+        for field in ["spec"].into_iter().chain((!is_status_computed).then_some("status")) {
+            text.extend(resource.get(field).map(|value| format!(r#","{field}":{value}"#)));
+        }
+        Self::with_text(resource, PackedText::new(&text, None))
     }
 
     /// Encodes a document as clients see it.
-    pub fn of(view: &View, is_status_computed: bool) -> Self {
-        let (mut metadata, owners) = metadata::served_metadata(&view.resource);
-        MetadataMut::new(&mut metadata).set(MetadataField::SelfLink, self_link(view));
-        Self::with(metadata, &owners, &view.resource, is_status_computed)
+    pub fn of(view: &View) -> Self {
+        Self::with_text(&view.resource, PackedText::new(&served_text(view), None))
     }
 
-    /// Serialises a resource, substituting the given metadata and managed fields.
-    fn with(mut metadata: Value, owners: &Ownership, resource: &Value, is_status_computed: bool) -> Self {
-        let raw = RawMetadata::new(&metadata);
-        let mut selectable = Value::Null;
-        let mut selected = MetadataMut::of(&mut selectable);
-        for field in [MetadataField::Name, MetadataField::Namespace, MetadataField::Labels] {
-            selected.set(field, raw.value(field).clone());
-        }
-        let uid = raw.value(MetadataField::Uid).clone();
-        MetadataMut::new(&mut metadata).remove(MetadataField::ResourceVersion);
-        let mut text = Vec::with_capacity(TEXT_BYTES);
-        if !owners.is_empty() {
-            text.extend_from_slice(br#""managedFields":"#);
-            write(&mut text, owners);
-            text.push(b',');
-        }
-        let brace = text.len();
-        write(&mut text, &metadata);
-        text.remove(brace);
-        for (key, value) in resource.as_object().into_iter().flatten() {
-            let is_elsewhere = match key.as_str() {
-                "apiVersion" | "kind" | "metadata" => true,
-                "status" => is_status_computed,
-                _ => false,
-            };
-            if !is_elsewhere {
-                text.push(b',');
-                write(&mut text, key);
-                text.push(b':');
-                write(&mut text, value);
-            }
-        }
-        Self { selectable, uid, text: std::str::from_utf8(&text).expect("JSON is UTF-8").into() }
+    pub(super) fn with_text(resource: &Value, text: PackedText) -> Self {
+        let metadata = RawMetadata::of(resource);
+        let labels = metadata
+            .labels()
+            .into_iter()
+            .flatten()
+            .filter_map(|(key, value)| Some([key.as_str(), value.as_str()?]));
+        let labels = labels.filter(|label| !label.iter().any(|part| part.contains('\0'))).flatten();
+        let parts: Vec<&str> = [metadata.uid().unwrap_or_default()].into_iter().chain(labels).collect();
+        Self { uid_and_labels: parts.join("\0").into(), text }
+    }
+
+    /// Returns the value of a label.
+    pub fn label(&self, key: &str) -> Option<&str> {
+        let mut parts = self.uid_and_labels.split('\0').skip(1);
+        std::iter::from_fn(|| parts.next().zip(parts.next()))
+            .find_map(|(own, value)| (own == key).then_some(value))
+    }
+
+    /// Returns what distinguishes an object from a later one of the same name.
+    pub(super) fn uid(&self) -> Option<&str> {
+        self.uid_and_labels.split('\0').next()
+    }
+
+    /// Appends the resource's JSON to `out`. `opening` comes from [`opening`], and `status` is JSON.
+    pub fn write_to(&self, out: &mut String, opening: &str, version: &str, status: Option<&str>) {
+        let (text, field) = (self.text.text(), status.map_or("", |_| r#","status":"#));
+        let parts = [opening, version, "\",", &text, field, status.unwrap_or_default(), "}"];
+        out.reserve(parts.iter().map(|part| part.len()).sum());
+        out.extend(parts);
+    }
+
+    /// Returns the resource without `managedFields` and a computed status.
+    pub fn to_json_unmanaged(&self, opening: &str, version: &str) -> Value {
+        let text = self.text.text();
+        let rest = text.strip_prefix(r#""managedFields":"#).map_or(&*text, |managed| {
+            let mut values = serde_json::Deserializer::from_str(managed).into_iter::<IgnoredAny>();
+            values.next();
+            &managed[values.byte_offset() + 1..]
+        });
+        serde_json::from_str(&[opening, version, "\",", rest, "}"].concat())
+            .expect("a feed stores valid JSON")
     }
 }
 
 impl FeedObjectState {
-    /// Returns whether the two states are indistinguishable to clients.
-    pub(super) fn is_visibly_equal(&self, other: &Self) -> bool {
-        self.is_written_like(other) && self.status == other.status
+    /// Returns whether the two statuses are indistinguishable to clients.
+    pub(super) fn has_status_like(&self, other: &Self) -> bool {
+        match (&self.status, &other.status) {
+            (Some(one), Some(two)) => one.is_equivalent(two),
+            (one, two) => one.is_none() && two.is_none(),
+        }
     }
 
     /// Returns whether the documents have the same content in both states.
     pub(super) fn is_written_like(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.written, &other.written) || self.written.text == other.written.text
+        Arc::ptr_eq(&self.written, &other.written) || self.written.text.text() == other.written.text.text()
+    }
+
+    pub(super) fn is_uncounted(&self) -> bool {
+        matches!(self.status, Some(ComputedStatus::UncountedProfile(..)))
     }
 
     /// Returns the size of this state in bytes, excluding memory that it shares with `other`.
     pub(super) fn bytes_beside(&self, other: Option<&Self>) -> usize {
         let is_shared = other.is_some_and(|other| Arc::ptr_eq(&self.written, &other.written));
-        let written = if is_shared { 0 } else { self.written.text.len() };
-        written + self.status.as_ref().map_or(0, |status| status.len())
+        let written = if is_shared { 0 } else { self.written.text.bytes() };
+        let rendered = self.status.as_ref().filter(|status| !matches!(status, ComputedStatus::Site(_)));
+        OBJECT_BYTES + written + rendered.map_or(0, |status| status.text().len())
     }
 
     /// Appends the resource's JSON to `out`. `opening` comes from [`opening`].
     pub fn write_to(&self, out: &mut String, opening: &str, version: &str) {
-        out.extend([opening, version, "\",", &self.written.text]);
-        if let Some(status) = &self.status {
-            out.extend([",\"status\":", status]);
-        }
-        out.push('}');
+        self.written.write_to(
+            out,
+            opening,
+            version,
+            self.status.as_ref().map(ComputedStatus::text).as_deref(),
+        );
     }
 }
 
-fn write(text: &mut Vec<u8>, value: &impl Serialize) {
-    serde_json::to_writer(text, value).expect("a value is JSON, and memory takes it");
-}
-
-/// Serialises a value to JSON, about twice as fast as `Value::to_string`.
-pub fn text_of(value: &Value) -> String {
-    serde_json::to_string(value).expect("a value is JSON")
+/// Returns the JSON of a document's fields after `metadata.resourceVersion`, without the closing brace.
+pub(super) fn served_text(view: &View) -> String {
+    let mut text = String::with_capacity(TEXT_BYTES);
+    write_served(&mut text, view, is_computed(view.document.kind()));
+    text
 }
 
 /// Returns the JSON prefix of every resource of a kind, up to the value of its `resourceVersion`.
@@ -165,21 +182,6 @@ pub fn render_stored(control: &Control, view: &View) -> Value {
         .set(MetadataField::ResourceVersion, control.versions().format(view.version))
         .set(MetadataField::SelfLink, self_link(view));
     resource
-}
-
-/// Returns a resource's `selfLink`: its path, with a hash of its content as the fragment.
-pub(super) fn self_link(view: &View) -> String {
-    let document = &view.document;
-    let plural = ServedKind::by_kind(view.document.kind()).plural;
-    let namespace = match document.namespace() {
-        "" => String::new(),
-        namespace => format!("namespaces/{namespace}/"),
-    };
-    format!(
-        "/apis/{GROUP_VERSION}/{namespace}{plural}/{}#{}",
-        document.name(),
-        resource_version::content_hash(&view.resource)
-    )
 }
 
 #[cfg(test)]
@@ -204,7 +206,8 @@ mod tests {
             let state = FeedObjectState {
                 position: 1,
                 written: Arc::new(EncodedResource::new(&resource("7", json!({"old": true})), is_computed)),
-                status: is_computed.then(|| shown.to_string().into()),
+                status: is_computed
+                    .then(|| ComputedStatus::Release(Arc::default(), shown.to_string().into())),
             };
             let mut text = String::new();
             state.write_to(&mut text, &opening("driftless.dev/v1", "Site"), "8");

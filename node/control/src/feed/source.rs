@@ -1,8 +1,7 @@
-//! Updates a feed from the replica, the computed statuses and site presence.
+//! Updates all objects of a feed from the replica's changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{DocumentChange, View};
@@ -12,16 +11,15 @@ use driftless_fleet::node_replica::NodeReplica;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::object::{EncodedResource, FeedKey, FeedObjectState, text_of};
-use super::{Feed, FeedProgress, ReadConsistency};
+use super::object::{AFTER_ALL_NAMES, EncodedResource, FeedKey, FeedObjectState};
+use super::status_refresh::StatusRefresh;
+use super::{Feed, FeedProgress, ReadConsistency, STATUSES_EVERY};
 use crate::Control;
 use crate::documents::DOCUMENTS_PER_READ;
 use crate::error::StatusError;
 use crate::feed::ResourceType;
-use crate::read_model::statuses::{ComputedStatuses, StatusTracker, affects_status, is_computed};
+use crate::read_model::statuses::{StatusEffort, affects_status};
 
-/// Minimum interval between refreshes of computed statuses that are triggered only by watches.
-const STATUSES_EVERY: Duration = Duration::from_secs(1);
 /// Kinds whose documents make a namespace appear in the list of namespaces.
 const NAMESPACED: [Kind; 4] = [Kind::Profile, Kind::Override, Kind::Site, Kind::App];
 
@@ -29,10 +27,8 @@ const NAMESPACED: [Kind; 4] = [Kind::Profile, Kind::Override, Kind::Site, Kind::
 #[derive(Default)]
 pub(super) struct FeedSource {
     follower: ChangeCursor,
-    statuses: StatusTracker,
+    statuses: StatusRefresh,
     has_begun: bool,
-    /// Namespaces in which a status input has changed since statuses were last computed.
-    dirty_namespaces: BTreeSet<String>,
     /// Log position up to which statuses were last computed.
     statuses_to: Option<u64>,
     /// Time at which statuses are next due for a refresh.
@@ -67,55 +63,16 @@ impl FeedSource {
         if !feed.has_statuses() {
             return Ok(FeedProgress { documents, statuses: documents, next_poll: None });
         }
-        let is_write_response = need == ReadConsistency::Written;
-        let now = Instant::now();
-        let is_poll_due = now >= *self.next_poll.get_or_insert(now) && !is_write_response;
-        if is_poll_due
-            || (need != ReadConsistency::Documents && !is_write_response && !self.dirty_namespaces.is_empty())
-        {
-            let found = self
-                .statuses
-                .changed_statuses(control, &std::mem::take(&mut self.dirty_namespaces), is_poll_due)
-                .await?;
-            self.publish_statuses(control, feed, found);
+        let is_poll_due = self.next_poll <= Some(Instant::now());
+        if is_poll_due || (need == ReadConsistency::Statuses && !self.statuses.dirty_namespaces.is_empty()) {
+            self.statuses.run(control, feed, self.follower.position(), is_poll_due).await?;
             self.statuses_to = documents;
         }
         if is_poll_due {
             self.next_poll = Some(Instant::now() + STATUSES_EVERY);
         }
-        if let ReadConsistency::Site(site) = need {
-            let found = self.statuses.refresh_presence(control, &site).map(|status| (site, status));
-            self.publish_statuses(control, feed, found.into_iter().collect());
-        }
-        let statuses = if self.dirty_namespaces.is_empty() { documents } else { self.statuses_to };
+        let statuses = if self.statuses.dirty_namespaces.is_empty() { documents } else { self.statuses_to };
         Ok(FeedProgress { documents, statuses, next_poll: self.next_poll })
-    }
-
-    /// Updates one object to the position `durable`, ahead of other pending changes. Returns false if its status
-    /// requires a full update.
-    ///
-    /// `newer` is a state of the document that the feed lacked, with the log position at which it was read.
-    pub(super) async fn catch_up_one(
-        &mut self,
-        control: &Control,
-        feed: &Feed,
-        document: &Document,
-        newer: Option<(View, u64)>,
-        durable: u64,
-    ) -> Result<bool, StatusError> {
-        // Another reader may have advanced the feed in the meantime.
-        let is_new = |(view, read_at): &(View, u64)| {
-            self.follower.position() < *read_at && !is_reflected(feed, document, view.version)
-        };
-        if let Some((view, _)) = newer.filter(is_new) {
-            self.publish(control, feed, vec![(document.clone(), Some(view))], durable).await?;
-        } else if feed.has_statuses() {
-            let Some(found) = self.statuses.of_small(control, document, durable).await? else {
-                return Ok(false);
-            };
-            self.publish_statuses(control, feed, found);
-        }
-        Ok(true)
     }
 
     /// Applies document changes up to the position `durable`, reading them in batches of a few hundred.
@@ -130,6 +87,7 @@ impl FeedSource {
             let own = control.clone();
             let mut follower = self.follower;
             let read = control.read_briefly(move |held| {
+                own.note_changes(held);
                 let changes = follower.changes(held, DOCUMENTS_PER_READ).ok();
                 let is_last = changes.as_ref().is_none_or(|changes| changes.len() < DOCUMENTS_PER_READ);
                 let dirty_namespaces =
@@ -139,59 +97,50 @@ impl FeedSource {
                     dirty_namespaces,
                     follower,
                     is_last,
+                    held.position(),
                 ))
             });
-            let (news, dirty_namespaces, follower, is_last) = read.await?.map_err(StatusError::internal)?;
+            let (news, dirty_namespaces, follower, is_last, read_at) =
+                read.await?.map_err(StatusError::internal)?;
             self.follower = follower;
-            self.dirty_namespaces.extend(dirty_namespaces);
+            self.statuses.dirty_namespaces.extend(dirty_namespaces);
+            let since = feed.changes().last();
             match news {
                 FeedDelta::Namespaces(names) => self.publish_namespaces(control, feed, names),
                 FeedDelta::Changed(documents) => {
-                    self.publish(control, feed, documents, follower.position()).await?
+                    feed.publish(control, documents, read_at, StatusEffort::Batch).await?
                 }
-                FeedDelta::Every(names) => {
-                    let mut documents: BTreeMap<Document, Option<View>> = all_as_deleted(feed);
-                    for names in names.chunks(DOCUMENTS_PER_READ).map(<[Document]>::to_vec) {
-                        names.iter().for_each(|name| drop(documents.remove(name)));
-                        let own = control.clone();
-                        let found = control.read(move |held| own.damaged().read(held, names)).await?;
-                        documents.extend(found.map_err(StatusError::internal)?);
-                    }
-                    self.publish(control, feed, documents.into_iter().collect(), follower.position()).await?;
-                }
+                FeedDelta::Every(names) => self.compare_all(control, feed, names).await?,
             }
+            feed.changes_mut().complete_to(follower.position(), since);
             if is_last || follower.position() >= durable {
                 return Ok(());
             }
         }
     }
 
-    /// Writes the current state of documents to the feed, with their statuses computed as of log position `position`.
-    async fn publish(
+    /// Reads the documents with these `names`, and those that the feed has, in batches.
+    async fn compare_all(
         &mut self,
         control: &Control,
         feed: &Feed,
-        mut documents: Vec<(Document, Option<View>)>,
-        position: u64,
+        mut names: Vec<Document>,
     ) -> Result<(), StatusError> {
-        let present: Vec<View> = documents.iter().filter_map(|(_, view)| view.clone()).collect();
-        let mut statuses: BTreeMap<Document, Value> =
-            self.statuses.of(control, &present, position).await?.into_iter().collect();
-        // Assign change numbers in the order of the writes.
-        documents.sort_by_key(|(_, view)| view.as_ref().map(|view| view.version));
-        let mut states = Vec::with_capacity(documents.len());
-        for (document, view) in documents {
-            if view.is_none() {
-                self.statuses.forget(&document);
-            }
-            let state = view.map(|view| FeedObjectState {
-                position: view.version,
-                written: Arc::new(EncodedResource::of(&view, is_computed(document.kind()))),
-                status: statuses.remove(&document).map(|status| text_of(&status).into()),
+        names.extend(documents_of(feed));
+        names.sort();
+        names.dedup();
+        for names in names.chunks(DOCUMENTS_PER_READ).map(<[Document]>::to_vec) {
+            let with_inputs = names.iter().filter(|name| affects_status(Kind::Site, name.kind()));
+            self.statuses.dirty_namespaces.extend(with_inputs.map(|name| name.namespace().to_owned()));
+            let own = control.clone();
+            let read = control.read(move |held| {
+                own.note_changes(held);
+                (own.damaged().read(held, names), held.position())
             });
-            states.push((FeedKey::of(&document), state));
+            let (found, read_at) = read.await?;
+            feed.publish(control, found.map_err(StatusError::internal)?, read_at, StatusEffort::Batch)
+                .await?;
         }
-        self.set(control, feed, states);
         Ok(())
     }
 
@@ -206,30 +155,9 @@ impl FeedSource {
             };
             states.insert(FeedKey::new("", &name), Some(state));
         }
-        self.set(control, feed, states);
-    }
-
-    fn set(
-        &self,
-        control: &Control,
-        feed: &Feed,
-        states: impl IntoIterator<Item = (FeedKey, Option<FeedObjectState>)>,
-    ) {
         let mut changes = feed.changes_mut();
         for (name, state) in states {
             changes.set(&control.feeds().numbers, self.follower.position(), name, state);
-        }
-    }
-
-    fn publish_statuses(&self, control: &Control, feed: &Feed, found: ComputedStatuses) {
-        if found.is_empty() {
-            return;
-        }
-        let found: Vec<(FeedKey, Arc<str>)> =
-            found.iter().map(|(document, status)| (FeedKey::of(document), text_of(status).into())).collect();
-        let mut changes = feed.changes_mut();
-        for (name, status) in found {
-            changes.set_status(&control.feeds().numbers, self.follower.position(), name, status);
         }
     }
 }
@@ -261,7 +189,6 @@ fn read_delta(
     feed: &Feed,
     changes: Option<Vec<DocumentChange>>,
 ) -> Result<FeedDelta, StoreError> {
-    let names = |kind| held.names(kind, None, &BTreeMap::new());
     let kind = match feed.subject {
         ResourceType::Documents(kind) => kind,
         ResourceType::Namespaces => {
@@ -269,12 +196,18 @@ fn read_delta(
             if changes.is_some_and(|changes| !changes.iter().any(matters)) {
                 return Ok(FeedDelta::Changed(Vec::new()));
             }
-            let found = NAMESPACED.into_iter().flat_map(names);
+            let found = NAMESPACED.into_iter().flat_map(|kind| {
+                let first_after =
+                    move |namespace: &str| held.names_after(kind, namespace, AFTER_ALL_NAMES, 1).pop();
+                std::iter::successors(first_after(""), move |last| first_after(last.namespace()))
+            });
             let found = found.map(|document| document.namespace().to_owned());
             return Ok(FeedDelta::Namespaces(found.chain([control.local().namespace.clone()]).collect()));
         }
     };
-    let Some(changes) = changes else { return Ok(FeedDelta::Every(names(kind))) };
+    let Some(changes) = changes else {
+        return Ok(FeedDelta::Every(held.names(kind, None, &BTreeMap::new())));
+    };
     let is_new = |change: &DocumentChange| {
         change.document.kind() == kind && !is_reflected(feed, &change.document, change.position)
     };
@@ -289,10 +222,9 @@ fn is_reflected(feed: &Feed, document: &Document, position: u64) -> bool {
     feed.changes().object(&FeedKey::of(document)).is_some_and(|object| object.state.position >= position)
 }
 
-/// Returns every document in the feed mapped to `None` (deleted), as the starting point of a full comparison.
-fn all_as_deleted(feed: &Feed) -> BTreeMap<Document, Option<View>> {
-    let ResourceType::Documents(kind) = feed.subject else { return BTreeMap::new() };
+fn documents_of(feed: &Feed) -> Vec<Document> {
+    let ResourceType::Documents(kind) = feed.subject else { return Vec::new() };
     let changes = feed.changes();
     let names = changes.objects(None).map(|object| &object.name);
-    names.filter_map(|at| Some((Document::new(kind, &at.namespace, &at.name).ok()?, None))).collect()
+    names.filter_map(|at| Document::new(kind, &at.namespace, &at.name).ok()).collect()
 }

@@ -45,6 +45,11 @@ impl DamagedDocuments {
         self.state().documents.clone()
     }
 
+    /// Returns whether a document of the namespace was damaged at its last read.
+    pub(crate) fn is_any_in(&self, namespace: &str) -> bool {
+        self.state().documents.iter().any(|document| document.namespace() == namespace)
+    }
+
     pub(super) fn record(&self, document: &Document) {
         if self.state().documents.insert(document.clone()) {
             tracing::error!(%document, "a document is damaged; reads skip it until it is repaired");
@@ -125,7 +130,7 @@ impl Control {
             let retry = move |held: &NodeReplica| {
                 let mut model = control.model();
                 if model.is_readable(held, &document)? {
-                    *model = ReadModel::default();
+                    *model = ReadModel::compact();
                     let mut state = control.damaged().state();
                     state.documents.remove(&document);
                     state.repairs += 1;

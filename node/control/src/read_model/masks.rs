@@ -20,7 +20,7 @@ const MASKS_MAX: usize = 16;
 const VALUE_CHARS_MAX: usize = 40;
 
 /// Path at which a site's local override masks the centrally configured value.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct MaskedValue {
     /// The masked path.
     pub path: String,

@@ -6,12 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use driftless_core::name::{Document, Kind};
+use driftless_core::name::{Document, Kind, ScopeKind};
 use driftless_format::time::rfc3339;
 use driftless_model::resources::site::SitePresenceStatus;
-use driftless_model::resources::view::ResourceHeader;
-use driftless_model::{decode, encode};
-use serde_json::Value;
 
 use crate::error::StatusError;
 use crate::{Control, SitePresence};
@@ -37,6 +34,8 @@ pub struct PresenceSnapshot {
     pub(super) phase: &'static str,
     /// Whether the status includes timestamps, which it does if the site or the hub that reports it is not `Fresh`.
     includes_times: bool,
+    /// Name of this node, if it is a hub that has seen the site itself.
+    own_hub: Option<Box<str>>,
 }
 
 impl PresenceSnapshot {
@@ -46,29 +45,31 @@ impl PresenceSnapshot {
         let now_ms = control.now_ms();
         let phase = presence.phase(now_ms);
         let is_old = presence.as_of_ms.is_some_and(|as_of_ms| now_ms.saturating_sub(as_of_ms) >= FRESH_MS);
-        Self { phase, includes_times: phase != "Fresh" || is_old, presence }
+        let local = control.local();
+        let is_own = local.site.is_none() && presence.hub.is_none() && presence.last_seen_ms.is_some();
+        let own_hub = is_own.then(|| local.node.as_str().into());
+        Self { phase, includes_times: phase != "Fresh" || is_old, presence, own_hub }
     }
 
     /// Returns whether two snapshots are equivalent, ignoring changes that are due only to the passage of time, such as
     /// `asOf`.
     pub(super) fn is_equivalent(&self, other: &Self) -> bool {
-        let facts = |shown: &Self| {
-            let SitePresence { hub, synced, why, cut_by_operator, .. } = shown.presence.clone();
+        let [own_facts, other_facts] = [self, other].map(|shown| {
+            let SitePresence { hub, synced, why, cut_by_operator, .. } = &shown.presence;
             (shown.phase, shown.includes_times, hub, synced, why, cut_by_operator)
-        };
+        });
         let same_last_seen = match (self.presence.last_seen_ms, other.presence.last_seen_ms) {
             (Some(one), Some(two)) => !self.includes_times || one.abs_diff(two) <= DRIFT_MS_MAX,
             (one, two) => one == two,
         };
-        same_last_seen && facts(self) == facts(other)
+        same_last_seen && own_facts == other_facts
     }
 
-    pub(super) fn to_status(&self, control: &Control) -> SitePresenceStatus {
-        let local = control.local();
-        let hub = self.presence.hub.as_ref().or(local.site.is_none().then_some(&local.node));
+    pub(super) fn to_status(&self) -> SitePresenceStatus {
+        let hub = self.presence.hub.as_deref().or(self.own_hub.as_deref());
         let mut status = SitePresenceStatus {
             phase: if self.presence.cut_by_operator { "CutByOperator" } else { self.phase }.to_owned(),
-            hub: self.presence.last_seen_ms.map(|_| hub.cloned()),
+            hub: self.presence.last_seen_ms.map(|_| hub.map(str::to_owned)),
             ..Default::default()
         };
         if self.includes_times {
@@ -78,19 +79,32 @@ impl PresenceSnapshot {
     }
 }
 
-/// Adds the current `lastSeen` and `asOf` timestamps to a `Site` resource, for table output.
-pub fn with_times(control: &Control, mut site: Value) -> Value {
-    let metadata = decode::<ResourceHeader<'_>>(&site).metadata;
-    let presence = control.node().presence(metadata.namespace, metadata.name);
-    if let Some(json) = site.pointer_mut("/status/presence") {
-        let mut status: SitePresenceStatus = decode(json);
-        add_times(&presence, &mut status);
-        *json = encode(&status);
+/// A reader's position in the changes of the sites' presence.
+#[derive(Debug, Default)]
+pub(crate) struct PresenceCursor(u64);
+
+impl PresenceCursor {
+    /// Returns the sites whose presence has changed since the last call, or `None` if any may have. A node that does
+    /// not track the changes reports none unless `is_poll_due`.
+    pub(crate) fn changed(&mut self, control: &Control, is_poll_due: bool) -> Option<Vec<Document>> {
+        let Some((last, scopes)) = control.node().presence_changes(self.0) else {
+            return (!is_poll_due).then(Vec::new);
+        };
+        self.0 = last;
+        let sites = scopes?.into_iter().filter_map(|scope| match scope.kind() {
+            ScopeKind::Site { namespace, site } => Document::new(Kind::Site, namespace, site).ok(),
+            _ => None,
+        });
+        Some(sites.collect())
     }
-    site
 }
 
-fn add_times(presence: &SitePresence, status: &mut SitePresenceStatus) {
+/// Returns whether a site is connected, or was a moment ago.
+pub(super) fn is_fresh(control: &Control, site: &Document) -> bool {
+    control.node().presence(site.namespace(), site.name()).phase(control.now_ms()) == "Fresh"
+}
+
+pub(super) fn add_times(presence: &SitePresence, status: &mut SitePresenceStatus) {
     status.last_seen = presence.last_seen_ms.map(rfc3339).or(status.last_seen.take());
     status.as_of = presence.as_of_ms.map(rfc3339).or(status.as_of.take());
 }
@@ -134,7 +148,7 @@ mod tests {
             as_of_ms: Some(last_seen_ms),
             ..Default::default()
         };
-        PresenceSnapshot { presence, phase: "Stale", includes_times: names_times }
+        PresenceSnapshot { presence, phase: "Stale", includes_times: names_times, own_hub: None }
     }
 
     #[test]

@@ -3,212 +3,211 @@
 //! The status counts the sites that the profile applies to, using their resolved configurations and their own reports.
 //! Only the rollout steps are stored in the profile.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
-use driftless_core::name::{Document, Kind};
-use driftless_model::meta::Condition;
+use driftless_core::name::Document;
+use driftless_fleet::rollout::strategy;
+use driftless_model::meta::{Condition, RawResource};
 use driftless_model::resources::internal_profile::ProfileLifecycleView;
+use driftless_model::resources::profile::ProfileSpecView;
 use driftless_model::resources::profile_status::ServedProfileStatus;
-use driftless_model::resources::view::ResourceView;
 use driftless_model::v1::change_state::{ChangeState, ChangeStateCounts};
 use driftless_model::{decode, encode};
 use serde_json::Value;
 
 use super::masks::MASKED;
+use super::presence::is_fresh;
+use super::profile_selectors::ProfileSelectors;
 use super::resolved_site::{DOCUMENT_DAMAGED, ResolvedSite, condition};
 use crate::Control;
 use crate::change_state::{ChangeCheck, SiteDelivery, SiteObservation};
 
 /// Maximum number of paths or sites that a condition names.
 const NAMED_MAX: usize = 5;
+/// Reason of the conditions that are unknown until the profile's sites have been counted.
+const COUNTING: &str = "Counting";
 
-/// Site counts of each profile, by profile name.
-pub type ProfileReaches = BTreeMap<String, ProfileReach>;
-
-/// The check of each profile's newest content, by profile name.
-pub type ProfileChecks = BTreeMap<String, Arc<ChangeCheck>>;
-
-/// The fields of a profile that its status depends on, and the site counts last published.
+/// The fields of one version of a profile that its status depends on.
 pub struct ProfileStatusSource {
+    pub(super) document: Document,
+    /// `None` if a pin or a rollout may give sites other revisions, with selectors of their own.
+    pub(super) selectors: Option<ProfileSelectors>,
     /// The newest content, against which sites are counted.
-    newest: Arc<ChangeCheck>,
+    newest: ChangeCheck,
     lifecycle: Option<String>,
     /// The stored `status`, in which hubs record rollout steps.
     stored: ServedProfileStatus,
-    /// Site counts in the last published status.
-    last_reach: Option<ProfileReach>,
 }
 
 impl ProfileStatusSource {
     /// Extracts the relevant fields from a `Profile` resource.
     pub fn of(document: &Document, profile: &Value) -> Self {
-        let ResourceView::<ProfileLifecycleView, ServedProfileStatus> { spec, status, .. } = decode(profile);
+        let raw = RawResource::new(profile);
+        let has_one_revision = raw.status().is_null()
+            && strategy(profile).is_none()
+            && ProfileSpecView::of(profile).revision.is_empty();
         Self {
-            newest: Arc::new(ChangeCheck::of_newest(document.clone(), profile)),
-            lifecycle: spec.lifecycle,
-            stored: status,
-            last_reach: None,
+            document: document.clone(),
+            selectors: has_one_revision.then(|| ProfileSelectors::of(document.namespace(), [raw.spec()])),
+            newest: ChangeCheck::of_newest(document.clone(), profile),
+            lifecycle: decode::<ProfileLifecycleView>(raw.spec()).lifecycle,
+            stored: decode(raw.status()),
         }
     }
 
-    /// Returns the check of the profile's newest content.
-    pub fn newest(&self) -> Arc<ChangeCheck> {
-        Arc::clone(&self.newest)
-    }
-
-    /// Records `reach` and returns the new status, or `None` if the counts are unchanged.
-    pub fn status_if_changed(&mut self, reach: ProfileReach) -> Option<Value> {
-        let status = (self.last_reach.as_ref() != Some(&reach)).then(|| reach.status(self));
-        self.last_reach = Some(reach);
-        status
+    /// Returns the part of the status that does not depend on sites.
+    fn own_status(&self) -> ServedProfileStatus {
+        ServedProfileStatus {
+            revision: self.newest.newest_revision().map(str::to_owned),
+            moves: self.stored.moves.clone(),
+            since: self.stored.since.clone(),
+            base: self.stored.base.clone(),
+            ..Default::default()
+        }
     }
 }
 
-/// Counts of the sites that a profile applies to, by state, with sample details for its conditions.
+/// Counts of the sites that a profile applies to, by state, with details for its conditions.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ProfileReach {
-    matched: u64,
+    matched: usize,
     /// The matched sites by their state with respect to the newest content.
     states: ChangeStateCounts,
-    /// Sites at which another object of equal priority sets other values at a path of this profile.
-    ambiguous: u64,
-    /// Sites at which an override writes to a path that this profile enforces.
-    denied: u64,
-    /// Sites whose local override hides a value of this profile.
-    masked: u64,
-    /// Sites that do not resolve, or could not apply their desired configuration.
-    failed: u64,
     /// Disconnected sites that were last seen at least 5 seconds ago, whose reports may be outdated.
-    stale: u64,
-    /// Name of a damaged document that makes it unknown whether some site matches or has applied the profile.
-    damaged: Option<String>,
-    /// Ambiguous paths, and the objects that set them.
-    ambiguities: BTreeSet<String>,
-    denials: BTreeSet<String>,
-    masks: BTreeSet<String>,
-    failures: BTreeSet<String>,
+    stale: usize,
+    /// Sites at which another object of equal priority sets other values at a path of this profile.
+    ambiguous: SiteProblems,
+    /// Sites at which an override writes to a path that this profile enforces.
+    denied: SiteProblems,
+    /// Sites whose local override hides a value of this profile.
+    masked: SiteProblems,
+    /// Sites that do not resolve, or could not apply their desired configuration.
+    failed: SiteProblems,
+    /// Sites of which a damaged document makes it unknown whether they match or have applied the profile.
+    damaged: SiteProblems,
 }
 
-/// Counts, for each of `profiles`, the sites that it applies to.
-pub fn reaches(control: &Control, sites: &[Arc<ResolvedSite>], profiles: &ProfileChecks) -> ProfileReaches {
-    let now_ms = control.now_ms();
-    let mut reaches: ProfileReaches =
-        profiles.keys().map(|name| (name.clone(), ProfileReach::default())).collect();
-    for site in sites {
-        let is_stale = || {
-            let document = &site.facts.document;
-            let presence = control.node().presence(document.namespace(), document.name());
-            presence.phase(now_ms) != "Fresh"
-        };
-        count(&mut reaches, profiles, site, is_stale);
-    }
-    reaches
-}
-
-fn count(
-    reaches: &mut ProfileReaches,
-    checks: &ProfileChecks,
-    site: &ResolvedSite,
-    is_stale: impl FnOnce() -> bool,
-) {
-    let outcome = &site.outcome;
-    let name = site.facts.document.name();
-    if let Some(first) = outcome.damaged.first() {
-        for (profile, reach) in reaches {
-            let is_matched = outcome.profiles.contains(profile);
-            let is_damaged =
-                outcome.damaged.iter().any(|found| found.kind() == Kind::Profile && found.name() == profile);
-            reach.matched += u64::from(is_matched);
-            if is_matched || is_damaged || outcome.has_unknown_labels() {
-                reach.damaged.get_or_insert_with(|| first.to_string());
-            }
-        }
-        return;
-    }
-    let matched: Vec<&String> =
-        outcome.profiles.iter().filter(|profile| reaches.contains_key(*profile)).collect();
-    // An invalid profile matches no site, and fails every site that it might apply to.
-    let at_fault = outcome.at_fault.as_ref().filter(|profile| !outcome.profiles.contains(profile));
-    let at_fault = at_fault.filter(|profile| reaches.contains_key(*profile));
-    if matched.is_empty() && at_fault.is_none() {
-        return;
-    }
-    let observed = SiteObservation::of(site);
-    let is_stale = is_stale();
-    let failure = site.failure();
-    for profile in matched.iter().copied().chain(at_fault) {
-        let Some((reach, newest)) = reaches.get_mut(profile).zip(checks.get(profile)) else { continue };
-        if at_fault != Some(profile) {
-            reach.matched += 1;
-            reach.states.add(newest.state_at(&observed, SiteDelivery::from_presence(!is_stale)));
-            reach.stale += u64::from(is_stale);
-        }
-        if let Some(why) = &failure {
-            reach.failed += 1;
-            note(&mut reach.failures, || format!("{name}: {why}"));
-        }
-    }
-    let mut ambiguous = BTreeSet::new();
-    for ambiguity in &outcome.ambiguous {
-        for profile in ambiguity.objects.iter().filter_map(|object| object.strip_prefix("profile/")) {
-            let Some(reach) = reaches.get_mut(profile) else { continue };
-            note(&mut reach.ambiguities, || format!("{} ({})", ambiguity.path, ambiguity.objects.join(", ")));
-            reach.ambiguous += u64::from(ambiguous.insert(profile));
-        }
-    }
-    let mut masked = BTreeSet::new();
-    for mask in &outcome.masks {
-        let Some(reach) = mask.object.strip_prefix("profile/").and_then(|profile| reaches.get_mut(profile))
-        else {
-            continue;
-        };
-        note(&mut reach.masks, || format!("{} by override/{name}.local", mask.path));
-        reach.masked += u64::from(masked.insert(&mask.object));
-    }
-    let mut denied = BTreeSet::new();
-    for denial in &outcome.denied {
-        let Some(profile) = denial.profile.as_deref() else { continue };
-        let Some(reach) = reaches.get_mut(profile) else { continue };
-        note(&mut reach.denials, || format!("{} at {}", denial.path, denial.object));
-        reach.denied += u64::from(denied.insert(profile));
-    }
-}
-
-/// Inserts a message, keeping only the first `NAMED_MAX` in lexicographic order.
-fn note(notes: &mut BTreeSet<String>, what: impl FnOnce() -> String) {
-    notes.insert(what());
-    if notes.len() > NAMED_MAX {
-        notes.pop_last();
-    }
+/// The number of sites with one type of problem, and how often each description of it occurs.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct SiteProblems {
+    sites: usize,
+    notes: BTreeMap<String, usize>,
 }
 
 impl ProfileReach {
+    /// Counts `sites` with their current presence.
+    pub fn of<'a>(
+        control: &Control,
+        profile: &ProfileStatusSource,
+        sites: impl IntoIterator<Item = &'a Arc<ResolvedSite>>,
+    ) -> Self {
+        let mut reach = Self::default();
+        for site in sites {
+            reach.count(profile, &SiteObservation::of(site), is_fresh(control, &site.facts.document), 1);
+        }
+        reach
+    }
+
+    /// Adds a site for a `step` of 1, and subtracts it for -1.
+    pub(super) fn count(
+        &mut self,
+        profile: &ProfileStatusSource,
+        observed: &SiteObservation<'_>,
+        is_fresh: bool,
+        step: isize,
+    ) {
+        let (outcome, site) = (&observed.site.outcome, observed.site.facts.document.name());
+        let name = profile.document.name();
+        let is_matched = outcome.profiles.iter().any(|own| own == name);
+        advance(&mut self.matched, step * isize::from(is_matched));
+        if let Some(first) = outcome.damaged.first() {
+            let is_unknown =
+                is_matched || outcome.damaged.contains(&profile.document) || outcome.has_unknown_labels();
+            return self.damaged.count(is_unknown.then(|| first.to_string()), step);
+        }
+        // An invalid profile matches no site, and fails every site that it might apply to.
+        if !is_matched && outcome.at_fault.as_deref() != Some(name) {
+            return;
+        }
+        if is_matched {
+            let state = profile.newest.state_at(observed, SiteDelivery::from_presence(is_fresh));
+            advance_entry(&mut self.states.0, state, step);
+            advance(&mut self.stale, step * isize::from(!is_fresh));
+        }
+        self.failed.count(observed.site.failure().map(|why| format!("{site}: {why}")), step);
+        let is_own = |object: &String| object.strip_prefix("profile/") == Some(name);
+        let ambiguous = outcome.ambiguous.iter().filter(|found| found.objects.iter().any(is_own));
+        self.ambiguous
+            .count(ambiguous.map(|found| format!("{} ({})", found.path, found.objects.join(", "))), step);
+        let masks = outcome.masks.iter().filter(|mask| is_own(&mask.object));
+        self.masked.count(masks.map(|mask| format!("{} by override/{site}.local", mask.path)), step);
+        let denials = outcome.denied.iter().filter(|denial| denial.profile.as_deref() == Some(name));
+        self.denied.count(denials.map(|denial| format!("{} at {}", denial.path, denial.object)), step);
+    }
+
+    /// Returns whether the profile concerns none of the counted sites.
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
     /// Returns the status of a profile.
     pub fn status(&self, profile: &ProfileStatusSource) -> Value {
-        let conditions = [
-            self.matches(profile.lifecycle.as_deref()),
-            self.is_applied(&profile.newest),
-            count_condition("Ambiguous", self.ambiguous, &self.ambiguities, "EqualPriority"),
-            count_condition("Denied", self.denied, &self.denials, "WriteDenied"),
-            count_condition("Failed", self.failed, &self.failures, "SitesFailed"),
-        ];
-        let masked =
-            (self.masked > 0).then(|| count_condition(MASKED, self.masked, &self.masks, "LocalOverride"));
+        let conditions = [self.matches(profile.lifecycle.as_deref()), self.is_applied(&profile.newest)];
         encode(&ServedProfileStatus {
-            revision: profile.newest.newest_revision().map(str::to_owned),
-            matched: Some(self.matched),
-            applied: Some(self.applied()),
-            ambiguous: Some(self.ambiguous),
-            denied: Some(self.denied),
-            failed: Some(self.failed),
-            stale: Some(self.stale),
-            conditions: conditions.into_iter().chain(masked).collect(),
-            moves: profile.stored.moves.clone(),
-            since: profile.stored.since.clone(),
-            base: profile.stored.base.clone(),
-            ..Default::default()
+            matched: Some(self.matched as u64),
+            applied: Some(self.applied() as u64),
+            ambiguous: Some(self.ambiguous.sites as u64),
+            denied: Some(self.denied.sites as u64),
+            failed: Some(self.failed.sites as u64),
+            stale: Some(self.stale as u64),
+            conditions: conditions.into_iter().chain(self.problems()).collect(),
+            ..profile.own_status()
         })
+    }
+
+    /// Returns [`Self::status`] as JSON.
+    pub(super) fn status_text(&self, profile: &ProfileStatusSource) -> Arc<str> {
+        /// The status of every published profile without sites, before and after its revision.
+        static UNMATCHED: OnceLock<Vec<String>> = OnceLock::new();
+        let text = || serde_json::to_string(&self.status(profile)).expect("a value is JSON");
+        let is_published = profile.lifecycle.as_deref().is_none_or(|lifecycle| lifecycle == "Published");
+        match profile.newest.newest_revision().filter(|revision| !revision.is_empty()) {
+            Some(revision) if is_published && profile.selectors.is_some() && self.is_empty() => UNMATCHED
+                .get_or_init(|| text().split(revision).map(str::to_owned).collect())
+                .join(revision)
+                .into(),
+            _ => text().into(),
+        }
+    }
+
+    /// Returns the status as JSON if only a sample of the sites was counted. It has no counts, and every condition that
+    /// the sample does not prove is unknown.
+    pub(super) fn uncounted_status_text(&self, profile: &ProfileStatusSource) -> Arc<str> {
+        let unknown =
+            |kind: &str| condition(kind, "Unknown", COUNTING, "the sites have not been counted yet");
+        let matched = match self.matched {
+            0 => unknown("Matched"),
+            _ => condition("Matched", "True", "SitesMatched", ""),
+        };
+        let problems = self.problems().map(|found| match found.is_true() {
+            true => Condition { message: format!("at least {}", found.message), ..found },
+            false => unknown(&found.r#type),
+        });
+        let conditions = [matched, unknown("Applied")].into_iter().chain(problems).collect();
+        let status = ServedProfileStatus { conditions, ..profile.own_status() };
+        serde_json::to_string(&status).expect("a status is JSON").into()
+    }
+
+    fn problems(&self) -> impl Iterator<Item = Condition> {
+        let always = [
+            self.ambiguous.condition("Ambiguous", "EqualPriority"),
+            self.denied.condition("Denied", "WriteDenied"),
+            self.failed.condition("Failed", "SitesFailed"),
+        ];
+        always
+            .into_iter()
+            .chain((self.masked.sites > 0).then(|| self.masked.condition(MASKED, "LocalOverride")))
     }
 
     fn matches(&self, lifecycle: Option<&str>) -> Condition {
@@ -217,7 +216,7 @@ impl ProfileReach {
             (0, Some(lifecycle @ ("Draft" | "Archived"))) => {
                 condition("Matched", "False", lifecycle, "only what is Published applies to sites")
             }
-            (0, _) if self.damaged.is_some() => condition("Matched", "Unknown", DOCUMENT_DAMAGED, ""),
+            (0, _) if self.damaged.sites > 0 => condition("Matched", "Unknown", DOCUMENT_DAMAGED, ""),
             (0, _) => {
                 condition("Matched", "False", "NothingMatched", "it applies to no site; why-not says why")
             }
@@ -225,8 +224,8 @@ impl ProfileReach {
         }
     }
 
-    fn applied(&self) -> u64 {
-        self.states.sum(ChangeState::is_taken_up) as u64
+    fn applied(&self) -> usize {
+        self.states.sum(ChangeState::is_taken_up)
     }
 
     /// Returns the condition `Applied`, which is true once every site reports the newest content and its rollout is over.
@@ -242,12 +241,12 @@ impl ProfileReach {
                 &format!("{sites}; {}", obstacle.message),
             );
         }
-        if let Some(document) = self.damaged.as_ref().filter(|_| self.failed == 0) {
+        if let Some(document) = self.damaged.notes.keys().next().filter(|_| self.failed.sites == 0) {
             let message =
                 format!("{sites}; others are unknown, because {document} is damaged in this node's store");
             return condition("Applied", "Unknown", DOCUMENT_DAMAGED, &message);
         }
-        match (self.matched, self.failed) {
+        match (self.matched, self.failed.sites) {
             (0, _) => condition("Applied", "Unknown", "NothingMatched", ""),
             _ if matched == applied => condition(
                 "Applied",
@@ -261,12 +260,33 @@ impl ProfileReach {
     }
 }
 
-/// Builds a condition that is true if `sites` is non-zero, with `notes` in its message.
-fn count_condition(kind: &str, sites: u64, notes: &BTreeSet<String>, reason: &str) -> Condition {
-    let listed: Vec<&str> = notes.iter().map(String::as_str).collect();
-    match sites {
-        0 => condition(kind, "False", "None", ""),
-        1 => condition(kind, "True", reason, &format!("1 site: {}", listed.join("; "))),
-        _ => condition(kind, "True", reason, &format!("{sites} sites: {}", listed.join("; "))),
+impl SiteProblems {
+    /// Adds or subtracts the problems of one site, which may be none.
+    fn count(&mut self, notes: impl IntoIterator<Item = String>, step: isize) {
+        let mut notes = notes.into_iter().peekable();
+        advance(&mut self.sites, step * isize::from(notes.peek().is_some()));
+        notes.for_each(|note| advance_entry(&mut self.notes, note, step));
     }
+
+    /// Builds a condition that is true if any site has the problem, with the first notes in its message.
+    fn condition(&self, kind: &str, reason: &str) -> Condition {
+        let listed: Vec<&str> = self.notes.keys().take(NAMED_MAX).map(String::as_str).collect();
+        match self.sites {
+            0 => condition(kind, "False", "None", ""),
+            1 => condition(kind, "True", reason, &format!("1 site: {}", listed.join("; "))),
+            sites => condition(kind, "True", reason, &format!("{sites} sites: {}", listed.join("; "))),
+        }
+    }
+}
+
+fn advance(count: &mut usize, step: isize) {
+    *count =
+        count.checked_add_signed(step).expect("a site is subtracted only in the state in which it was added");
+}
+
+/// Advances a count in a map that has no zeros.
+fn advance_entry<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K, step: isize) {
+    let mut count = counts.remove(&key).unwrap_or_default();
+    advance(&mut count, step);
+    counts.extend((count > 0).then_some((key, count)));
 }

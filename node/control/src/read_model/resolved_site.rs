@@ -1,6 +1,7 @@
 //! A resolved site: a summary of its desired configuration, and conditions that say whether it runs that configuration.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind, ScopeKind};
@@ -9,7 +10,6 @@ use driftless_fleet::inputs::SiteFacts;
 use driftless_fleet::site_reports::{
     CATCHING_UP, COMPLIANT, HEALTHY, OUTSIDE_WINDOW, PREFETCHING, SiteNodeReport, cluster_of, reports,
 };
-use driftless_model::meta::RawResource;
 use driftless_model::meta::{Condition, ConditionStatus};
 use driftless_model::resources::site::SiteSpec;
 use driftless_model::resources::site_status::{ClusterProcessState, NodeReportView, SiteClusterReport};
@@ -21,7 +21,7 @@ use serde_json::Value;
 use super::masks::MaskedValue;
 
 /// Summary of the result of resolving a site's desired configuration.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub struct ResolutionSummary {
     /// Hash of the desired configuration.
     pub config_hash: String,
@@ -36,7 +36,7 @@ pub struct ResolutionSummary {
     /// Whether the desired configuration includes Kubernetes objects.
     has_objects: bool,
     /// The conditions that follow from resolution alone.
-    pub conditions: Vec<Value>,
+    pub conditions: Vec<Condition>,
     /// Reason and message, if the site does not resolve.
     pub failed: Option<(String, String)>,
     /// Profile that caused the failure.
@@ -52,6 +52,15 @@ pub struct ResolutionSummary {
     /// The damaged documents that the site may depend on. If there are any, its configuration is unknown.
     pub damaged: Vec<Document>,
 }
+
+impl Hash for ResolutionSummary {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.config_hash, &self.profiles, &self.overrides).hash(state);
+    }
+}
+
+/// Resolved sites of a namespace, by `Site` document.
+pub type ResolvedSiteMap = Arc<BTreeMap<Document, Arc<ResolvedSite>>>;
 
 /// A site's documents together with the summary of its desired configuration.
 pub struct ResolvedSite {
@@ -83,7 +92,7 @@ impl ResolutionSummary {
                 .collect(),
             conditions: conditions
                 .filter(|found| found.type_ != "ResolutionFailed")
-                .map(|found| encode(&condition(&found.type_, &found.status, &found.reason, &found.message)))
+                .map(|found| condition(&found.type_, &found.status, &found.reason, &found.message))
                 .collect(),
             at_fault: at_fault("profile/"),
             app_at_fault: at_fault("app/"),
@@ -128,6 +137,11 @@ impl ResolutionSummary {
         Arc::new(unknown)
     }
 
+    /// Returns the profiles that apply or cause the failure, each once.
+    pub(super) fn concerned_profiles(&self) -> impl Iterator<Item = &String> + Clone {
+        self.profiles.iter().chain(self.at_fault.iter().filter(|profile| !self.profiles.contains(profile)))
+    }
+
     /// Returns whether the site's own labels or claims are damaged, so that any selector may match it.
     pub fn has_unknown_labels(&self) -> bool {
         self.damaged.iter().any(|document| matches!(document.kind(), Kind::Site | Kind::SiteStatus))
@@ -139,19 +153,19 @@ impl ResolvedSite {
         active_hash(&self.facts)
     }
 
-    /// Returns the `status` of the site's `SiteStatus`, or null if the site has not reported.
-    pub(super) fn reported_status(&self) -> &Value {
-        reported_status(&self.facts)
+    /// Returns the hash of the desired configuration in the form that compares with those of the aliased report.
+    pub(crate) fn desired_alias(&self) -> &str {
+        self.facts.alias_of(&self.outcome.config_hash)
     }
 
     /// Returns the report of each node of the site.
     fn reports(&self) -> impl Iterator<Item = SiteNodeReport<'_>> + Clone {
-        reports(self.reported_status())
+        reports(self.facts.aliased_status())
     }
 
     /// Returns the reports of nodes that do not run the desired configuration.
     fn lagging_reports(&self) -> impl Iterator<Item = SiteNodeReport<'_>> {
-        self.reports().filter(|report| !report.view().runs(&self.outcome.config_hash))
+        self.reports().filter(|report| !report.view().runs(self.desired_alias()))
     }
 
     /// Returns the condition of type `kind` of each node that reports one.
@@ -163,6 +177,11 @@ impl ResolvedSite {
         decode::<ResourceView<SiteSpec>>(&self.facts.resource).spec
     }
 
+    /// Returns the value of a label of the `Site`.
+    pub fn label(&self, key: &str) -> Option<&str> {
+        self.facts.labels().get(key).map(String::as_str)
+    }
+
     /// Returns the region that the `Site` names.
     pub fn region(&self) -> String {
         self.spec().region.unwrap_or_default()
@@ -170,7 +189,8 @@ impl ResolvedSite {
 
     /// Returns the hash of the desired configuration as the site's first node resolved it.
     pub fn reported_desired_hash(&self) -> Option<&str> {
-        decode::<NodeReportView<'_>>(self.reported_status()).desired.config_hash
+        let alias = decode::<NodeReportView<'_>>(self.facts.aliased_status()).desired.config_hash?;
+        Some(self.facts.text_of(alias))
     }
 
     /// Returns whether every node of the site runs the desired configuration; `None` if that is not known.
@@ -178,7 +198,7 @@ impl ResolvedSite {
         let (mut any_is_active, mut all_run_desired) = (false, true);
         for report in self.reports().map(|report| report.view()) {
             any_is_active |= report.active_hash().is_some();
-            all_run_desired &= report.runs(&self.outcome.config_hash);
+            all_run_desired &= report.runs(self.desired_alias());
         }
         (any_is_active && self.outcome.failed.is_none()).then_some(all_run_desired)
     }
@@ -211,7 +231,7 @@ impl ResolvedSite {
 
     /// Returns the state of the site's cluster, as the holder of its Lease reports it.
     pub fn cluster(&self) -> Option<SiteClusterReport> {
-        cluster_of(self.reported_status()).map(decode)
+        cluster_of(self.facts.aliased_status()).map(decode)
     }
 
     /// Returns the `Cluster` condition; `None` if no node reports a cluster and the site has no desired Kubernetes
@@ -250,9 +270,8 @@ impl ResolvedSite {
     /// Returns the false `Applied` condition of a node that has received the current desired configuration but does not
     /// run it.
     fn reported_not_applied(&self) -> Option<Condition> {
-        let is_current = |report: &SiteNodeReport<'_>| {
-            report.view().desired.config_hash == Some(&self.outcome.config_hash)
-        };
+        let is_current =
+            |report: &SiteNodeReport<'_>| report.view().desired.config_hash == Some(self.desired_alias());
         let mut behind =
             self.lagging_reports().filter(|report| self.outcome.failed.is_none() && is_current(report));
         behind.find_map(|report| {
@@ -277,10 +296,10 @@ impl ResolvedSite {
             return self.with_node_name(&report, condition("Applied", "False", CATCHING_UP, &message));
         }
         let message = match report.active_hash() {
-            Some(active) if active == self.outcome.config_hash && report.waits_for_cluster() => {
+            Some(active) if active == self.desired_alias() && report.waits_for_cluster() => {
                 "the cluster has not applied the configuration"
             }
-            Some(active) if active == self.outcome.config_hash => {
+            Some(active) if active == self.desired_alias() => {
                 "the last --on-change command failed, so the application may run another configuration"
             }
             Some(_) => "the site last reported another configuration",
@@ -368,9 +387,5 @@ pub(crate) const WAITING_REASONS: [&str; 5] = ["Held", OUTSIDE_WINDOW, PREFETCHI
 
 /// Returns the hash of the active configuration, as the site reports it.
 pub fn active_hash(site: &SiteFacts) -> Option<&str> {
-    decode::<NodeReportView<'_>>(reported_status(site)).active_hash()
-}
-
-fn reported_status(site: &SiteFacts) -> &Value {
-    site.report.as_deref().map_or(&Value::Null, |report| RawResource::new(report).status())
+    decode::<NodeReportView<'_>>(site.aliased_status()).active_hash().map(|alias| site.text_of(alias))
 }

@@ -1,25 +1,29 @@
 //! Cache of resolved sites, updated incrementally from the replica.
 //!
 //! Counting the sites of a profile requires the resolution of every site, so the cache keeps them all and, after a
-//! change, re-resolves only the affected ones, which `update.rs` determines.
+//! change, re-resolves only the affected ones, which `sites_update.rs` determines.
 //!
 //! Concurrent requests wait for a single update and share its result.
 
-mod update;
-
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use driftless_core::name::{Document, Kind, ScopeKind};
 use driftless_core::store::StoreError;
 use driftless_fleet::follower::ChangeCursor;
-use driftless_fleet::inputs::{NamespaceInputs, site_of};
+use driftless_fleet::inputs::{NamespaceInputs, SitesFacts, site_of};
 use driftless_fleet::node_replica::NodeReplica;
-use tokio::sync::Mutex as Turn;
+use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
+use tokio::time::Instant;
 
-use self::update::SitesUpdate;
 use super::damage::DamagedDocuments;
+use super::presence::PresenceCursor;
+use super::profile_counters::ProfileCounters;
+use super::profile_status::{ProfileReach, ProfileStatusSource};
 use super::resolved_site::ResolvedSite;
+pub use super::resolved_site::ResolvedSiteMap;
+use super::sites_update::SitesUpdate;
 use crate::Control;
 use crate::documents::DOCUMENTS_PER_READ;
 use crate::error::StatusError;
@@ -30,14 +34,18 @@ use crate::threads::blocking;
 pub(crate) const FEW_SITES: usize = 64;
 /// Maximum number of cached namespaces.
 const NAMESPACES_MAX: usize = 4_096;
-
-/// All resolved sites of a namespace, by `Site` document.
-pub type ResolvedSiteMap = Arc<BTreeMap<Document, Arc<ResolvedSite>>>;
+/// Maximum number of sites that represent a profile's sites in the response to a write.
+const REPRESENTATIVES_MAX: usize = 6;
+/// Interval at which presence is polled if the node does not track its changes.
+const PRESENCE_EVERY: Duration = Duration::from_secs(1);
 
 /// Cache of resolved sites, by namespace.
 #[derive(Default)]
 pub struct ResolvedSitesCache {
     by_namespace: Mutex<BTreeMap<String, Arc<Turn<NamespaceSites>>>>,
+    /// Sites with different layers, for each counted profile with many sites. Writes read them without waiting for an
+    /// update of the namespace.
+    representatives: Mutex<BTreeMap<Document, Vec<Document>>>,
     pub(super) damaged: DamagedDocuments,
 }
 
@@ -59,12 +67,66 @@ struct NamespaceSites {
     damaged: BTreeSet<Document>,
     /// The value of [`Control::count_repairs`] when the sites were read.
     repairs: u64,
+    counters: ProfileCounters,
+    presence: PresenceCursor,
+    presence_due: Option<Instant>,
+    /// The sites that have changed since their feed last took them; `None` for all.
+    changed_sites: Option<BTreeSet<Document>>,
+    /// The profiles whose sites have changed since their feed last took them; `None` for all.
+    changed_profiles: Option<BTreeSet<String>>,
 }
 
 /// Returns all resolved sites of a namespace. The cost is proportional to the changes since the last call.
 pub async fn every_site(control: &Control, namespace: &str) -> Result<ResolvedSiteMap, StatusError> {
     let durable = *control.node().positions().borrow();
-    with_namespace_sites(control, namespace, durable, |known| Arc::clone(&known.sites)).await
+    Ok(Arc::clone(&lock_updated(control, namespace, durable).await?.sites))
+}
+
+/// Returns the sites of a namespace as of log position `position` or later, and those that have changed since the last
+/// call, where `None` means all. Only the feed of sites may call this.
+pub(crate) async fn take_changed_sites(
+    control: &Control,
+    namespace: &str,
+    position: u64,
+) -> Result<(ResolvedSiteMap, Option<BTreeSet<Document>>), StatusError> {
+    let mut known = lock_updated(control, namespace, position).await?;
+    Ok((Arc::clone(&known.sites), known.changed_sites.replace(BTreeSet::new())))
+}
+
+/// Returns the profiles whose counts may have changed since the last call, where `None` means all. Only the feed of
+/// profiles may call this.
+pub(crate) async fn take_changed_profiles(
+    control: &Control,
+    namespace: &str,
+    position: u64,
+    is_poll_due: bool,
+) -> Result<Option<BTreeSet<String>>, StatusError> {
+    let known = lock_updated(control, namespace, position).await?;
+    Ok(follow_presence(control, known, is_poll_due).await?.changed_profiles.replace(BTreeSet::new()))
+}
+
+/// Returns the status of each profile as JSON, as of log position `position` or later.
+pub(super) async fn counted_statuses(
+    control: &Control,
+    namespace: &str,
+    position: u64,
+    profiles: Vec<Arc<ProfileStatusSource>>,
+) -> Result<Vec<Arc<str>>, StatusError> {
+    let known = lock_updated(control, namespace, position).await?;
+    let mut known = follow_presence(control, known, false).await?;
+    let uncounted = profiles.iter().filter(|profile| known.counters.of(profile).is_none());
+    let sites = uncounted
+        .filter_map(|profile| known.by_profile.get(profile.document.name()))
+        .map(BTreeSet::len)
+        .sum();
+    let control = control.clone();
+    inline_if_few(sites, move || profiles.iter().map(|profile| known.status_of(&control, profile)).collect())
+        .await
+}
+
+/// Returns a few sites of a profile that had different layers when it was last counted.
+pub(super) fn representative_sites(control: &Control, profile: &Document) -> Vec<Document> {
+    control.0.sites.every.representatives().get(profile).cloned().unwrap_or_default()
 }
 
 /// Returns the resolution inputs for the existing sites of a namespace, excluding damaged documents, and the names of
@@ -83,21 +145,18 @@ pub(crate) fn readable_inputs(
     control.model().readable_objects(held, namespace)
 }
 
-/// Returns the sites that any of `profiles` applies to, may apply to, or causes to fail, as of log position `position`
-/// or later.
-pub(crate) async fn sites_of(
+/// Reads all sites of a namespace in batches, and returns them with the names of their damaged documents.
+pub(super) async fn readable_sites(
     control: &Control,
     namespace: &str,
-    position: u64,
-    profiles: &[String],
-) -> Result<Vec<Arc<ResolvedSite>>, StatusError> {
-    let read = |known: &NamespaceSites| {
-        let unknown = known.failed.iter().filter(|_| !known.damaged.is_empty());
-        let sites: BTreeSet<&Document> =
-            known.reached_by(profiles.iter().map(String::as_str)).chain(unknown).collect();
-        sites.into_iter().filter_map(|site| known.sites.get(site).cloned()).collect()
-    };
-    with_namespace_sites(control, namespace, position, read).await
+) -> Result<(SitesFacts, BTreeSet<Document>), StatusError> {
+    loop {
+        let (own, of) = (control.clone(), namespace.to_owned());
+        let read = control.read(move |held| own.model().readable_sites(held, &of, DOCUMENTS_PER_READ));
+        if let Some(sites) = read.await?.map_err(StatusError::internal)? {
+            return Ok(sites);
+        }
+    }
 }
 
 /// Number of sites that use a document or fail to resolve, as of a log position.
@@ -133,32 +192,77 @@ pub(crate) async fn site_usage(
         }
     };
     let durable = *control.node().positions().borrow();
-    with_namespace_sites(control, document.namespace(), durable, count).await.map(Some)
+    Ok(Some(count(&*lock_updated(control, document.namespace(), durable).await?)))
 }
 
-/// Updates a namespace's cache to at least log position `position`, and calls `read` on it.
-async fn with_namespace_sites<T>(
-    control: &Control,
-    namespace: &str,
-    position: u64,
-    read: impl FnOnce(&NamespaceSites) -> T,
-) -> Result<T, StatusError> {
-    let cache = control.0.sites.every.of(namespace);
+type LockedSites = OwnedMutexGuard<NamespaceSites>;
+
+/// Locks a namespace's cache, and updates it to at least log position `position`.
+async fn lock_updated(control: &Control, namespace: &str, position: u64) -> Result<LockedSites, StatusError> {
     let repairs = control.count_repairs().await?;
-    let mut known = cache.lock().await;
+    let mut known = control.0.sites.every.of(namespace).lock_owned().await;
     if known.repairs < repairs {
         *known = NamespaceSites { repairs, ..NamespaceSites::default() };
     }
-    if known.position < Some(position) {
-        match control.local().site {
-            None => known.catch_up(control, namespace).await?,
-            Some(_) => known.catch_up_at_edge(control, namespace).await?,
-        }
+    if known.position >= Some(position) {
+        return Ok(known);
     }
-    Ok(read(&known))
+    let (update, desired, follower) = known.plan_update(control, namespace).await?;
+    let control = control.clone();
+    inline_if_few(update.sites(), move || {
+for profile in update.objects.iter().filter(|object| object.kind() == Kind::Profile) {
+known.counters.forget(profile.name());
+if desired.spec(profile).is_none() { control.0.sites.every.representatives().remove(profile); }
+}
+        update.run(control.threads()).into_iter().for_each(|(site, now)| known.set(&control, site, now));
+        known.follower = follower;
+        known.position = Some(follower.position());
+        // An edge has one site and little memory, so it keeps no inputs.
+        known.desired = control.local().site.is_none().then_some(desired);
+        known
+    })
+    .await
+}
+
+/// Recounts the sites that have connected or disconnected.
+async fn follow_presence(
+    control: &Control,
+    mut known: LockedSites,
+    is_poll_due: bool,
+) -> Result<LockedSites, StatusError> {
+    let is_poll_due =
+        is_poll_due || known.sites.len() <= FEW_SITES || known.presence_due <= Some(Instant::now());
+    let changed = known.presence.changed(control, is_poll_due).unwrap_or_else(|| {
+        known.presence_due = Some(Instant::now() + PRESENCE_EVERY);
+        known.sites.keys().cloned().collect()
+    });
+    let control = control.clone();
+    inline_if_few(changed.len(), move || {
+        for name in changed {
+            if let Some(site) =
+                known.sites.get(&name).filter(|_| known.counters.is_outdated(&control, &name)).cloned()
+            {
+                known.recount(&control, Some(&site), Some(&site));
+            }
+        }
+        known
+    })
+    .await
+}
+
+/// Runs work on a number of `sites` inline, or on a blocking thread if they are many.
+pub(crate) async fn inline_if_few<T: Send + 'static>(
+    sites: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, StatusError> {
+    if sites <= FEW_SITES { Ok(work()) } else { blocking(work).await }
 }
 
 impl ResolvedSitesCache {
+    fn representatives(&self) -> MutexGuard<'_, BTreeMap<Document, Vec<Document>>> {
+        self.representatives.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn of(&self, namespace: &str) -> Arc<Turn<NamespaceSites>> {
         let mut all = self.by_namespace.lock().unwrap_or_else(PoisonError::into_inner);
         if all.len() >= NAMESPACES_MAX && !all.contains_key(namespace) {
@@ -169,24 +273,12 @@ impl ResolvedSitesCache {
 }
 
 impl NamespaceSites {
-    /// Updates the cache on an edge, which has one site and little memory: it keeps no resolution inputs, and rebuilds
-    /// from scratch after each relevant change.
-    async fn catch_up_at_edge(&mut self, control: &Control, namespace: &str) -> Result<(), StatusError> {
-        if self.position.take().is_some() && control.local().namespace == namespace {
-            let own = control.clone();
-            self.position = control
-                .read_briefly(move |held| own.is_own_site_unaffected(held).then(|| held.position()))
-                .await?;
-        }
-        if self.position.is_none() {
-            *self = Self { repairs: self.repairs, ..Self::default() };
-            self.catch_up(control, namespace).await?;
-            self.desired = None;
-        }
-        Ok(())
-    }
-
-    async fn catch_up(&mut self, control: &Control, namespace: &str) -> Result<(), StatusError> {
+    /// Reads what has changed, and returns the update with the inputs and the cursor that hold after it.
+    async fn plan_update(
+        &mut self,
+        control: &Control,
+        namespace: &str,
+    ) -> Result<(SitesUpdate, Arc<NamespaceInputs>, ChangeCursor), StatusError> {
         let own = control.clone();
         let of = namespace.to_owned();
         let mut follower = self.follower;
@@ -212,59 +304,81 @@ impl NamespaceSites {
                 own.model().readable_sites(held, &of, DOCUMENTS_PER_READ)?,
             ))
         };
-        let (follower, mut changed, (desired, mut damaged), mut sites) =
+        let (follower, mut changed, (desired, mut damaged), sites) =
             control.read_briefly(read).await?.map_err(StatusError::internal)?;
         // The sites read here are at least as new as `changed`. The follower reports any newer changes on the next
         // update.
-        let facts = loop {
-            if let Some((facts, damaged_sites)) = sites {
-                damaged.extend(damaged_sites);
-                break facts;
-            }
-            let (own, of) = (control.clone(), namespace.to_owned());
-            let read = control.read(move |held| own.model().readable_sites(held, &of, DOCUMENTS_PER_READ));
-            sites = read.await?.map_err(StatusError::internal)?;
+        let (facts, damaged_sites) = match sites {
+            Some(sites) => sites,
+            None => readable_sites(control, namespace).await?,
         };
+        damaged.extend(damaged_sites);
         if damaged != self.damaged {
             damaged.iter().for_each(|document| control.damaged().record(document));
             *self = Self { damaged, repairs: self.repairs, ..Self::default() };
             changed = None;
         }
-        let update = SitesUpdate::new(self, Arc::clone(&desired), facts, changed);
-        let own = control.clone();
-        let updated = match update.sites() {
-            0 => vec![],
-            1..=FEW_SITES => update.run(own.threads()),
-            _ => blocking(move || update.run(own.threads())).await?,
-        };
-        updated.into_iter().for_each(|(site, resolved)| self.set(site, resolved));
-        (self.follower, self.position) = (follower, Some(follower.position()));
-        self.desired = Some(desired);
-        Ok(())
+        let mut update =
+            SitesUpdate::new(Arc::clone(&self.sites), self.desired.clone(), Arc::clone(&desired), facts);
+        update.damaged.clone_from(&self.damaged);
+        if let Some(changed) = changed {
+            update.restrict(changed, |profile| {
+                self.by_profile.get(profile).into_iter().flatten().chain(&self.failed)
+            });
+        }
+        Ok((update, desired, follower))
     }
 
-    /// Returns the sites that any of `profiles` applies to or causes to fail, possibly with duplicates.
-    fn reached_by<'p>(&self, profiles: impl Iterator<Item = &'p str>) -> impl Iterator<Item = &Document> {
-        profiles.filter_map(|profile| self.by_profile.get(profile)).flatten()
+    /// Returns the status of a profile as JSON, and counts its sites first if this version is new.
+    fn status_of(&mut self, control: &Control, profile: &Arc<ProfileStatusSource>) -> Arc<str> {
+        if self.counters.of(profile).is_none() {
+            let none = BTreeSet::new();
+            let concerned = self.by_profile.get(profile.document.name()).unwrap_or(&none);
+            let unknown = if self.damaged.is_empty() { &none } else { &self.failed };
+            let sites: Vec<_> = concerned.union(unknown).filter_map(|site| self.sites.get(site)).collect();
+            if sites.len() > FEW_SITES {
+                let found = representatives(&sites);
+                control.0.sites.every.representatives().insert(profile.document.clone(), found);
+            }
+            if !sites.is_empty() {
+                self.counters.start(profile, sites.into_iter());
+            }
+        }
+        self.counters.of(profile).unwrap_or(&ProfileReach::default()).status_text(profile)
+    }
+
+    /// Moves a site in the counts of its profiles.
+    fn recount(&mut self, control: &Control, before: Option<&ResolvedSite>, now: Option<&ResolvedSite>) {
+        before.into_iter().for_each(|site| self.counters.subtract(site));
+        now.into_iter().for_each(|site| self.counters.add(control, site));
+        // A feed that has stopped taking the changes must not make them grow without bound.
+        self.changed_profiles
+            .take_if(|changed| !self.damaged.is_empty() || changed.len() > self.by_profile.len() + FEW_SITES);
+        let Some(changed) = &mut self.changed_profiles else { return };
+        for profile in before.into_iter().chain(now).flat_map(|site| site.outcome.concerned_profiles()) {
+            if !changed.contains(profile) {
+                changed.insert(profile.clone());
+            }
+        }
     }
 
     /// Stores a site's resolution, or removes the site for `None`, and updates the indexes.
-    fn set(&mut self, site: Document, now: Option<Arc<ResolvedSite>>) {
+    fn set(&mut self, control: &Control, site: Document, now: Option<Arc<ResolvedSite>>) {
         let sites = Arc::make_mut(&mut self.sites);
         let before = match &now {
             Some(now) => sites.insert(site.clone(), Arc::clone(now)),
             None => sites.remove(&site),
         };
+        self.recount(control, before.as_deref(), now.as_deref());
+        self.changed_sites
+            .take_if(|changed| changed.insert(site.clone()) && changed.len() > self.sites.len());
         if now.as_ref().is_some_and(|now| now.outcome.failed.is_some()) {
             self.failed.insert(site.clone());
         } else {
             self.failed.remove(&site);
         }
-        let [left, joined] = [&before, &now].map(|resolved| {
-            resolved
-                .iter()
-                .flat_map(|resolved| resolved.outcome.profiles.iter().chain(&resolved.outcome.at_fault))
-        });
+        let [left, joined] = [&before, &now]
+            .map(|resolved| resolved.iter().flat_map(|resolved| resolved.outcome.concerned_profiles()));
         if left.clone().eq(joined.clone()) {
             return;
         }
@@ -277,4 +391,18 @@ impl NamespaceSites {
             self.by_profile.entry(profile.clone()).or_default().insert(site.clone());
         }
     }
+}
+
+/// Picks one site for each combination of layers, preferring those with problems, and then the common ones.
+fn representatives(sites: &[&Arc<ResolvedSite>]) -> Vec<Document> {
+    let mut groups = BTreeMap::new();
+    for ResolvedSite { facts, outcome } in sites.iter().map(|site| site.as_ref()) {
+        let has_problem =
+            outcome.failed.is_some() || !outcome.ambiguous.is_empty() || !outcome.masks.is_empty();
+        let layers = (has_problem, &outcome.profiles, &outcome.overrides);
+        groups.entry(layers).or_insert((has_problem, 0_usize, &facts.document)).1 += 1;
+    }
+    let mut groups: Vec<_> = groups.into_values().collect();
+    groups.sort_unstable();
+    groups.into_iter().rev().take(REPRESENTATIVES_MAX).map(|(.., site)| site.clone()).collect()
 }

@@ -1,45 +1,57 @@
-//! Tracks the computed statuses of sites and profiles, so that watch feeds learn which of them changed.
+//! Computes the statuses of sites, profiles and releases, each in the cheapest way that gives the required result.
 //!
-//! A site's status depends on its report, on profiles and overrides, and on presence. A profile's status depends on all
-//! sites of its namespace.
+//! | status of | is computed from |
+//! | --- | --- |
+//! | a site | that site |
+//! | a profile with up to 64 sites | those sites |
+//! | a profile with more sites, for a read | counters that follow the sites by difference |
+//! | a profile with more sites, for a write or its watch event | a sample of them; it has no counts |
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
-use serde_json::Value;
+use driftless_model::resources::release::ReleaseResourceStatus;
 
-use super::presence::PresenceSnapshot;
-use super::profile_status::{ProfileChecks, ProfileStatusSource, reaches};
-use super::release_status::ReleaseStatuses;
-use super::resolved_site::ResolvedSite;
-use super::resolved_sites::{FEW_SITES, every_site, sites_of};
-use super::site_status::status;
-use super::sites::some_sites;
+use super::profile_status::{ProfileReach, ProfileStatusSource};
+use super::recent_sites::sites_named;
+use super::release_status;
+use super::resolved_sites::{FEW_SITES, counted_statuses, every_site, representative_sites};
+use super::selected_sites::{SelectedSites, stored_selectors};
+use super::site_status::SiteStatusSource;
 use crate::Control;
 use crate::error::StatusError;
-use crate::threads::blocking;
 
-/// Computed statuses, each with its document.
-pub type ComputedStatuses = Vec<(Document, Value)>;
+/// Maximum number of profiles whose sites a hub looks up individually in one update of a whole feed.
+const FEW_PROFILES: usize = 8;
 
-/// Inputs of the last computed status of each site and profile, by namespace.
-#[derive(Default)]
-pub struct StatusTracker {
-    sites: BTreeMap<String, BTreeMap<Document, TrackedSite>>,
-    profiles: BTreeMap<String, BTreeMap<Document, ProfileStatusSource>>,
-    releases: ReleaseStatuses,
+/// A status that this node computed, with what it needs to compute the status again.
+#[derive(Clone)]
+pub enum ComputedStatus {
+    /// The status of a site, which is rendered on demand.
+    Site(Arc<SiteStatusSource>),
+    /// The status of a profile as JSON.
+    Profile(Arc<ProfileStatusSource>, Arc<str>),
+    /// The status of a profile whose sites have not been counted yet, as JSON.
+    UncountedProfile(Arc<ProfileStatusSource>, Arc<str>),
+    /// The stored status of a release, and the served one as JSON.
+    Release(Arc<ReleaseResourceStatus>, Arc<str>),
 }
 
-struct TrackedSite {
-    resolved: Arc<ResolvedSite>,
-    /// Presence in the last computed status; `None` if the status must be recomputed.
-    last_presence: Option<PresenceSnapshot>,
+/// How much a caller may spend on statuses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StatusEffort {
+    /// A cost that does not grow with the fleet. A profile with many sites stays uncounted.
+    Bounded,
+    /// Like `Bounded`, but a large batch uses the cache of all sites.
+    Batch,
+    /// Whatever it takes to count all sites of a profile.
+    Counted,
 }
 
 /// Returns whether the status of this kind is computed by the serving node instead of stored.
-pub(crate) fn is_computed(kind: Kind) -> bool {
+pub fn is_computed(kind: Kind) -> bool {
     matches!(kind, Kind::Site | Kind::Profile | Kind::Release)
 }
 
@@ -49,177 +61,172 @@ pub fn affects_status(changed: Kind, computed: Kind) -> bool {
         && (changed.is_resolution_input() || changed == Kind::SiteStatus)
 }
 
-impl StatusTracker {
-    /// Computes and starts tracking the statuses of new or changed documents, as of log position `position` or later.
-    pub async fn of(
-        &mut self,
+impl ComputedStatus {
+    /// Computes the status of each of `views`, which are of one kind, as of log position `position` or later.
+    pub async fn of_each(
         control: &Control,
         views: &[View],
         position: u64,
-    ) -> Result<ComputedStatuses, StatusError> {
-        let mut by_namespace: BTreeMap<(Kind, &str), Vec<View>> = BTreeMap::new();
-        for view in views.iter().filter(|view| is_computed(view.document.kind())) {
-            let key = (view.document.kind(), view.document.namespace());
-            by_namespace.entry(key).or_default().push(view.clone());
-        }
-        let mut found = Vec::new();
-        for ((kind, namespace), views) in by_namespace {
-            match kind {
+        effort: StatusEffort,
+    ) -> Result<Vec<Option<Self>>, StatusError> {
+        let mut statuses = Vec::with_capacity(views.len());
+        for views in views.chunk_by(|a, b| a.document.namespace() == b.document.namespace()) {
+            let namespace = views[0].document.namespace();
+            let is_batch =
+                |few| effort == StatusEffort::Batch && views.len() > few && control.local().site.is_none();
+            let sources =
+                views.iter().map(|view| Arc::new(ProfileStatusSource::of(&view.document, &view.resource)));
+            match views[0].document.kind() {
                 Kind::Site => {
-                    let known = self.sites.entry(namespace.to_owned()).or_default();
-                    for resolved in some_sites(control, namespace, views).await? {
-                        let site = &resolved.facts.document;
-                        let shown = PresenceSnapshot::now(control, site);
-                        found.push((site.clone(), status(control, &resolved, &shown)));
-                        known.insert(site.clone(), TrackedSite { resolved, last_presence: Some(shown) });
-                    }
-                }
-                Kind::Release => found.extend(self.releases.of(control, &views).await?),
-                _ => {
-                    let published = |view: &View| {
-                        (view.document.clone(), ProfileStatusSource::of(&view.document, &view.resource))
+                    let names: Vec<Document> = views.iter().map(|view| view.document.clone()).collect();
+                    let sites = match is_batch(FEW_SITES) {
+                        true => every_site(control, namespace).await?,
+                        false => Arc::new(sites_named(control, namespace, &names).await?),
                     };
-                    let mut changed: BTreeMap<Document, ProfileStatusSource> =
-                        views.iter().map(published).collect();
-                    found.extend(of_profiles(control, namespace, position, &mut changed).await?);
-                    self.profiles.entry(namespace.to_owned()).or_default().extend(changed);
+                    statuses.extend(
+                        names
+                            .iter()
+                            .map(|name| Some(Self::Site(SiteStatusSource::now(control, sites.get(name)?)))),
+                    );
                 }
-            }
-        }
-        Ok(found)
-    }
-
-    /// Stops tracking a deleted document.
-    pub(crate) fn forget(&mut self, document: &Document) {
-        let namespace = document.namespace();
-        self.sites.get_mut(namespace).map(|sites| sites.remove(document));
-        self.profiles.get_mut(namespace).map(|profiles| profiles.remove(document));
-        self.releases.forget(document);
-    }
-
-    /// Recomputes the statuses that may have changed. `changed_namespaces` lists the namespaces in which a status input
-    /// was written, and `poll_presence` says whether to refresh presence too.
-    pub async fn changed_statuses(
-        &mut self,
-        control: &Control,
-        changed_namespaces: &BTreeSet<String>,
-        poll_presence: bool,
-    ) -> Result<ComputedStatuses, StatusError> {
-        let mut found = self.releases.changed(control).await?;
-        for (namespace, sites) in &mut self.sites {
-            let has_moved = changed_namespaces.contains(namespace);
-            if !has_moved && !poll_presence {
-                continue;
-            }
-            if has_moved {
-                let every = every_site(control, namespace).await?;
-                for (document, site) in sites.iter_mut() {
-                    if let Some(now) = every.get(document).filter(|now| !Arc::ptr_eq(now, &site.resolved)) {
-                        *site = TrackedSite { resolved: Arc::clone(now), last_presence: None };
+                Kind::Profile if is_batch(FEW_PROFILES) => {
+                    let counted = Self::counted(control, namespace, sources.collect(), position).await?;
+                    statuses.extend(counted.into_iter().map(Some));
+                }
+                Kind::Profile => {
+                    for source in sources.collect::<Vec<_>>() {
+                        statuses.push(Some(Self::of_profile(control, source, position, effort).await?));
                     }
                 }
-            }
-            // Thousands of sites take milliseconds, so this runs on a blocking thread to avoid delaying other requests.
-            let mut taken = std::mem::take(sites);
-            let own = control.clone();
-            let looked = blocking(move || {
-                let news = taken.iter_mut().filter_map(|(document, site)| {
-                    Some((document.clone(), site.status_if_changed(&own, document, poll_presence)?))
-                });
-                let news: ComputedStatuses = news.collect();
-                (taken, news)
-            });
-            let (back, news) = looked.await?;
-            *sites = back;
-            found.extend(news);
-        }
-        // An edge knows the presence of its own site only, which does not change.
-        let counts = poll_presence && control.local().site.is_none();
-        let durable = *control.node().positions().borrow();
-        for (namespace, profiles) in &mut self.profiles {
-            if counts || changed_namespaces.contains(namespace) {
-                found.extend(of_profiles(control, namespace, durable, profiles).await?);
+                Kind::Release => {
+                    let hubs = release_status::hubs(control).await?;
+                    // A release without content has no status.
+                    statuses.extend(views.iter().map(|view| {
+                        let stored =
+                            view.status().is_object().then(|| ReleaseResourceStatus::of(&view.resource))?;
+                        let text = release_status::served(&stored, &hubs);
+                        Some(Self::Release(Arc::new(stored), text))
+                    }));
+                }
+                _ => statuses.extend(views.iter().map(|_| None)),
             }
         }
-        Ok(found)
+        Ok(statuses)
     }
 
-    /// Recomputes the status of one profile. Returns `None` if it has too many sites to count inline; readers then
-    /// count all profiles in one pass.
-    pub(crate) async fn of_small(
-        &mut self,
+    /// Computes the status again, with counts, as of log position `position`. `is_current` says that nothing has been
+    /// written since it was computed. Returns `None` if it cannot have changed, or its site is gone.
+    pub(crate) async fn refreshed(
+        &self,
         control: &Control,
-        profile: &Document,
         position: u64,
-    ) -> Result<Option<ComputedStatuses>, StatusError> {
-        if profile.kind() == Kind::Release {
-            return self.releases.changed(control).await.map(Some);
-        }
-        let published =
-            self.profiles.get_mut(profile.namespace()).and_then(|profiles| profiles.get_mut(profile));
-        let Some(published) = published else { return Ok(Some(Vec::new())) };
-        let names = vec![profile.name().to_owned()];
-        let sites = sites_of(control, profile.namespace(), position, &names).await?;
-        if sites.len() > FEW_SITES {
-            return Ok(None);
-        }
-        let checks = ProfileChecks::from([(profile.name().to_owned(), published.newest())]);
-        let status = reaches(control, &sites, &checks)
-            .into_values()
-            .filter_map(|reach| published.status_if_changed(reach));
-        Ok(Some(status.map(|status| (profile.clone(), status)).collect()))
+        is_current: bool,
+    ) -> Result<Option<Self>, StatusError> {
+        Ok(match self {
+            Self::Site(source) if is_current => {
+                Some(Self::Site(SiteStatusSource::now(control, &source.site)))
+            }
+            Self::Site(source) => {
+                let name = &source.site.facts.document;
+                let sites = sites_named(control, name.namespace(), std::slice::from_ref(name)).await?;
+                sites.get(name).map(|site| Self::Site(SiteStatusSource::now(control, site)))
+            }
+            // An edge knows the presence of its own site only, which does not change.
+            Self::Profile(..) if is_current && control.local().site.is_some() => None,
+            Self::Profile(source, _) | Self::UncountedProfile(source, _) => {
+                Some(Self::of_profile(control, Arc::clone(source), position, StatusEffort::Counted).await?)
+            }
+            Self::Release(..) if is_current => None,
+            Self::Release(stored, _) => {
+                let text = release_status::served(stored, &release_status::hubs(control).await?);
+                Some(Self::Release(Arc::clone(stored), text))
+            }
+        })
     }
 
-    /// Refreshes the presence of one site, and returns its status if that changed.
-    pub fn refresh_presence(&mut self, control: &Control, document: &Document) -> Option<Value> {
-        self.sites
-            .get_mut(document.namespace())?
-            .get_mut(document)?
-            .status_if_changed(control, document, true)
-    }
-}
-
-impl TrackedSite {
-    /// Returns the site's new status, or `None` if it is unchanged.
-    fn status_if_changed(
-        &mut self,
+    /// Computes the statuses of profiles of one namespace from the counters over all its sites.
+    pub(crate) async fn counted(
         control: &Control,
-        document: &Document,
-        poll_presence: bool,
-    ) -> Option<Value> {
-        if self.last_presence.is_some() && !poll_presence {
-            return None;
+        namespace: &str,
+        sources: Vec<Arc<ProfileStatusSource>>,
+        position: u64,
+    ) -> Result<Vec<Self>, StatusError> {
+        let texts = counted_statuses(control, namespace, position, sources.clone()).await?;
+        Ok(sources.into_iter().zip(texts).map(|(source, text)| Self::Profile(source, text)).collect())
+    }
+
+    /// Returns the status as JSON.
+    pub fn text(&self) -> Cow<'_, str> {
+        match self {
+            Self::Site(source) => serde_json::to_string(&source.to_json()).expect("a value is JSON").into(),
+            Self::Profile(_, text) | Self::UncountedProfile(_, text) | Self::Release(_, text) => {
+                Cow::Borrowed(text)
+            }
         }
-        let now = PresenceSnapshot::now(control, document);
-        if self.last_presence.as_ref().is_some_and(|shown| shown.is_equivalent(&now)) {
-            return None;
+    }
+
+    /// Returns whether clients need not be told of a change from one status to the other.
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Site(one), Self::Site(two)) => one.is_equivalent(two),
+            _ => self.text() == other.text(),
         }
-        let status = status(control, &self.resolved, &now);
-        self.last_presence = Some(now);
-        Some(status)
+    }
+
+    async fn of_profile(
+        control: &Control,
+        source: Arc<ProfileStatusSource>,
+        position: u64,
+        effort: StatusEffort,
+    ) -> Result<Self, StatusError> {
+        let namespace = source.document.namespace();
+        let mut may_be_outdated = true;
+        while let Some(selected) = selected_sites(control, &source, may_be_outdated).await? {
+            if selected.is_complete() {
+                let sites = sites_named(control, namespace, &selected.first).await?;
+                if control.damaged().is_any_in(namespace) {
+                    break;
+                }
+                let text = ProfileReach::of(control, &source, sites.values()).status_text(&source);
+                return Ok(Self::Profile(source, text));
+            }
+            if effort == StatusEffort::Counted {
+                break;
+            }
+            let mut sample = representative_sites(control, &source.document);
+            sample.extend([0, FEW_SITES / 2, FEW_SITES].map(|at| selected.first[at].clone()));
+            let sites = sites_named(control, namespace, &sample).await?;
+            let reach = ProfileReach::of(control, &source, sites.values());
+            if !reach.is_empty() || !may_be_outdated {
+                let text = reach.uncounted_status_text(&source);
+                return Ok(Self::UncountedProfile(source, text));
+            }
+            may_be_outdated = false;
+        }
+        let mut counted = Self::counted(control, namespace, vec![Arc::clone(&source)], position).await?;
+        counted.pop().ok_or_else(|| StatusError::internal("a profile was not counted"))
     }
 }
 
-/// Counts the sites of each profile, and returns the profile statuses that changed.
-async fn of_profiles(
+/// Returns the sites that a profile selects, or `None` if a document is damaged. Only an incomplete list
+/// `may_be_outdated`.
+async fn selected_sites(
     control: &Control,
-    namespace: &str,
-    position: u64,
-    profiles: &mut BTreeMap<Document, ProfileStatusSource>,
-) -> Result<ComputedStatuses, StatusError> {
-    if profiles.is_empty() {
-        return Ok(Vec::new());
+    profile: &ProfileStatusSource,
+    may_be_outdated: bool,
+) -> Result<Option<Arc<SelectedSites>>, StatusError> {
+    if control.damaged().is_any_in(profile.document.namespace()) {
+        return Ok(None);
     }
-    let names: Vec<String> = profiles.keys().map(|document| document.name().to_owned()).collect();
-    let sites = sites_of(control, namespace, position, &names).await?;
-    let own = control.clone();
-    let is_short = sites.len() <= FEW_SITES;
-    let checks: ProfileChecks =
-        names.into_iter().zip(profiles.values().map(ProfileStatusSource::newest)).collect();
-    let count = move || reaches(&own, &sites, &checks);
-    let mut reaches = if is_short { count() } else { blocking(count).await? };
-    let status = |(document, published): (&Document, &mut ProfileStatusSource)| {
-        Some((document.clone(), published.status_if_changed(reaches.remove(document.name())?)?))
-    };
-    Ok(profiles.iter_mut().filter_map(status).collect())
+    let mut stored = None;
+    if profile.selectors.is_none() {
+        let (own, document) = (control.clone(), profile.document.clone());
+        let read = control.read_briefly(move |held| stored_selectors(&own, held, &document));
+        stored = read.await?.map_err(StatusError::internal)?;
+    }
+    let Some(selectors) = profile.selectors.as_ref().or(stored.as_ref()) else { return Ok(None) };
+    match SelectedSites::cached(control, selectors).filter(|_| may_be_outdated) {
+        None => SelectedSites::current(control, selectors).await,
+        cached => Ok(cached),
+    }
 }

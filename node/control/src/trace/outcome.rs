@@ -5,8 +5,6 @@ use driftless_core::name::Kind;
 use driftless_core::resolve::{Inputs, WhyNot, resolve, why_not};
 use driftless_fleet::inputs::NamespaceInputs;
 use driftless_format::time::parse_rfc3339;
-use driftless_model::decode;
-use driftless_model::meta::Condition;
 use driftless_model::resources::overrides::OverrideExpiryView;
 use driftless_model::resources::site_policy::SitePolicyView;
 use driftless_model::v1::change_state::ChangeState;
@@ -136,8 +134,8 @@ fn unresolved(site: &ResolvedSite) -> Option<TraceReason> {
         return Some(TraceReason::new("ResolutionFailed", format!("{reason}: {message}")));
     }
     let empty_is_allowed = SitePolicyView::of(&site.facts.resource).allow_empty;
-    let mut conditions = site.outcome.conditions.iter().map(decode::<Condition>);
-    let message = conditions.find(|condition| condition.r#type == "NoProfile")?.message;
+    let mut conditions = site.outcome.conditions.iter();
+    let message = &conditions.find(|condition| condition.r#type == "NoProfile")?.message;
     (!empty_is_allowed)
         .then(|| TraceReason::new("NoProfile", format!("{message}; the site keeps what it runs")))
 }

@@ -10,7 +10,7 @@ use driftless_core::schema::shape::edit_distance;
 use driftless_fleet::inputs::SitesFacts;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_model::decode;
-use driftless_model::meta::{ObjectMeta, RawResource};
+use driftless_model::meta::RawResource;
 use driftless_model::resources::rollout::RolloutDisruptionBudget;
 use serde::Deserialize;
 use serde_json::Value;
@@ -84,8 +84,7 @@ fn why_uncovered(sites: &SitesFacts, labels: &[String]) -> Option<String> {
             "no site has all of the labels {labels:?}, so the budget would protect nothing"
         ));
     };
-    let mut known: BTreeSet<String> =
-        sites.values().flat_map(|site| ObjectMeta::of(&site.resource).labels.into_keys()).collect();
+    let mut known: BTreeSet<String> = sites.values().flat_map(|site| site.labels().keys().cloned()).collect();
     known.extend(Some(REGION_LABEL.to_owned()).filter(|label| any_site_has(std::slice::from_ref(label))));
     let hint = nearest(missing, &known).map(|label| format!("; the nearest label is {label:?}"));
     Some(format!(

@@ -15,6 +15,7 @@ use driftless_model::resources::overrides::OverrideExpiryView;
 use driftless_model::resources::profile::ProfileSpecView;
 use serde_json::Value;
 
+use super::object_list::ObjectList;
 use super::pinned_revisions::{Pinned, pin, pinned};
 use super::{InputObject, NamespaceInputs, SiteFacts};
 use crate::override_expiry::expiry_of;
@@ -144,13 +145,13 @@ impl PastDocuments {
     /// each of the site's own overrides is treated as expired from its expiry time.
     pub fn inputs(&self, site: &Document) -> Result<Option<(NamespaceInputs, SiteFacts)>, HistoryCompacted> {
         let Some(view) = self.view(site)? else { return Ok(None) };
-        let objects = |kind| -> Result<Vec<InputObject>, HistoryCompacted> {
+        let objects = |kind| -> Result<ObjectList, HistoryCompacted> {
             Ok(self.views(kind)?.into_iter().map(|view| self.applying(view)).collect())
         };
         let mut desired = NamespaceInputs {
             namespace: site.namespace().to_owned(),
             profiles: objects(Kind::Profile)?,
-            selector_overrides: Vec::new(),
+            selector_overrides: Default::default(),
             site_overrides: Default::default(),
             local_written_ms: Default::default(),
             apps: objects(Kind::App)?,
@@ -164,7 +165,7 @@ impl PastDocuments {
             if document.is_local_override() {
                 desired.note_local(&document, self.state(&document)?.as_deref());
             }
-            desired.overrides_of(document.owner()).push(InputObject::of(override_view));
+            desired.overrides_of(document.owner()).insert(InputObject::of(override_view));
         }
         let report = match Document::new(Kind::SiteStatus, site.namespace(), site.name()) {
             Ok(document) => self.view(&document),
@@ -195,24 +196,24 @@ impl NamespaceInputs {
     /// Removes the site's own overrides that had expired by `time_ms`.
     fn remove_expired_overrides(&mut self, site: &Document, resource: &Value, time_ms: u64) {
         let local_ms = self.local_written_ms.get(site.name()).copied();
-        let own = self.overrides_of(Some(site.name()));
-        own.retain(|object| {
+        let kept = self.site_overrides.iter().filter(|object| {
             let is_local = object.name.strip_prefix(site.name()) == Some(".local");
             let written_ms = local_ms.filter(|_| is_local);
             expiry_of(&OverrideExpiryView::of(&object.root), written_ms, resource)
                 .is_none_or(|(at_ms, _)| at_ms > time_ms)
         });
+        self.site_overrides = kept.cloned().collect();
     }
 
     /// Returns whether any profile or app has a rollout target that a site may have activated.
     fn has_targets(&self) -> bool {
-        self.profiles.iter().chain(&self.apps).any(|object| object.specs().nth(1).is_some())
+        self.profiles.iter().chain(self.apps.iter()).any(|object| object.specs().nth(1).is_some())
     }
 
     /// Returns whether any object depends on claims that sites report.
     fn uses_claims(&self) -> bool {
         // An override's selector has the same form as a profile's, and it declares no variables.
-        let mut objects = self.profiles.iter().chain(&self.selector_overrides);
+        let mut objects = self.profiles.iter().chain(self.selector_overrides.iter());
         objects.any(|object| ProfileSpecView::of(&object.root).uses_claims())
     }
 }

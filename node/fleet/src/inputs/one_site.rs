@@ -135,7 +135,7 @@ impl RelevantObjects {
         site: &SiteFacts,
         collected: &NamespaceInputs,
     ) {
-        let own = collected.site_overrides.values().flatten();
+        let own = collected.site_overrides.iter();
         let overrides = collected.selector_overrides.iter().chain(own).map(|object| (Kind::Override, object));
         let objects = collected.profiles.iter().map(|object| (Kind::Profile, object)).chain(overrides);
         let document = |(kind, object): (Kind, &InputObject)| {

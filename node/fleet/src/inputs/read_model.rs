@@ -17,6 +17,7 @@ use driftless_core::replica::{Replica, View};
 use driftless_core::store::StoreError;
 use serde_json::json;
 
+use super::compact::SharedSiteParts;
 use super::{InputObject, NamespaceInputs, PinnedRevisionCache, SiteFacts, archive, profiles_and_overrides};
 use crate::follower::ChangeCursor;
 
@@ -32,7 +33,10 @@ pub type SitesFacts = Arc<BTreeMap<Document, Arc<SiteFacts>>>;
 pub struct ReadModel {
     /// Cache of pinned revisions.
     pub pins: PinnedRevisionCache,
-    follower: ChangeCursor,
+    objects_cursor: ChangeCursor,
+    sites_cursor: ChangeCursor,
+    /// `None` unless the model is compact.
+    shared: Option<SharedSiteParts>,
     objects: BTreeMap<String, NamespaceCache<NamespaceInputs>>,
     sites: BTreeMap<String, NamespaceCache<BTreeMap<Document, Arc<SiteFacts>>>>,
 }
@@ -54,6 +58,20 @@ impl<T> NamespaceCache<T> {
 }
 
 impl ReadModel {
+    /// Creates a model whose [`SiteFacts`] share what they have in common, and so take about a tenth of the memory.
+    pub fn compact() -> Self {
+        Self { shared: Some(SharedSiteParts::default()), ..Self::default() }
+    }
+
+    /// Returns one site, or `None` if it does not exist. Reads no other site, and does not cache this one.
+    pub fn site(&mut self, replica: &Replica, site: &Document) -> Result<Option<Arc<SiteFacts>>, StoreError> {
+        let part = self.sites.get(site.namespace()).filter(|part| part.damaged.is_empty());
+        match part.and_then(|part| part.cached.get(site)).filter(|known| known.is_current(replica)) {
+            Some(known) => Ok(Some(Arc::clone(known))),
+            None => Ok(SiteFacts::collect(replica, site)?.map(|facts| stored(self.shared.as_mut(), facts))),
+        }
+    }
+
     /// Returns a namespace's objects, like [`NamespaceInputs::collect`], including staged writes.
     ///
     /// Reads only the objects changed since the last call, and returns the same `Arc` if there are none.
@@ -76,7 +94,7 @@ impl ReadModel {
         replica: &Replica,
         namespace: &str,
     ) -> Result<(Arc<NamespaceInputs>, BTreeSet<Document>), StoreError> {
-        self.follow(replica);
+        self.follow_objects(replica);
         // Remove the entry while updating it, so that after an error the next request rebuilds it.
         let mut part = match self.objects.remove(namespace) {
             Some(part) => part,
@@ -137,7 +155,7 @@ impl ReadModel {
         namespace: &str,
         limit: usize,
     ) -> Result<Option<(SitesFacts, BTreeSet<Document>)>, StoreError> {
-        self.follow(replica);
+        self.follow_sites(replica);
         let NamespaceCache { cached: known, outdated, damaged } =
             self.sites.entry(namespace.to_owned()).or_insert_with(|| {
                 NamespaceCache::new(
@@ -150,7 +168,9 @@ impl ReadModel {
             outdated.remove(&site);
             let known = Arc::make_mut(known);
             match facts {
-                Some(facts) => drop(known.insert(site, Arc::new(facts))),
+                Some(facts) => {
+                    drop(known.insert(facts.document.clone(), stored(self.shared.as_mut(), facts)))
+                }
                 None => drop(known.remove(&site)),
             }
         }
@@ -172,22 +192,26 @@ impl ReadModel {
         }
     }
 
-    /// Marks the documents changed since the last request as outdated.
-    fn follow(&mut self, replica: &Replica) {
-        let delta = self.follower.poll(replica);
-        if delta.authority_changed || self.objects.len() >= NAMESPACES_MAX {
-            self.objects.clear();
-        }
-        if delta.documents.is_none() || self.sites.len() >= NAMESPACES_MAX {
-            self.objects.clear();
+    /// Marks the sites changed since the last request for sites as outdated.
+    fn follow_sites(&mut self, replica: &Replica) {
+        let changed = self.sites_cursor.poll(replica).documents;
+        if changed.is_none() || self.sites.len() >= NAMESPACES_MAX {
             self.sites.clear();
         }
+        for site in changed.into_iter().flatten().filter_map(site_of) {
+            self.sites.get_mut(site.namespace()).map(|part| part.outdated.insert(site));
+        }
+    }
+
+    /// Marks the objects changed since the last request for objects as outdated.
+    fn follow_objects(&mut self, replica: &Replica) {
+        let delta = self.objects_cursor.poll(replica);
+        if delta.authority_changed || delta.documents.is_none() || self.objects.len() >= NAMESPACES_MAX {
+            self.objects.clear();
+        }
         for document in delta.documents.into_iter().flatten() {
-            let namespace = document.namespace();
-            if let Some(site) = site_of(document) {
-                self.sites.get_mut(namespace).map(|part| part.outdated.insert(site));
-            } else if matches!(document.kind(), Kind::Profile | Kind::Override | Kind::App | Kind::Release)
-                && let Some(part) = self.objects.get_mut(namespace)
+            if matches!(document.kind(), Kind::Profile | Kind::Override | Kind::App | Kind::Release)
+                && let Some(part) = self.objects.get_mut(document.namespace())
             {
                 part.outdated.insert(document.clone());
                 part.outdated.extend(archive::origin(document).map(|(profile, _)| profile));
@@ -200,6 +224,13 @@ impl ReadModel {
 pub fn site_of(document: &Document) -> Option<Document> {
     let is_of_site = matches!(document.kind(), Kind::Site | Kind::SiteStatus);
     is_of_site.then(|| Document::new(Kind::Site, document.namespace(), document.name()).ok())?
+}
+
+fn stored(shared: Option<&mut SharedSiteParts>, facts: SiteFacts) -> Arc<SiteFacts> {
+    Arc::new(match shared {
+        Some(shared) => shared.compact(facts),
+        None => facts,
+    })
 }
 
 /// Converts the error for a single damaged record to `None`. Damage to the whole store remains an error.

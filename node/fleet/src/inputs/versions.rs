@@ -62,7 +62,7 @@ impl NamespaceInputs {
     /// Omits stored revisions, which would keep the target of an undone rollout in use.
     pub fn selected_versions(&self) -> BTreeMap<String, (String, String)> {
         let mut selected = BTreeMap::new();
-        for app in &self.apps {
+        for app in self.apps.iter() {
             for (channel, version) in AppResourceSpec::of(&app.root).channels {
                 selected.insert(format!("app/{}/{channel}", app.name), (app.name.to_string(), version));
             }
@@ -99,7 +99,8 @@ impl NamespaceInputs {
         for (.., moves) in self.moving() {
             for near in moves.counting().filter(|found| found.nears(&subject)) {
                 if site.admitted(moves, &near.slot).is_none_or(|run| run.id != near.id) {
-                    later.get_or_insert_with(|| site.clone()).activated.insert(near.id.clone(), u64::MAX);
+                    let later = later.get_or_insert_with(|| site.clone());
+                    Arc::make_mut(&mut later.activated).insert(near.id.clone(), u64::MAX);
                 }
             }
         }
@@ -107,7 +108,7 @@ impl NamespaceInputs {
     }
 
     fn overrides(&self) -> impl Iterator<Item = &InputObject> {
-        self.selector_overrides.iter().chain(self.site_overrides.values().flatten())
+        self.selector_overrides.iter().chain(self.site_overrides.iter())
     }
 
     fn is_stored_revision(&self, profile: &InputObject) -> bool {

@@ -67,8 +67,7 @@ pub(super) fn of_document(
 /// a failed app.
 pub(super) fn of_site(site: &ResolvedSite, now_ms: u64, source: &EventReporter) -> Vec<KubernetesEvent> {
     let event = |id: &str, class, reason: &str, message: &str| {
-        // Most sites have no event, so the metadata is decoded only for those that do.
-        let uid = ObjectMeta::of(&site.facts.resource).uid;
+        let uid = site.facts.uid().map(str::to_owned);
         InvolvedObject { document: &site.facts.document, uid, source }
             .event(id, class, reason, message, now_ms)
     };

@@ -217,6 +217,10 @@ pub(crate) async fn delete(change: MutatingRequest) -> WriteResponse {
     if !outcome.deleted {
         return respond(&api, outcome, is_dry_run, vec![], None).await;
     }
+    // Watches must get the deletion before this client's next write.
+    api.feed(ResourceType::Documents(document.kind()))
+        .one(&api, &document, ReadConsistency::Documents)
+        .await?;
     let details = ApiStatusDetails {
         name: Some(document.name().to_owned()),
         group: Some(crate::GROUP.to_owned()),
@@ -251,7 +255,7 @@ pub(crate) async fn delete_collection(change: MutatingRequest) -> WriteResponse 
     feed.catch_up(&api, ReadConsistency::Documents).await?;
     let selected: Vec<Document> = {
         let changes = feed.changes();
-        let objects = changes.objects(None).filter(|object| filter.selects(object.selectable()));
+        let objects = changes.objects(None).filter(|object| filter.lists_object(&feed, object));
         objects
             .filter_map(|object| Document::new(kind, &object.name.namespace, &object.name.name).ok())
             .collect()
@@ -296,8 +300,8 @@ async fn respond(
     body_warnings: Vec<String>,
     ignored: Option<warnings::WarningCode>,
 ) -> WriteResponse {
-    let WriteOutcome { view, created, warnings, .. } = outcome;
-    let after = after_write(api, &view, is_dry_run).instrument(trace_span!("answer")).await?;
+    let WriteOutcome { view, created, warnings, deleted } = outcome;
+    let after = after_write(api, &view, is_dry_run, deleted).instrument(trace_span!("answer")).await?;
     let is_profile_preview = is_dry_run && view.document.kind() == Kind::Profile;
     let ignored_in_status =
         if is_profile_preview { Some(warnings::WarningCode::NothingMatched) } else { None };

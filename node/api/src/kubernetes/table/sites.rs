@@ -27,8 +27,14 @@ type DriftReportView = ResourceView<DriftReportSpec>;
 const PROBLEM_CONDITIONS: [&str; 6] =
     ["Ambiguous", "Denied", "Deprecated", "Held", "ResolutionFailed", "NoProfile"];
 
-pub(super) fn site_cells(resources: &[Value], now_ms: u64) -> TableCells {
-    let sites: Vec<SiteView> = resources.iter().map(decode).collect();
+pub(super) fn site_cells(
+    resources: &[Value],
+    statuses: Vec<Option<ServedSiteStatus>>,
+    now_ms: u64,
+) -> TableCells {
+    let sites = resources.iter().map(decode::<SiteView>).zip(statuses);
+    let sites: Vec<SiteView> =
+        sites.map(|(site, status)| SiteView { status: status.unwrap_or(site.status), ..site }).collect();
     // Fleets without clusters see the column of apps only in wide tables.
     let has_cluster = sites.iter().any(|site| site.status.cluster.is_some());
     // The same goes for the column of health in fleets where no site reports it.

@@ -1,8 +1,9 @@
 //! Tests that the cache of resolved sites matches uncached resolution, at a cost proportional to the changes.
 
-use driftless_control::read_model::profile_status::{ProfileStatusSource, reaches};
+use driftless_control::read_model::profile_status::{ProfileReach, ProfileStatusSource};
 use driftless_control::read_model::resolved_site::{ResolutionSummary, ResolvedSite};
 use driftless_control::read_model::resolved_sites::every_site;
+use driftless_control::read_model::site_status::SiteStatusSource;
 use driftless_core::testing::random::{Random, seeds};
 use driftless_fleet::inputs::{NamespaceInputs, PinnedRevisionCache, SiteFacts};
 
@@ -39,7 +40,9 @@ async fn cached_sites_and_statuses_match_uncached_resolution() {
             };
             let expected = each_alone(&rig).await;
             let cached = every_site(&rig.api, "acme").await.unwrap();
-            let shown = |site: &Arc<ResolvedSite>| format!("{:?} {:?}", site.facts, site.outcome);
+            let shown = |site: &Arc<ResolvedSite>| {
+                format!("{:?} {} {:?}", site.facts.labels(), site.facts.reported_status(), site.outcome)
+            };
             let [cached_shown, expected_shown] =
                 [cached.values().map(shown).collect::<Vec<_>>(), expected.iter().map(shown).collect()];
             assert_eq!(cached_shown, expected_shown, "seed {seed}, step {step}");
@@ -50,8 +53,7 @@ async fn cached_sites_and_statuses_match_uncached_resolution() {
                     json!({"moves": status["moves"], "since": status["since"], "base": status["base"]});
                 let document = Document::new(Kind::Profile, "acme", &name).unwrap();
                 let source = ProfileStatusSource::of(&document, &profile);
-                let checks = [(name.clone(), source.newest())].into();
-                let counted = reaches(&rig.api, &expected, &checks)[&name].status(&source);
+                let counted = ProfileReach::of(&rig.api, &source, &expected).status(&source);
                 assert_eq!(status, counted, "seed {seed}, step {step}");
             }
             shared += cached.values().filter(|site| Arc::strong_count(&site.outcome) > 1).count();
@@ -60,6 +62,53 @@ async fn cached_sites_and_statuses_match_uncached_resolution() {
     }
     let is_covered = shared > 100 && failed > 100;
     assert!(is_covered || seeds(16).count() < 16, "the cases have {shared} shared and {failed} failed sites");
+}
+
+#[tokio::test]
+async fn statuses_by_difference_match_counting_from_scratch() {
+    let mut wide = 0;
+    for seed in seeds(4) {
+        let (mut random, rig) = (Random::new(seed), ApiHarness::hub());
+        // The first eight sites change, so the stores are sometimes few and sometimes many.
+        for number in 8..71 {
+            put_directly(&rig, Kind::Site, &format!("s{number}"), site("", "nl")).await;
+        }
+        for step in 0..60 {
+            for _ in 0..=random.below(3) {
+                change(&rig, 8, &mut random).await;
+            }
+            let name = format!("s{}", random.below(8));
+            rig.bench.set_presence(
+                "acme",
+                &name,
+                SitePresence { is_connected: random.chance(500), ..Default::default() },
+            );
+            // A list refreshes presence only once a second, or after a write.
+            report(&rig, "s70", json!({"active": {"configHash": step.to_string()}})).await;
+            let paths = [
+                PROFILES.to_owned(),
+                format!("{PROFILES}/p{}", random.below(4)),
+                format!("{ACME}/sites"),
+                format!("{ACME}/sites/{name}"),
+            ];
+            let answer = rig.get(random.pick(&paths).unwrap()).await.json();
+            let expected = each_alone(&rig).await;
+            for object in answer["items"].as_array().map_or(std::slice::from_ref(&answer), Vec::as_slice) {
+                let Some(name) = object["metadata"]["name"].as_str() else { continue };
+                let status = match expected.iter().find(|site| site.facts.document.name() == name) {
+                    Some(site) => SiteStatusSource::now(&rig.api, site).to_json(),
+                    None => {
+                        let document = Document::new(Kind::Profile, "acme", name).unwrap();
+                        let source = ProfileStatusSource::of(&document, object);
+                        ProfileReach::of(&rig.api, &source, &expected).status(&source)
+                    }
+                };
+                assert_eq!(object["status"], status, "seed {seed}, step {step}, {name}");
+                wide += usize::from(status["matched"].as_u64() > Some(64));
+            }
+        }
+    }
+    assert!(wide > 10 || seeds(4).count() < 4, "{wide} profiles had many sites");
 }
 
 #[test]

@@ -72,7 +72,10 @@ impl AffectedSitesIndex {
         let is_meant = |name: &str| {
             site.is_none_or(|site| site == name)
                 && (labels.is_empty()
-                    || namespace.sites.get(name).is_some_and(|site| labels.matches(&site.facts.resource)))
+                    || namespace
+                        .sites
+                        .get(name)
+                        .is_some_and(|site| labels.matches_labels(|key| site.label(key))))
         };
         match self.sites(document) {
             Some(sites) => sites.iter().any(|name| is_meant(name)),

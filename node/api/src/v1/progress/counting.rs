@@ -53,8 +53,9 @@ pub(super) async fn count(
     }
     blocking(move || {
         let sites = namespaces.iter().flat_map(|sites| sites.values()).map(Arc::as_ref);
-        let selected =
-            sites.filter(|site| selector.matches(&site.facts.resource) || site.outcome.has_unknown_labels());
+        let selected = sites.filter(|site| {
+            selector.matches_labels(|key| site.label(key)) || site.outcome.has_unknown_labels()
+        });
         tally(&changes, selected, &deliveries)
     })
     .await

@@ -20,14 +20,14 @@ struct ModelObject {
 
 impl ModelObject {
     fn state(&self) -> FeedObjectState {
-        let metadata = json!({"uid": self.uid, "labels": {"tier": self.tier}});
+        let metadata = json!({"uid": self.uid.to_string(), "labels": {"tier": self.tier.to_string()}});
         FeedObjectState {
             position: self.position,
             written: Arc::new(EncodedResource::new(
                 &json!({"metadata": metadata, "spec": self.content}),
                 true,
             )),
-            status: Some(self.status.to_string().into()),
+            status: Some(status(self.status)),
         }
     }
 }
@@ -71,8 +71,11 @@ impl ModelInformer {
 }
 
 fn selects(tier: Option<u64>, object: &FeedObject) -> bool {
-    let labels = &object.state.written.selectable["metadata"]["labels"];
-    tier.is_none_or(|tier| labels["tier"] == tier)
+    tier.is_none_or(|tier| object.state.written.label("tier") == Some(&tier.to_string()))
+}
+
+fn status(value: u64) -> ComputedStatus {
+    ComputedStatus::Release(Arc::default(), value.to_string().into())
 }
 
 fn shown(object: &FeedObject) -> Value {
@@ -138,7 +141,7 @@ fn informer_cache_converges_to_list() {
             let expected: BTreeMap<FeedKey, Value> = selected
                 .map(|(name, known)| {
                     let metadata =
-                        json!({"resourceVersion": "", "uid": known.uid, "labels": {"tier": known.tier}});
+                        json!({"resourceVersion": "", "uid": known.uid.to_string(), "labels": {"tier": known.tier.to_string()}});
                     (
                         name.clone(),
                         json!({"metadata": metadata, "spec": known.content, "status": known.status}),
@@ -187,8 +190,8 @@ fn only_visible_differences_create_changes() {
     let known = ModelObject { uid: 1, tier: 1, content: 1, status: 1, position: 1 };
     changes.set(&numbers, 1, name(1), Some(known.state()));
     changes.set(&numbers, 2, name(1), Some(ModelObject { position: 2, ..known }.state()));
-    changes.set_status(&numbers, 3, name(1), "1".into());
-    changes.set_status(&numbers, 3, name(2), "1".into());
+    let object = Arc::clone(changes.object(&name(1)).unwrap());
+    changes.set_status(&numbers, 3, &object, status(1));
     changes.set(&numbers, 3, name(2), None);
     assert_eq!((changes.last(), changes.after(0).unwrap().count()), (1, 1));
 }
@@ -221,4 +224,24 @@ fn large_objects_evict_old_changes_earlier() {
     }
     let kept = changes.after(changes.last() - 9).unwrap().count();
     assert_eq!((kept, changes.after(changes.last() - 11).err()), (9, Some(VersionExpired)));
+}
+
+#[test]
+fn slow_reader_cannot_restore_an_older_state() {
+    let numbers = ChangeCounter::default();
+    let mut changes = FeedState::new(&numbers, 0);
+    let at = |position| Some(ModelObject { uid: 1, tier: 1, content: position, status: 0, position }.state());
+    changes.set(&numbers, 1, name(1), at(1));
+    let old = Arc::clone(changes.object(&name(1)).unwrap());
+    changes.set(&numbers, 3, name(1), at(3));
+    let new = Arc::clone(changes.object(&name(1)).unwrap());
+    changes.set(&numbers, 2, name(1), at(2));
+    changes.set_status(&numbers, 4, &old, status(1));
+    changes.set_status(&numbers, 2, &new, status(1));
+    assert_eq!(changes.last(), new.number);
+    changes.set(&numbers, 5, name(1), None);
+    changes.set(&numbers, 4, name(1), at(4));
+    changes.complete_to(7, 0);
+    changes.set(&numbers, 6, name(2), at(6));
+    assert_eq!(changes.object_count(), 0);
 }

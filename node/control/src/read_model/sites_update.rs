@@ -2,7 +2,7 @@
 //!
 //! | change | affects |
 //! | --- | --- |
-//! | a site, or a fact in its report | that site |
+//! | a site, one of its overrides, or a fact in its report | that site |
 //! | a profile, apart from its selector and lifecycle | the sites that it applied to |
 //! | another change of a profile or an override | the sites that it may select by their labels |
 //! | the catalog | all sites |
@@ -12,12 +12,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use driftless_core::name::Document;
+use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::ResolutionKey;
 use driftless_fleet::inputs::{AffectedSites, NamespaceInputs, SiteFacts, SitesFacts};
 
-use super::{FEW_SITES, NamespaceSites, ResolvedSiteMap};
-use crate::read_model::resolved_site::{ResolutionSummary, ResolvedSite};
+use super::resolved_site::{ResolutionSummary, ResolvedSite, ResolvedSiteMap};
 use crate::threads::Threads;
 
 /// Input for one incremental update of a namespace's resolved sites.
@@ -27,9 +26,11 @@ pub(super) struct SitesUpdate {
     new_inputs: Arc<NamespaceInputs>,
     facts: SitesFacts,
     /// Damaged documents of the namespace, which are missing from `new_inputs` and `facts`.
-    damaged: BTreeSet<Document>,
-    /// Profiles, overrides and catalog documents that changed.
-    objects: Vec<Document>,
+    pub(super) damaged: BTreeSet<Document>,
+    /// Profiles, selector overrides and catalog documents that changed.
+    pub(super) objects: Vec<Document>,
+    /// Sites whose known resolution is of no use, as after a change to one of their own overrides.
+    invalid: BTreeSet<Document>,
     /// Whether every changed object still selects the same sites. If so, sites that shared a resolution still share
     /// one.
     keeps_sites: bool,
@@ -38,29 +39,47 @@ pub(super) struct SitesUpdate {
 }
 
 impl SitesUpdate {
-    /// Plans an update. `changed` lists the sites whose own documents changed; `None` means that any may have.
+    /// Plans an update that checks every site. `then` are the inputs of the `known` resolutions, if they were kept.
     pub(super) fn new(
-        known: &NamespaceSites,
+        known: ResolvedSiteMap,
+        then: Option<Arc<NamespaceInputs>>,
         now: Arc<NamespaceInputs>,
         facts: SitesFacts,
-        changed: Option<BTreeSet<Document>>,
     ) -> Self {
-        let then = Arc::clone(known.desired.as_ref().unwrap_or(&now));
-        let objects = if Arc::ptr_eq(&then, &now) { vec![] } else { now.changed_since(&then) };
+        let mut invalid = if then.is_some() { BTreeSet::new() } else { known.keys().cloned().collect() };
+        let then = then.unwrap_or_else(|| Arc::clone(&now));
+        let mut objects = now.changed_since(&then);
+        objects.retain(|object| {
+            let site = object.owner().filter(|_| object.kind() == Kind::Override);
+            invalid.extend(site.and_then(|site| Document::new(Kind::Site, object.namespace(), site).ok()));
+            site.is_none()
+        });
         let keeps_sites = objects.iter().all(|object| now.keeps_sites(&then, object));
-        let mut sites = changed.filter(|_| keeps_sites);
-        if let Some(sites) = sites.as_mut().filter(|_| !objects.is_empty()) {
-            sites.extend(known.reached_by(objects.iter().map(Document::name)).chain(&known.failed).cloned());
-        }
+        let damaged = BTreeSet::new();
         Self {
-            known: Arc::clone(&known.sites),
+            known,
             old_inputs: then,
             new_inputs: now,
             facts,
-            damaged: known.damaged.clone(),
+            damaged,
             objects,
+            invalid,
             keeps_sites,
-            sites,
+            sites: None,
+        }
+    }
+
+    /// Restricts the update, if the changed objects allow it, to the sites whose own documents have `changed` and those
+    /// that each changed profile `concerned` before.
+    pub(super) fn restrict<'a, I: Iterator<Item = &'a Document>>(
+        &mut self,
+        mut changed: BTreeSet<Document>,
+        concerned: impl Fn(&str) -> I,
+    ) {
+        if self.keeps_sites {
+            changed.extend(self.objects.iter().flat_map(|profile| concerned(profile.name())).cloned());
+            changed.extend(self.invalid.iter().cloned());
+            self.sites = Some(changed);
         }
     }
 
@@ -82,7 +101,6 @@ impl SitesUpdate {
         let reaches = AffectedSites::of(&self.old_inputs, &self.new_inputs, &self.objects);
         // Built lazily, because most site reports require no resolution and hence no selector matching.
         let many = std::sync::OnceLock::new();
-        let is_short = sites.len() <= FEW_SITES;
         let parts = threads.spread(&sites, |sites| {
             let mut alike = BTreeMap::new();
             // New summaries, keyed by the address of the shared summary that each replaces.
@@ -92,17 +110,9 @@ impl SitesUpdate {
                 if let Some(outcome) = before.and_then(|before| replaced.get(&before)) {
                     return Arc::clone(outcome);
                 }
-                let inputs = match known
-                    .filter(|known| is_short && self.keeps_sites && known.outcome.failed.is_none())
-                {
+                let inputs = match known.filter(|known| self.keeps_sites && known.outcome.failed.is_none()) {
                     // The site's profiles are already known, so only their selectors need evaluating.
-                    Some(known) => {
-                        let mut inputs = self.new_inputs.inputs(facts);
-                        inputs
-                            .profiles
-                            .retain(|profile| known.outcome.profiles.iter().any(|name| name == profile.name));
-                        inputs
-                    }
+                    Some(known) => self.new_inputs.inputs_among(facts, &known.outcome.profiles),
                     None => many.get_or_init(|| self.new_inputs.of_many()).inputs(facts),
                 };
                 let Some(likeness) = ResolutionKey::of(&inputs) else {
@@ -119,7 +129,10 @@ impl SitesUpdate {
                     updated.push((site.clone(), None));
                     continue;
                 };
-                let known = self.known.get(site).filter(|known| is_alike(&known.facts, facts));
+                let known = self
+                    .known
+                    .get(site)
+                    .filter(|known| !self.invalid.contains(site) && is_alike(&known.facts, facts));
                 let outcome = match known {
                     Some(known) if !self.is_affected(known, &reaches) => {
                         if Arc::ptr_eq(&known.facts, facts) {
