@@ -308,6 +308,10 @@ impl LocalNode for BackendNode {
         self.0.presence_changes(after)
     }
 
+    fn presence_changes(&self, after: u64) -> Option<(u64, Option<Vec<Scope>>)> {
+        self.0.presence_changes(after)
+    }
+
     fn has_link_to_hub(&self, key: Author) -> bool {
         self.backend.has_link_to_hub(key)
     }

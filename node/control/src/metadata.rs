@@ -114,7 +114,7 @@ pub(crate) fn compact_ownership(stored: &Value) -> Option<CompactOwnership<'_>> 
 
 /// Converts a stored resource to its served form without `managedFields`.
 pub fn into_served_unmanaged(mut stored: Value) -> Value {
-    stored.get_mut("metadata").map(decode_reserved);
+    stored.get_mut("metadata").and_then(decode_reserved);
     stored
 }
 

@@ -91,7 +91,7 @@ async fn statuses_by_difference_match_counting_from_scratch() {
                 format!("{ACME}/sites"),
                 format!("{ACME}/sites/{name}"),
             ];
-            let answer = rig.get(random.pick(&paths).as_str()).await.json();
+            let answer = rig.get(random.pick(&paths).unwrap()).await.json();
             let expected = each_alone(&rig).await;
             for object in answer["items"].as_array().map_or(std::slice::from_ref(&answer), Vec::as_slice) {
                 let Some(name) = object["metadata"]["name"].as_str() else { continue };
