@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail, ensure};
 use clap::{Parser, Subcommand};
 
+use crate::measurements::compare::peers::PeerComparison;
 use crate::measurements::soak::Soak;
 use crate::measurements::{
-    commits, compare, embedded, flash, hello, join, memory, merge, reopen, replay, resolve, swarm, visible,
-    wire,
+    commits, compare, embedded, flash, hello, join, memory, merge, reopen, replay, resolve, sites, swarm,
+    visible, wire,
 };
 use crate::options::BenchOptions;
 use crate::report::environment::Environment;
@@ -28,8 +29,10 @@ pub(crate) struct BenchCli {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum BenchCommand {
-    /// Run one workload on Driftless, NATS with leaf nodes and etcd: latency, CPU, traffic, memory, lost writes
-    Peers,
+    /// Run one workload on Driftless, NATS, etcd and kube-apiserver: latency, CPU, traffic, memory
+    Peers(PeerComparison),
+    /// A hub with 10 to 100,000 sites: a PATCH that selects all, memory per site, kubectl get sites
+    Sites,
     /// Latency of one PATCH and one GET at a hub with 2,000 sites, broken down by write step
     Write,
     /// Durable commits per second, compared with raw fdatasync appends and raw sled
@@ -115,6 +118,9 @@ impl BenchCli {
         if let BenchCommand::Fleet(fleet) = what {
             return run(&fleet.command(), |options| fleet.measure(options.quick), options);
         }
+        if let BenchCommand::Peers(peers) = what {
+            return run(&peers.command(), |options| peers.measure(options), options);
+        }
         if let BenchCommand::Soak(soak) = what {
             return run(&soak.command(), |options| soak.measure(options), options);
         }
@@ -124,7 +130,8 @@ impl BenchCli {
 }
 
 /// Command lines that `all` runs, and the report shows, in addition to [`MEASUREMENTS`].
-pub(crate) const EXTRA_RUNS: [&str; 9] = [
+pub(crate) const EXTRA_RUNS: [&str; 10] = [
+    "peers",
     "rollouts --store redb",
     "memory --store redb",
     "flash --store redb",
@@ -137,7 +144,7 @@ pub(crate) const EXTRA_RUNS: [&str; 9] = [
 ];
 
 /// Command lines that `all --quick` runs in addition to [`MEASUREMENTS`].
-pub(crate) const EXTRA_RUNS_QUICK: [&str; 3] = ["flash --store redb", "soak", "fleet"];
+pub(crate) const EXTRA_RUNS_QUICK: [&str; 4] = ["peers", "flash --store redb", "soak", "fleet"];
 
 /// Runs every measurement in its own process, so that one run's memory does not distort the next and a failed run does
 /// not lose the others' results.
@@ -175,7 +182,7 @@ pub(crate) type MeasurementFn = fn(&BenchOptions) -> anyhow::Result<Section>;
 
 /// Every measurement, by the name of its command.
 pub(crate) const MEASUREMENTS: [(&str, MeasurementFn); 23] = [
-    ("peers", compare::peers::measure),
+    ("sites", sites::measure),
     ("write", commits::write::measure),
     ("commits", commits::measure),
     ("merge", merge::measure),
@@ -203,7 +210,7 @@ pub(crate) const MEASUREMENTS: [(&str, MeasurementFn); 23] = [
 impl BenchCommand {
     fn includes(&self, name: &str) -> bool {
         let only = match self {
-            Self::Peers => "peers",
+            Self::Sites => "sites",
             Self::Write => "write",
             Self::Crowd => "crowd",
             Self::Commits => "commits",
@@ -226,7 +233,12 @@ impl BenchCommand {
             Self::Flash => "flash",
             Self::Reopen => "reopen",
             Self::Memory => "memory",
-            Self::All | Self::Fleet(_) | Self::Soak(_) | Self::Report { .. } | Self::Child { .. } => {
+            Self::All
+            | Self::Peers(_)
+            | Self::Fleet(_)
+            | Self::Soak(_)
+            | Self::Report { .. }
+            | Self::Child { .. } => {
                 return false;
             }
         };
@@ -260,6 +272,7 @@ mod tests {
             assert!(matches!(
                 parsed(command).what,
                 BenchCommand::Rollouts
+                    | BenchCommand::Peers(_)
                     | BenchCommand::Memory
                     | BenchCommand::Flash
                     | BenchCommand::Reopen

@@ -11,6 +11,7 @@ pub(crate) mod merge;
 pub(crate) mod reopen;
 pub(crate) mod replay;
 pub(crate) mod resolve;
+pub(crate) mod sites;
 pub(crate) mod soak;
 pub(crate) mod swarm;
 pub(crate) mod visible;

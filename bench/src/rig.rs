@@ -4,6 +4,8 @@ pub(crate) mod child;
 pub(crate) mod common;
 pub(crate) mod disk;
 pub(crate) mod fleet;
+pub(crate) mod fleet_profile;
+pub(crate) mod http;
 pub(crate) mod operator;
 pub(crate) mod pair;
 pub(crate) mod prober;

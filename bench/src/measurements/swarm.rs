@@ -10,6 +10,7 @@ mod edge;
 mod edges;
 pub(crate) mod page;
 pub(crate) mod parts;
+mod reports;
 pub(crate) mod rollouts;
 pub(crate) mod watchers;
 

@@ -1,6 +1,12 @@
 //! Memory, disk and CPU statistics of a process, read from `/proc`.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
 use anyhow::Context as _;
+
+/// `USER_HZ`: Linux reports CPU time in hundredths of a second, whatever the kernel's own tick rate.
+const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Resident memory of a process, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -61,10 +67,50 @@ pub(crate) fn thread_cpu_seconds() -> f64 {
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-/// Returns the CPU time of a process in seconds.
+/// A stopwatch for the CPU time of processes, from the scheduler's nanosecond counters of their threads.
+pub(crate) struct CpuTimer(Vec<CpuReading>);
+
+struct CpuReading {
+    pid: u32,
+    ticked_seconds: f64,
+    threads_ns: BTreeMap<PathBuf, u64>,
+}
+
+impl CpuTimer {
+    pub(crate) fn start(pids: &[u32]) -> anyhow::Result<Self> {
+        pids.iter().map(|pid| CpuReading::of(*pid)).collect::<anyhow::Result<_>>().map(Self)
+    }
+
+    /// Returns the CPU time of all the processes since the start.
+    pub(crate) fn seconds(&self) -> anyhow::Result<f64> {
+        self.0.iter().map(|before| Ok(CpuReading::of(before.pid)?.seconds_since(before))).sum()
+    }
+}
+
+impl CpuReading {
+    fn of(pid: u32) -> anyhow::Result<Self> {
+        let mut threads_ns = BTreeMap::new();
+        for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+            let path = thread?.path().join("schedstat");
+            // The thread may have exited since it was listed.
+            let Ok(text) = std::fs::read_to_string(&path) else { continue };
+            threads_ns.insert(path, text.split(' ').next().context("a run time")?.parse()?);
+        }
+        anyhow::ensure!(!threads_ns.is_empty(), "the kernel has no scheduler statistics for process {pid}");
+        Ok(Self { pid, ticked_seconds: cpu_seconds(pid)?, threads_ns })
+    }
+
+    fn seconds_since(&self, before: &Self) -> f64 {
+        let earlier = |thread| before.threads_ns.get(thread).copied().unwrap_or(0);
+        let ns: u64 = self.threads_ns.iter().map(|(thread, ns)| ns.saturating_sub(earlier(thread))).sum();
+        let (exact, ticked) = (ns as f64 / 1e9, self.ticked_seconds - before.ticked_seconds);
+        // Only the ticks include threads that have exited, which shows as more than their rounding error.
+        if ticked > exact + 2.0 / TICKS_PER_SECOND { ticked } else { exact }
+    }
+}
+
+/// Returns the CPU time of a process in seconds, in steps of 10 ms.
 pub(crate) fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
-    /// `USER_HZ`: Linux reports CPU time in hundredths of a second, whatever the kernel's own tick rate.
-    const TICKS_PER_SECOND: f64 = 100.0;
     let path = format!("/proc/{pid}/stat");
     let text = std::fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
     // The name in parentheses may contain any character. User and system time are the 12th and 13th fields after it.

@@ -34,6 +34,11 @@ pub(crate) fn patch(value: u64) -> Value {
     json!({"spec": {"values": {"service": {"replicas": value}}}})
 }
 
+/// Returns [`patch`] as text, without building it first.
+pub(crate) fn patch_text(value: u64) -> String {
+    [r#"{"spec":{"values":{"service":{"replicas":"#, &value.to_string(), "}}}}"].concat()
+}
+
 /// Returns the full JSON of a profile with `value`, for key-value stores that cannot update single fields.
 pub(crate) fn whole(number: usize, value: u64) -> Vec<u8> {
     static AROUND: LazyLock<String> = LazyLock::new(|| resource(0).to_string());
@@ -41,7 +46,7 @@ pub(crate) fn whole(number: usize, value: u64) -> Vec<u8> {
     named.replacen(r#""replicas":0"#, &format!(r#""replicas":{value}"#), 1).into_bytes()
 }
 
-/// Extracts the value from JSON produced by [`whole`]. It avoids a full parse, to keep the benchmark driver's cost low.
+/// Extracts the value from the JSON of a profile. It avoids a full parse, to keep the benchmark driver's cost low.
 pub(crate) fn value_in(bytes: &[u8]) -> Option<u64> {
     let (_, rest) = std::str::from_utf8(bytes).ok()?.split_once(r#""replicas":"#)?;
     rest.split_once('}')?.0.parse().ok()
@@ -83,6 +88,7 @@ mod tests {
         let mut changed = resource(7);
         driftless_core::replica::merge_patch(&mut changed, &patch(42));
         assert_eq!(whole(7, 42), changed.to_string().into_bytes());
+        assert_eq!(patch_text(42), patch(42).to_string());
         assert_eq!(value_in(&whole(7, 42)), Some(42));
     }
 }

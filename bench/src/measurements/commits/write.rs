@@ -19,7 +19,7 @@ use crate::rig::common::{ANY, edge_options};
 use crate::rig::disk;
 use crate::rig::fleet::{DaemonProcess, site};
 use crate::rig::operator::{AdminClient, RESOURCES};
-use crate::rig::process::cpu_seconds;
+use crate::rig::process::CpuTimer;
 use crate::rig::workload;
 
 /// Number of sites that the patched profile selects.
@@ -166,12 +166,12 @@ async fn timed(
     requests: u64,
     request: impl AsyncFn(u64) -> anyhow::Result<()>,
 ) -> anyhow::Result<(Samples, f64)> {
-    let cpu = cpu_seconds(pid)?;
+    let cpu = CpuTimer::start(&[pid])?;
     let mut times = vec![];
     for number in 0..requests {
         let started = Instant::now();
         request(number).await?;
         times.push(started.elapsed().as_secs_f64() * 1e3);
     }
-    Ok((times.into_iter().collect(), (cpu_seconds(pid)? - cpu) * 1e3 / requests as f64))
+    Ok((times.into_iter().collect(), cpu.seconds()? * 1e3 / requests as f64))
 }

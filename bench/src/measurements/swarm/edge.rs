@@ -32,6 +32,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::arrivals::Arrivals;
+use super::reports::SiteReporter;
 use crate::rig::fleet::site;
 
 /// Timeout for a QUIC handshake.
@@ -54,6 +55,7 @@ pub(super) struct EdgeEndpoint {
 pub(super) struct SwarmEdge {
     pub(super) member: EdgeEndpoint,
     node: DaemonNode,
+    reporter: SiteReporter,
     /// The last target at which this edge recorded its arrival.
     noted: u64,
 }
@@ -133,13 +135,17 @@ impl SwarmEdge {
     /// Creates an edge with an empty replica.
     pub(super) fn new(member: EdgeEndpoint) -> anyhow::Result<Self> {
         let identity = &member.identity;
-        // The edge never writes, so any writer epoch will do.
+        let NodeRole::Edge { namespace, site, .. } = &identity.role else {
+            anyhow::bail!("expected the identity of an edge")
+        };
+        let reporter = SiteReporter::new(namespace, site)?;
+        // The edge never restarts, so one writer epoch will do.
         let boot = WriterEpoch::default();
         let key = identity.key.signing_key().clone();
         let config = ReplicaConfig { fleet: identity.fleet, key, boot };
         let replica = Replica::open(Box::new(MemoryStore::new()) as Box<dyn Store>, config)?;
         let node = DaemonNode::new(replica, member.engine()?, SCRUB_WITHIN, None);
-        Ok(Self { member, node, noted: 0 })
+        Ok(Self { member, node, reporter, noted: 0 })
     }
 
     /// Shares a cache of verified signatures with other edges, so that each signature is verified only once.
@@ -161,6 +167,8 @@ impl SwarmEdge {
         let (link, outgoing) = mpsc::channel(OUTGOING_FRAMES_MAX);
         let node = &mut self.node;
         let noted = &mut self.noted;
+        let reporter = &mut self.reporter;
+        let mut failure = None;
         let session = node.connected(peer, link);
         node.commit()?;
         let deliver = |frames: Vec<Vec<u8>>| {
@@ -170,6 +178,10 @@ impl SwarmEdge {
                 arrivals.in_sync(dialled);
             }
             arrivals.note(noted, profile_events(node));
+            if going && *in_sync {
+                failure = report(reporter, node).err();
+            }
+            let going = going && failure.is_none();
             let pause = match speed {
                 ConsumerSpeed::Prompt => None,
                 ConsumerSpeed::Slow(pause) => Some(pause),
@@ -186,8 +198,15 @@ impl SwarmEdge {
         let silent_ms = u64::try_from(ended.silent.as_millis())?;
         self.node.closed(session, ended.reason, silent_ms);
         self.node.commit()?;
-        Ok(())
+        failure.map_or(Ok(()), Err)
     }
+}
+
+fn report(reporter: &mut SiteReporter, node: &mut DaemonNode) -> anyhow::Result<()> {
+    if reporter.report(&mut node.replica)? {
+        node.commit()?;
+    }
+    Ok(())
 }
 
 /// Returns a distinct loopback address for each edge, because a hub limits handshakes per source address.

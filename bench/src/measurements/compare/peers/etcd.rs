@@ -1,6 +1,6 @@
-//! etcd as a baseline: one server, which fsyncs each write, and watchers that keep the values in memory as followers.
+//! etcd as a baseline: one server, which fsyncs each write, and watchers as followers.
 //!
-//! The watchers have no process or disk of their own, so etcd does less work than the other systems.
+//! The watchers have no process or disk of their own, so etcd does less work than the systems with replicas.
 
 mod grpc;
 
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 use self::grpc::{Channel, ProtobufMessage, field, fields, number};
 use super::server::{ServerProcess, TcpRelay, free_address, retry_until_up};
-use super::system::{System, SystemClient, SystemFollower};
+use super::system::{System, SystemClient, WatchProgress, WatchingFollower};
 use crate::rig::workload;
 
 /// Key range that covers all documents.
@@ -27,23 +27,12 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) struct Etcd {
     dir: PathBuf,
-    clients: SocketAddr,
+    pub(super) clients: SocketAddr,
     members: SocketAddr,
     relay: TcpRelay,
     server: Option<ServerProcess>,
-    /// Each watcher's cache, by follower number. It survives a restart of the watcher.
-    caches: BTreeMap<usize, Arc<watch::Sender<EtcdWatchCache>>>,
-}
-
-#[derive(Default)]
-struct EtcdWatchCache {
-    revision: u64,
-    values: BTreeMap<Vec<u8>, u64>,
-}
-
-pub(super) struct EtcdWatcher {
-    cache: watch::Receiver<EtcdWatchCache>,
-    task: JoinSet<()>,
+    /// Each watcher's progress, by follower number. It survives a restart of the watcher.
+    caches: BTreeMap<usize, Arc<watch::Sender<WatchProgress>>>,
 }
 
 impl Etcd {
@@ -56,9 +45,9 @@ impl Etcd {
 
 impl System for Etcd {
     type Client = Channel;
-    type Follower = EtcdWatcher;
+    type Follower = WatchingFollower;
 
-    async fn start(&mut self) -> anyhow::Result<(u32, Channel)> {
+    async fn start(&mut self) -> anyhow::Result<(Vec<u32>, Channel)> {
         let [clients, members] = [self.clients, self.members].map(|address| format!("http://{address}"));
         let mut command = Command::new("etcd");
         command.arg("--data-dir").arg(self.dir.join("etcd"));
@@ -71,39 +60,40 @@ impl System for Etcd {
             channel.read(0).await?;
             Ok(channel)
         };
-        Ok((pid, retry_until_up(answers).await?))
+        Ok((vec![pid], retry_until_up(answers).await?))
     }
 
     async fn kill(&mut self) -> anyhow::Result<()> {
         self.server.take().context("a server")?.kill().await
     }
 
-    async fn follow(&mut self, number: usize, is_counted: bool) -> anyhow::Result<EtcdWatcher> {
+    async fn follow(&mut self, number: usize, is_counted: bool) -> anyhow::Result<WatchingFollower> {
         let address = if is_counted { self.relay.address } else { self.clients };
         let cache = Arc::clone(self.caches.entry(number).or_default());
-        let mut watcher = EtcdWatcher { cache: cache.subscribe(), task: JoinSet::new() };
+        let mut watcher = WatchingFollower { progress: cache.subscribe(), task: JoinSet::new() };
         watcher.task.spawn(async move {
             // Retry forever. A watcher that cannot resume stays behind, which fails the workload.
             while follow(address, &cache).await.is_err() {
                 tokio::time::sleep(RECONNECT_DELAY).await;
             }
+            Ok(())
         });
         Ok(watcher)
     }
 
-    fn counted_bytes(&self) -> u64 {
-        self.relay.bytes()
+    fn counted_bytes(&self) -> anyhow::Result<u64> {
+        Ok(self.relay.bytes())
     }
 }
 
 /// Lists all keys unless the cache already has a revision, and then watches from the next revision.
-async fn follow(address: SocketAddr, cache: &watch::Sender<EtcdWatchCache>) -> anyhow::Result<()> {
+async fn follow(address: SocketAddr, cache: &watch::Sender<WatchProgress>) -> anyhow::Result<()> {
     let channel = Channel::open(address).await?;
     let range = || ProtobufMessage::default().bytes(1, KEYS.0.as_bytes()).bytes(2, KEYS.1.as_bytes());
     if cache.borrow().revision == 0 {
         let listed = channel.call("KV/Range", range()).await?;
         cache.send_modify(|cache| {
-            fields(&listed, 2).for_each(|pair| cache.apply(pair));
+            fields(&listed, 2).for_each(|pair| record(cache, pair));
             cache.revision = field(&listed, 1).and_then(|header| number(header, 3)).unwrap_or_default();
         });
     }
@@ -113,16 +103,17 @@ async fn follow(address: SocketAddr, cache: &watch::Sender<EtcdWatchCache>) -> a
         let answer = answers.next().await?;
         ensure!(number(&answer, 4).is_none(), "etcd cancelled the watch");
         cache.send_modify(|cache| {
-            fields(&answer, 11).filter_map(|event| field(event, 2)).for_each(|pair| cache.apply(pair))
+            fields(&answer, 11).filter_map(|event| field(event, 2)).for_each(|pair| record(cache, pair))
         });
     }
 }
 
-impl EtcdWatchCache {
-    /// Applies an encoded etcd `KeyValue` message to the cache.
-    fn apply(&mut self, pair: &[u8]) {
-        self.revision = self.revision.max(number(pair, 3).unwrap_or_default());
-        self.values.extend(field(pair, 1).map(<[u8]>::to_vec).zip(value(pair)));
+/// Records an encoded etcd `KeyValue` message.
+fn record(progress: &mut WatchProgress, pair: &[u8]) {
+    progress.revision = progress.revision.max(number(pair, 3).unwrap_or_default());
+    progress.events += 1;
+    if field(pair, 1).is_some_and(|key| key.ends_with(b"/0")) {
+        progress.value = value(pair);
     }
 }
 
@@ -140,29 +131,6 @@ impl SystemClient for Channel {
     async fn read(&self, document: usize) -> anyhow::Result<Option<u64>> {
         let found = self.call("KV/Range", ProtobufMessage::default().bytes(1, &key(document))).await?;
         Ok(field(&found, 2).and_then(value))
-    }
-}
-
-impl SystemFollower for EtcdWatcher {
-    fn pid(&self) -> Option<u32> {
-        None
-    }
-
-    async fn read(&self, document: usize) -> anyhow::Result<Option<u64>> {
-        Ok(self.cache.borrow().values.get(&key(document)).copied())
-    }
-
-    async fn watch(&self, seen: impl Fn(u64)) -> anyhow::Result<()> {
-        let mut cache = self.cache.clone();
-        loop {
-            cache.changed().await?;
-            self.read(0).await?.into_iter().for_each(&seen);
-        }
-    }
-
-    async fn stop(mut self) -> anyhow::Result<()> {
-        self.task.shutdown().await;
-        Ok(())
     }
 }
 

@@ -84,11 +84,11 @@ impl System for Nats {
     type Client = NatsConnection;
     type Follower = NatsLeaf;
 
-    async fn start(&mut self) -> anyhow::Result<(u32, NatsConnection)> {
+    async fn start(&mut self) -> anyhow::Result<(Vec<u32>, NatsConnection)> {
         let stream = json!({"subjects": [format!("{KEYS}.>")], "discard": "new"});
         let (server, connection) =
             self.server(("hub", self.clients), json!({"listen": self.leaves}), stream).await?;
-        Ok((self.hub.insert(server).pid, connection))
+        Ok((vec![self.hub.insert(server).pid], connection))
     }
 
     async fn kill(&mut self) -> anyhow::Result<()> {
@@ -104,8 +104,8 @@ impl System for Nats {
         Ok(NatsLeaf { server, connection })
     }
 
-    fn counted_bytes(&self) -> u64 {
-        self.relay.bytes()
+    fn counted_bytes(&self) -> anyhow::Result<u64> {
+        Ok(self.relay.bytes())
     }
 }
 
@@ -115,7 +115,13 @@ impl SystemClient for NatsConnection {
     }
 
     async fn change(&self, document: usize, value: u64) -> anyhow::Result<()> {
-        request_json(self, &format!("{KEYS}.{document}"), &workload::whole(document, value)).await.map(drop)
+        let response = self.request(&format!("{KEYS}.{document}"), &workload::whole(document, value)).await?;
+        ensure!(
+            response.starts_with(br#"{"stream":"#),
+            "NATS refused a put: {}",
+            String::from_utf8_lossy(&response)
+        );
+        Ok(())
     }
 
     async fn read(&self, document: usize) -> anyhow::Result<Option<u64>> {
@@ -130,8 +136,8 @@ impl SystemFollower for NatsLeaf {
         Some(self.server.pid)
     }
 
-    async fn read(&self, document: usize) -> anyhow::Result<Option<u64>> {
-        self.connection.read(document).await
+    async fn read(&self) -> anyhow::Result<Option<u64>> {
+        self.connection.read(0).await
     }
 
     async fn watch(&self, seen: impl Fn(u64)) -> anyhow::Result<()> {
@@ -153,11 +159,9 @@ impl SystemFollower for NatsLeaf {
 
 /// Sends a JetStream API request about the bucket's stream to the connected server.
 async fn api(connection: &NatsConnection, verb: &str, request: &Value) -> anyhow::Result<Value> {
-    request_json(connection, &format!("$JS.API.{verb}.{STREAM}"), request.to_string().as_bytes()).await
-}
-
-async fn request_json(connection: &NatsConnection, subject: &str, payload: &[u8]) -> anyhow::Result<Value> {
-    let response: Value = serde_json::from_slice(&connection.request(subject, payload).await?)?;
+    let subject = format!("$JS.API.{verb}.{STREAM}");
+    let response: Value =
+        serde_json::from_slice(&connection.request(&subject, request.to_string().as_bytes()).await?)?;
     ensure!(response["error"].is_null(), "NATS answered {subject} with {}", response["error"]);
     Ok(response)
 }

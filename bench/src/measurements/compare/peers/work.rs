@@ -1,4 +1,4 @@
-//! The workload of the peer comparison: single changes, follower restarts, a burst, and a hub crash.
+//! The workload of the peer comparison: single changes, follower restarts, a burst, applied changes, and a hub crash.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::system::{System, SystemClient, SystemFollower};
 use crate::options::BenchOptions;
 use crate::report::samples::Samples;
-use crate::rig::process::{cpu_seconds, resident};
+use crate::rig::process::{CpuTimer, resident, thread_cpu_seconds};
 
 /// Timeout for a follower to receive a change.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -21,6 +21,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const COUNTED_CHANGES: u64 = 10;
 const KIB: f64 = 1024.0;
 
+/// A part of the workload that can run without the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum PeerPhase {
+    /// Single changes, until all followers show them
+    Latency,
+    /// Concurrent writers: rate, CPU and memory
+    Burst,
+    /// Single changes, until all sites run them and the hub knows
+    Apply,
+    /// Traffic and start of one follower, and its catch-up if there is a burst
+    Restarts,
+    /// SIGKILL of the hub during writes
+    Crash,
+}
+
 /// A metric of the peer comparison, and a row of its table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PeerMetric {
@@ -28,11 +43,18 @@ pub(super) enum PeerMetric {
     FollowersSync,
     Everywhere,
     EverywhereP99,
+    ChangeHubCpu,
+    ChangeFollowerCpu,
+    ChangeDriverCpu,
+    Applied,
+    AppliedMax,
     ChangeBytes,
     Rate,
     BurstTime,
     HubCpu,
     FollowerCpu,
+    DriverCpu,
+    WatchEvents,
     HubMemory,
     FollowerMemory,
     CatchUpTime,
@@ -45,16 +67,23 @@ pub(super) enum PeerMetric {
     Healed,
 }
 
-pub(super) const ROWS: [(PeerMetric, &str); 19] = [
+pub(super) const ROWS: [(PeerMetric, &str); 26] = [
     (PeerMetric::Acknowledged, "one change, acknowledged, ms"),
     (PeerMetric::FollowersSync, "one sync for each follower, all at once, ms"),
     (PeerMetric::Everywhere, "one change, on all followers, ms"),
     (PeerMetric::EverywhereP99, "one change, on all followers, p99, ms"),
+    (PeerMetric::ChangeHubCpu, "one change, hub CPU, µs"),
+    (PeerMetric::ChangeFollowerCpu, "one change, CPU of a follower, µs"),
+    (PeerMetric::ChangeDriverCpu, "one change, driver CPU, µs"),
+    (PeerMetric::Applied, "one change, until all sites run it and the hub knows, ms"),
+    (PeerMetric::AppliedMax, "one change, until all sites run it and the hub knows, slowest, ms"),
     (PeerMetric::ChangeBytes, "one change, bytes for a follower"),
     (PeerMetric::Rate, "burst, updates a second"),
     (PeerMetric::BurstTime, "burst, until all followers have it, s"),
     (PeerMetric::HubCpu, "burst, hub CPU per update, µs"),
     (PeerMetric::FollowerCpu, "burst, CPU of a follower per update, µs"),
+    (PeerMetric::DriverCpu, "burst, driver CPU per update, µs"),
+    (PeerMetric::WatchEvents, "burst, events at a watcher per update"),
     (PeerMetric::HubMemory, "hub after the burst, MiB"),
     (PeerMetric::FollowerMemory, "follower after the burst, MiB"),
     (PeerMetric::CatchUpTime, "catch-up of the burst, s"),
@@ -100,7 +129,8 @@ impl PeerWorkloadSizes {
 /// State of one workload run against one system.
 struct PeerWorkloadRun<S: System> {
     system: S,
-    pid: u32,
+    /// The processes of the hub.
+    pids: Vec<u32>,
     client: S::Client,
     followers: Vec<S::Follower>,
     sizes: PeerWorkloadSizes,
@@ -109,12 +139,23 @@ struct PeerWorkloadRun<S: System> {
     figures: PeerResults,
 }
 
-/// Runs the whole workload once against a system.
-pub(super) async fn run<S: System>(mut system: S, sizes: PeerWorkloadSizes) -> anyhow::Result<PeerResults> {
-    let (pid, client) = system.start().await?;
+/// Stopwatches for the CPU time of the hub, the followers and the driver.
+struct PhaseCpu {
+    hub: CpuTimer,
+    followers: CpuTimer,
+    driver_seconds: f64,
+}
+
+/// Runs phases of the workload once against a system.
+pub(super) async fn run<S: System>(
+    mut system: S,
+    sizes: PeerWorkloadSizes,
+    phases: &[PeerPhase],
+) -> anyhow::Result<PeerResults> {
+    let (pids, client) = system.start().await?;
     let mut run = PeerWorkloadRun {
         system,
-        pid,
+        pids,
         client,
         followers: vec![],
         sizes,
@@ -132,15 +173,29 @@ pub(super) async fn run<S: System>(mut system: S, sizes: PeerWorkloadSizes) -> a
         run.followers.push(run.system.follow(number, false).await?);
     }
     run.wait_for_all_followers(run.mark().await?).await?;
-    run.single_changes().await.context("single changes")?;
-    run.one_follower().await.context("follower restarts")?;
-    run.burst().await.context("a burst")?;
-    run.measure_follower_start(PeerMetric::CatchUpTime, PeerMetric::CatchUpBytes)
-        .await
-        .context("a catch-up")?
-        .stop()
-        .await?;
-    run.kill().await.context("a kill")?;
+    if phases.contains(&PeerPhase::Latency) {
+        run.single_changes().await.context("single changes")?;
+    }
+    if phases.contains(&PeerPhase::Restarts) {
+        run.one_follower().await.context("follower restarts")?;
+    }
+    if phases.contains(&PeerPhase::Burst) {
+        timeout(FOLLOWER_TIMEOUT * 2, run.burst()).await.context("the burst stalled")?.context("a burst")?;
+        if phases.contains(&PeerPhase::Restarts) {
+            let follower = run.measure_follower_start(PeerMetric::CatchUpTime, PeerMetric::CatchUpBytes);
+            follower.await.context("a catch-up")?.stop().await?;
+        }
+    }
+    if phases.contains(&PeerPhase::Apply) {
+        let times =
+            timeout(FOLLOWER_TIMEOUT, run.system.apply(sizes.followers, sizes.changes / 10, sizes.pause));
+        let times = Samples::from_iter(times.await.context("sites did not report in time")??);
+        run.figures.extend(times.median().map(|median| (PeerMetric::Applied, median)));
+        run.figures.extend(times.max().map(|max| (PeerMetric::AppliedMax, max)));
+    }
+    if phases.contains(&PeerPhase::Crash) {
+        run.kill().await.context("a kill")?;
+    }
     Ok(run.figures)
 }
 
@@ -160,6 +215,7 @@ impl<S: System> PeerWorkloadRun<S> {
         let changes = async {
             // Write until the watches deliver, because they may start after the first changes.
             while timeout(self.sizes.cooldown, everywhere(self.mark().await?)).await.is_err() {}
+            let cpu = self.start_cpu()?;
             let mut times = vec![];
             for _ in 0..self.sizes.changes {
                 sleep(self.sizes.pause).await;
@@ -171,12 +227,14 @@ impl<S: System> PeerWorkloadRun<S> {
                     [acknowledged?, arrived.context("watches")?].map(|at| (at - started).as_secs_f64() * 1e3);
                 times.push(times_ms);
             }
-            anyhow::Ok(times)
+            anyhow::Ok((times, cpu))
         };
-        let times = tokio::select! {
+        let (times, cpu) = tokio::select! {
             times = timeout(FOLLOWER_TIMEOUT, changes) => times.context("changes did not reach all followers in time")??,
             ended = try_join_all(watches) => bail!("the watches ended: {:?}", ended.err()),
         };
+        let metrics = [PeerMetric::ChangeHubCpu, PeerMetric::ChangeFollowerCpu, PeerMetric::ChangeDriverCpu];
+        self.record_cpu(&cpu, metrics, self.sizes.changes)?;
         let [acknowledged, arrived] =
             [0, 1].map(|which| times.iter().map(|times| times[which]).collect::<Samples>());
         self.figures.extend(acknowledged.median().map(|median| (PeerMetric::Acknowledged, median)));
@@ -188,12 +246,12 @@ impl<S: System> PeerWorkloadRun<S> {
     /// Measures the traffic of one extra follower: its initial sync, single changes, and a restart.
     async fn one_follower(&mut self) -> anyhow::Result<()> {
         let follower = self.measure_follower_start(PeerMetric::FreshTime, PeerMetric::FreshBytes).await?;
-        let before = self.system.counted_bytes();
+        let before = self.system.counted_bytes()?;
         for _ in 0..COUNTED_CHANGES {
             wait_for_mark(&follower, self.mark().await?).await?;
             sleep(self.sizes.pause).await;
         }
-        let bytes = self.system.counted_bytes() - before;
+        let bytes = self.system.counted_bytes()? - before;
         self.figures.push((PeerMetric::ChangeBytes, bytes as f64 / COUNTED_CHANGES as f64));
         follower.stop().await?;
         self.measure_follower_start(PeerMetric::ReconnectTime, PeerMetric::ReconnectBytes).await?.stop().await
@@ -208,20 +266,19 @@ impl<S: System> PeerWorkloadRun<S> {
     ) -> anyhow::Result<S::Follower> {
         sleep(self.sizes.cooldown).await;
         let mark = self.mark().await?;
-        let before = self.system.counted_bytes();
+        let before = self.system.counted_bytes()?;
         let started = Instant::now();
         let follower = self.system.follow(self.sizes.followers, true).await?;
         wait_for_mark(&follower, mark).await?;
         self.figures.push((time, started.elapsed().as_secs_f64()));
         sleep(self.sizes.cooldown).await;
-        self.figures.push((bytes, (self.system.counted_bytes() - before) as f64 / KIB));
+        self.figures.push((bytes, (self.system.counted_bytes()? - before) as f64 / KIB));
         Ok(follower)
     }
 
     async fn burst(&mut self) -> anyhow::Result<()> {
-        let pids: Vec<u32> = self.followers.iter().filter_map(SystemFollower::pid).collect();
-        let cpu = |pids: &[u32]| pids.iter().map(|pid| cpu_seconds(*pid)).sum::<anyhow::Result<f64>>();
-        let before = (cpu(&[self.pid])?, cpu(&pids)?);
+        let events_before = self.followers[0].events();
+        let cpu = self.start_cpu()?;
         let end = self.last.get() + self.sizes.burst;
         let started = Instant::now();
         let write = async |_| {
@@ -236,14 +293,44 @@ impl<S: System> PeerWorkloadRun<S> {
         self.figures.push((PeerMetric::Rate, updates / started.elapsed().as_secs_f64()));
         self.wait_for_all_followers(self.mark().await?).await?;
         self.figures.push((PeerMetric::BurstTime, started.elapsed().as_secs_f64()));
-        self.figures.push((PeerMetric::HubCpu, (cpu(&[self.pid])? - before.0) * 1e6 / updates));
-        self.figures.push((PeerMetric::HubMemory, resident(self.pid)?.total as f64 / KIB / KIB));
-        if let Some(first) = pids.first() {
-            self.figures.push((
-                PeerMetric::FollowerCpu,
-                (cpu(&pids)? - before.1) * 1e6 / updates / pids.len() as f64,
-            ));
-            self.figures.push((PeerMetric::FollowerMemory, resident(*first)?.total as f64 / KIB / KIB));
+        // Work that a follower defers, such as its last fsync, belongs to the burst.
+        sleep(self.sizes.pause * 2).await;
+        let metrics = [PeerMetric::HubCpu, PeerMetric::FollowerCpu, PeerMetric::DriverCpu];
+        self.record_cpu(&cpu, metrics, self.sizes.burst)?;
+        let mebibytes = |pid: &u32| anyhow::Ok(resident(*pid)?.total as f64 / KIB / KIB);
+        self.figures
+            .push((PeerMetric::HubMemory, self.pids.iter().map(mebibytes).sum::<anyhow::Result<_>>()?));
+        if let Some(pid) = self.followers[0].pid() {
+            self.figures.push((PeerMetric::FollowerMemory, mebibytes(&pid)?));
+        }
+        if let Some((before, after)) = events_before.zip(self.followers[0].events()) {
+            // The mark is one more update.
+            self.figures.push((PeerMetric::WatchEvents, (after - before) as f64 / (updates + 1.0)));
+        }
+        Ok(())
+    }
+
+    fn start_cpu(&self) -> anyhow::Result<PhaseCpu> {
+        let followers: Vec<u32> = self.followers.iter().filter_map(SystemFollower::pid).collect();
+        Ok(PhaseCpu {
+            hub: CpuTimer::start(&self.pids)?,
+            followers: CpuTimer::start(&followers)?,
+            driver_seconds: thread_cpu_seconds(),
+        })
+    }
+
+    /// Records the microseconds of CPU per update since `cpu` was started.
+    fn record_cpu(
+        &mut self,
+        cpu: &PhaseCpu,
+        [hub, follower, driver]: [PeerMetric; 3],
+        updates: u64,
+    ) -> anyhow::Result<()> {
+        let each = |seconds: f64| seconds * 1e6 / updates as f64;
+        self.figures.push((driver, each(thread_cpu_seconds() - cpu.driver_seconds)));
+        self.figures.push((hub, each(cpu.hub.seconds()?)));
+        if self.followers[0].pid().is_some() {
+            self.figures.push((follower, each(cpu.followers.seconds()?) / self.followers.len() as f64));
         }
         Ok(())
     }
@@ -280,7 +367,7 @@ impl<S: System> PeerWorkloadRun<S> {
             "the hub acknowledged no write before the kill"
         );
         let started = Instant::now();
-        (self.pid, self.client) = self.system.start().await?;
+        (self.pids, self.client) = self.system.start().await?;
         let mut lost = 0;
         for (document, acknowledged) in acknowledged.iter().enumerate() {
             lost += u32::from(self.client.read(document).await? < Some(acknowledged.get()));
@@ -319,7 +406,7 @@ impl<S: System> PeerWorkloadRun<S> {
 async fn wait_for_mark(follower: &impl SystemFollower, mark: u64) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
-        match follower.read(0).await {
+        match follower.read().await {
             Ok(value) if value >= Some(mark) => return Ok(()),
             last => {
                 ensure!(started.elapsed() < FOLLOWER_TIMEOUT, "a follower has {last:?} instead of {mark}")
