@@ -26,6 +26,7 @@ use driftless_core::owner::Commit as _;
 use driftless_core::replica::{Replica, ReplicaConfig};
 use driftless_core::store::{MemoryStore, Store};
 use driftless_core::testing::random::Random;
+use driftless_fleet::clock::now_ms;
 use driftless_sync::proto::{EngineConfig, Interest, PeerInfo, PeerKind, PeerState};
 use driftless_sync::quic::{self, ConnectionSide, OUTGOING_FRAMES_MAX};
 use tokio::sync::mpsc;
@@ -139,8 +140,7 @@ impl SwarmEdge {
             anyhow::bail!("expected the identity of an edge")
         };
         let reporter = SiteReporter::new(namespace, site)?;
-        // The edge never restarts, so one writer epoch will do.
-        let boot = WriterEpoch::default();
+        let boot = WriterEpoch::of_site(now_ms(), Default::default());
         let key = identity.key.signing_key().clone();
         let config = ReplicaConfig { fleet: identity.fleet, key, boot };
         let replica = Replica::open(Box::new(MemoryStore::new()) as Box<dyn Store>, config)?;

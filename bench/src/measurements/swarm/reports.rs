@@ -58,7 +58,7 @@ impl SiteReporter {
             },
         });
         let document = Document::new(Kind::SiteStatus, namespace, name)?;
-        let by = format!("node/{namespace}/{name}/n1");
+        let by = format!("ns/{namespace}/site/{name}/node/n1");
         let write = DocumentWrite::new(document, ChangeRequest::Put(report), &by, now_ms());
         replica.write(write).with_context(|| format!("the report of {name}"))?;
         self.reported = value;
