@@ -15,6 +15,7 @@ mod patches;
 mod proofs;
 mod properties;
 mod revocation_heads;
+mod scope_costs;
 
 use crate::replica::storage::catalog::document_in;
 use serde_json::{Value, json};
