@@ -4,7 +4,8 @@
 //! one fsync, however many scopes it touches. Later, the replica flushes a scope's entries from the shared log to that
 //! scope's *segments*: store records of at most [`SEGMENT_BYTES_MAX`] bytes, keyed by scope and position. Replication
 //! and history read one scope in log order, first from its segments and then from the shared log. There is no index by
-//! event id: a replica finds an event by chain and sequence number, scanning backwards.
+//! event id: a replica finds an event by chain and sequence number, scanning backwards. Long logs have an index by
+//! document.
 //!
 //! Positions increase by one per event and are local to this replica. A scope's log is in causal order, so it can be
 //! sent to peers as it is.
@@ -16,6 +17,7 @@
 //! One damaged record must not stop a node, so reads skip an unreadable segment and add its scope to
 //! `EventLog::suspects`. The lost entries leave holes in chains, which [`crate::replica::Replica::scrub`] finds.
 
+mod document_index;
 mod entry;
 mod find_by_digest;
 mod quarantine;
@@ -27,18 +29,22 @@ use std::ops::{ControlFlow, Deref, DerefMut};
 
 use crate::event::ChainId;
 use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
-use crate::event::record::group::{GROUP_EVENTS_MAX, lacks_first_event};
+use crate::event::record::group::lacks_first_event;
 use crate::event::version_vector::VersionVector;
 use crate::name::Scope;
 use crate::store::{ScanOrder, Store, StoreError, WriteBatch, keys, scan_around};
 
+pub(crate) use document_index::IndexCheck;
 pub use entry::LogEntry;
+pub(crate) use entry::LogSize;
 pub use find_by_digest::EarlierLogState;
 pub(crate) use quarantine::{
     lost_segments, quarantine_segments, quarantine_shared_records, quarantined_positions, read_quarantined,
     rewrite_quarantined, shared_log_records,
 };
-pub(crate) use rewrite::{ReplacementRecords, delete_range, has_segments_beyond, last_position};
+pub(crate) use rewrite::{
+    InspectedPage, ReplacementRecords, delete_range, has_segments_beyond, last_position,
+};
 
 #[doc(hidden)]
 pub use crate::compat::log::*;
@@ -75,33 +81,6 @@ pub struct LogRead {
     pub end: bool,
 }
 
-/// An amount of log data, measured in both events and bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct LogSize {
-    pub(crate) events: u64,
-    pub(crate) bytes: usize,
-}
-
-impl LogSize {
-    /// Returns an entry's size. A gap counts at most as many events as a full group.
-    fn of(entry: &LogEntry) -> Self {
-        let events = (entry.last - entry.first + 1).min(GROUP_EVENTS_MAX as u64);
-        Self { events, bytes: entry.bytes.len() }
-    }
-
-    /// Returns whether either measure is at least as large as in `other`.
-    pub(crate) fn reaches(self, other: Self) -> bool {
-        self.events >= other.events || self.bytes >= other.bytes
-    }
-}
-
-impl std::ops::AddAssign for LogSize {
-    fn add_assign(&mut self, other: Self) {
-        self.events += other.events;
-        self.bytes += other.bytes;
-    }
-}
-
 /// The event log on top of a key-value store. Readers see staged entries only after they are committed.
 ///
 /// Only the constructor is generic over the store. All other code works on `EventLog<dyn Store>`, to which a reference
@@ -109,7 +88,7 @@ impl std::ops::AddAssign for LogSize {
 #[derive(Debug)]
 pub struct EventLog<S: ?Sized = dyn Store> {
     /// In-memory copy of the shared log: committed entries not yet flushed to segments, by scope and position.
-    shared: BTreeMap<Scope, BTreeMap<u64, LogEntry>>,
+    shared: BTreeMap<Scope, Vec<LogEntry>>,
     /// The scope of each unflushed entry, by position.
     shared_order: BTreeMap<u64, Scope>,
     shared_size: LogSize,
@@ -224,7 +203,7 @@ impl EventLog {
 
     /// Iterates over the shared log: the committed entries that are not yet flushed to segments.
     pub fn tail(&self) -> impl Iterator<Item = (&Scope, &LogEntry)> {
-        self.shared.iter().flat_map(|(scope, entries)| entries.values().map(move |entry| (scope, entry)))
+        self.shared.iter().flat_map(|(scope, entries)| entries.iter().map(move |entry| (scope, entry)))
     }
 
     /// Appends all staged entries to the shared log and makes them durable with one fsync.
@@ -271,7 +250,18 @@ impl EventLog {
     fn add_to_shared(&mut self, scope: Scope, entry: LogEntry) {
         self.shared_size += LogSize::of(&entry);
         self.shared_order.insert(entry.last, scope.clone());
-        self.shared.entry(scope).or_default().insert(entry.last, entry);
+        // At a hub, most scopes have a single unflushed entry.
+        let entries = self.shared.entry(scope).or_insert_with(|| Vec::with_capacity(1));
+        match entries.binary_search_by_key(&entry.last, |entry| entry.last) {
+            Ok(at) => entries[at] = entry,
+            Err(at) => entries.insert(at, entry),
+        }
+    }
+
+    /// Returns a scope's unflushed entries whose last position is greater than `after`.
+    fn unflushed(&self, scope: &Scope, after: u64) -> &[LogEntry] {
+        let entries = self.shared.get(scope).map_or(&[][..], Vec::as_slice);
+        &entries[entries.partition_point(|entry| entry.last <= after)..]
     }
 
     /// Returns whether the shared log exceeds its thresholds and should be flushed to segments.
@@ -316,12 +306,12 @@ impl EventLog {
             }
             let mut until = 0;
             let mut part = LogSize::default();
-            for (position, entry) in self.shared.get(scope).into_iter().flatten() {
+            for entry in self.unflushed(scope, 0) {
                 if until > 0 && part.reaches(size) {
                     break;
                 }
                 part += LogSize::of(entry);
-                until = *position;
+                until = entry.last;
             }
             seen += part;
             parts.insert(scope.clone(), until);
@@ -344,7 +334,7 @@ impl EventLog {
         until: u64,
         batch: &mut WriteBatch,
     ) -> Result<Option<(u64, u64)>, StoreError> {
-        let mut entries = self.shared.get(scope).into_iter().flat_map(|tail| tail.range(..=until)).peekable();
+        let mut entries = self.unflushed(scope, 0).iter().take_while(|entry| entry.last <= until).peekable();
         if entries.peek().is_none() {
             return Ok(None);
         }
@@ -365,7 +355,7 @@ impl EventLog {
             bytes += entry.bytes.len();
             is_first || bytes <= FLUSH_BYTES_MAX
         };
-        let part: Vec<&LogEntry> = entries.map(|(_, entry)| entry).take_while(fits).collect();
+        let part: Vec<&LogEntry> = entries.take_while(fits).collect();
         write_segments(scope, segment, part.iter().copied(), batch).map_err(damaged)?;
         Ok(part.last().map(|entry| (entry.last, bytes_of(part.iter().copied()))))
     }
@@ -373,14 +363,13 @@ impl EventLog {
     /// Drops a scope's entries up to `position` from the in-memory shared log. They must be durable in segments.
     pub fn settled(&mut self, scope: &Scope, position: u64) {
         let Some(entries) = self.shared.get_mut(scope) else { return };
-        let later = entries.split_off(&(position + 1));
-        for entry in entries.values() {
-            let LogSize { events, bytes } = LogSize::of(entry);
+        let flushed = entries.partition_point(|entry| entry.last <= position);
+        for entry in entries.drain(..flushed) {
+            let LogSize { events, bytes } = LogSize::of(&entry);
             self.shared_size.events -= events;
             self.shared_size.bytes -= bytes;
             self.shared_order.remove(&entry.last);
         }
-        *entries = later;
         if entries.is_empty() {
             self.shared.remove(scope);
         }
@@ -415,18 +404,18 @@ impl EventLog {
         after: u64,
         visit: &mut dyn FnMut(LogEntry) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let (_, end) = keys::segments_in(scope);
-        let range = (keys::segment(scope, after.saturating_add(1)), end);
-        let flow = self.scan_segments(scope, range, ScanOrder::Ascending, &mut |_, found| {
-            let entries = found.map(|(_, entries)| entries).unwrap_or_default();
-            entries.into_iter().filter(|entry| entry.last > after).try_for_each(&mut *visit)
-        })?;
-        if flow.is_continue() {
-            let tail = self.shared.get(scope).into_iter();
-            let _ = tail
-                .flat_map(|tail| tail.range(after.saturating_add(1)..))
-                .try_for_each(|(_, entry)| visit(entry.clone()));
+        // Segments precede the unflushed entries, so a reader that keeps up needs no read of the store.
+        if self.unflushed(scope, 0).first().is_none_or(|oldest| oldest.last > after) {
+            let range = (keys::segment(scope, after.saturating_add(1)), keys::segments_in(scope).1);
+            let flow = self.scan_segments(scope, range, ScanOrder::Ascending, &mut |_, found| {
+                let entries = found.map(|(_, entries)| entries).unwrap_or_default();
+                entries.into_iter().filter(|entry| entry.last > after).try_for_each(&mut *visit)
+            })?;
+            if flow.is_break() {
+                return Ok(());
+            }
         }
+        let _stopped = self.unflushed(scope, after).iter().cloned().try_for_each(visit);
         Ok(())
     }
 
@@ -436,8 +425,7 @@ impl EventLog {
         scope: &Scope,
         visit: &mut dyn FnMut(LogEntry) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let tail = self.shared.get(scope).into_iter().flat_map(|tail| tail.values().rev());
-        if tail.cloned().try_for_each(&mut *visit).is_break() {
+        if self.unflushed(scope, 0).iter().rev().cloned().try_for_each(&mut *visit).is_break() {
             return Ok(());
         }
         let _stopped =

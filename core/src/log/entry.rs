@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::event::ChainId;
 use crate::event::codec::{BinaryReader, BinaryWriter, DecodeError};
+use crate::event::record::group::GROUP_EVENTS_MAX;
 use crate::ids::{Author, WriterEpoch};
 
 /// Maximum size in bytes of a record that the log decodes.
@@ -60,5 +61,32 @@ impl LogEntry {
         let count = reader.varint("entry places")?;
         let bytes = reader.blob(RECORD_BYTES_MAX, "entry record")?;
         Self::new(first, count, bytes.into()).ok_or_else(|| reader.fault("entry"))
+    }
+}
+
+/// An amount of log data, measured in both events and bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct LogSize {
+    pub(crate) events: u64,
+    pub(crate) bytes: usize,
+}
+
+impl LogSize {
+    /// Returns an entry's size. A gap counts at most as many events as a full group.
+    pub(super) fn of(entry: &LogEntry) -> Self {
+        let events = (entry.last - entry.first + 1).min(GROUP_EVENTS_MAX as u64);
+        Self { events, bytes: entry.bytes.len() }
+    }
+
+    /// Returns whether either measure is at least as large as in `other`.
+    pub(crate) fn reaches(self, other: Self) -> bool {
+        self.events >= other.events || self.bytes >= other.bytes
+    }
+}
+
+impl std::ops::AddAssign for LogSize {
+    fn add_assign(&mut self, other: Self) {
+        self.events += other.events;
+        self.bytes += other.bytes;
     }
 }

@@ -158,14 +158,12 @@ impl EventLog {
         if flow.is_break() {
             return Ok(read);
         }
-        let tail = self.shared.get(scope);
-        let first = read.next.saturating_add(1);
-        for (position, entry) in tail.into_iter().flat_map(|tail| tail.range(first..)) {
+        for entry in self.unflushed(scope, read.next) {
             if read.bytes >= bytes_max {
                 return Ok(read);
             }
             read.bytes += entry.bytes.len();
-            read.next = *position;
+            read.next = entry.last;
             read.entries.push(entry.clone());
         }
         read.end = true;

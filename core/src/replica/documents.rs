@@ -129,6 +129,7 @@ impl DocumentLayer {
             let bytes = FLUSH_BATCH_SIZE.bytes.max(committed.bytes.saturating_mul(2));
             self.flush_oldest(LogSize { events, bytes })?;
         }
+        self.storage.catalog.trim_states();
         Ok(())
     }
 

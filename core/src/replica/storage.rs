@@ -68,9 +68,7 @@ impl ReplicaStorage {
             }
         }
         self.open_entries()?;
-        self.catalog
-            .index_labels()
-            .map_err(|error| StoreError::Damaged { key: None, reason: error.to_string() })?;
+        self.catalog.index_labels();
         self.open_trims()
     }
 

@@ -9,6 +9,7 @@ mod encodings;
 mod entries;
 mod flushing;
 mod forks;
+mod large_scopes;
 mod large_writes;
 mod malformed_events;
 mod patches;
@@ -17,7 +18,6 @@ mod properties;
 mod revocation_heads;
 mod scope_costs;
 
-use crate::replica::storage::catalog::document_in;
 use serde_json::{Value, json};
 
 use super::integrity::audit::tests::assert_verifies_clean;
@@ -64,9 +64,8 @@ pub(super) fn assert_converged(a: &Replica, b: &Replica) {
     for scope in a.scopes() {
         assert_eq!(a.digest(scope), b.digest(scope), "{scope}");
     }
-    for (scope, state) in a.documents.storage.catalog.scopes() {
-        for (kind, name) in state.documents.keys() {
-            let document = document_in(scope, *kind, name).unwrap();
+    for (_, state) in a.documents.storage.catalog.scopes() {
+        for (document, _) in state.listed() {
             let [one, other] =
                 [a.state(&document), b.state(&document)].map(|state| state.unwrap().unwrap_or_default());
             assert_eq!(one, other, "{document}");

@@ -6,7 +6,7 @@
 //! | `p` | the highest assigned log position |
 //! | `s SCOPE` | a scope: its version vector and its documents |
 //! | `d SCOPE 0 KIND NAME` | the state of a document |
-//! | `d SCOPE 0 TABLE …` | an index of a scope of entries: see [`EntryIndex`] |
+//! | `d SCOPE 0 TABLE …` | a derived table of a scope: see [`ScopeTable`] |
 //! | `t LAST` | a record of the shared log, by its last position |
 //! | `r SCOPE 0 LAST` | a segment of a scope's log, by its last position |
 //! | `e` | documents that await replay |
@@ -77,9 +77,9 @@ pub(crate) fn document_in(scope: &Scope, kind: Kind, name: &str) -> Vec<u8> {
     [b"d", scope.as_str().as_bytes(), &[0, kind as u8], name.as_bytes()].concat()
 }
 
-/// The indexes of a scope of entries. Their codes follow those of all kinds, so their keys follow the documents.
+/// The derived tables of a scope. Their codes follow those of all kinds, so their keys follow the documents.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum EntryIndex {
+pub(crate) enum ScopeTable {
     /// `NAME 0 LAST`: older log positions of an entry's events, by the last of them.
     Positions = 0xf0,
     /// `TERM NAME`: an entry that has a label or a conflict.
@@ -88,9 +88,13 @@ pub(crate) enum EntryIndex {
     Chains = 0xf2,
     /// The progress of the scope's trim, under a single key.
     Trim = 0xf3,
+    /// `BUCKET PAGE`: postings of the document index, whose head has the key without parts.
+    DocumentIndex = 0xf4,
+    /// `PAGE`: a part of the listing of a scope with many documents.
+    Listing = 0xf5,
 }
 
-impl EntryIndex {
+impl ScopeTable {
     /// Returns the key that consists of these parts.
     pub(crate) fn key(self, scope: &Scope, parts: &[&[u8]]) -> Vec<u8> {
         let mut key = within(b"d", scope).0;
@@ -99,7 +103,7 @@ impl EntryIndex {
         key
     }
 
-    /// Returns the range of all keys of the index.
+    /// Returns the range of all keys of the table.
     pub(crate) fn all(self, scope: &Scope) -> KeyRange {
         with_prefix(&self.key(scope, &[]))
     }

@@ -23,7 +23,7 @@ use crate::ids::{EventId, FleetId, WriterEpoch};
 use crate::name::{Document, Scope};
 use header::GroupHeader;
 
-pub(crate) use header::{lacks_first_event, may_contain_document};
+pub(crate) use header::{lacks_first_event, visit_document_names};
 pub use verified::CheckedSignatures;
 
 #[doc(hidden)]

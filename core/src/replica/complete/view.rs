@@ -165,7 +165,8 @@ impl<'a> ReplicaView<'a> {
                 }
             }
         };
-        held.log.visit(scope, 0, &mut |entry| {
+        let start = self.replica.start_for(scope, &self.vector(scope))?;
+        held.log.visit(scope, start, &mut |entry| {
             visit(&entry);
             ControlFlow::Continue(())
         })?;

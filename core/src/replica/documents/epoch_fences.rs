@@ -30,7 +30,7 @@ impl DocumentLayer {
             return Ok(vec![]);
         }
         let mut uncovered = vec![];
-        for (document, _) in state.listed(scope).filter(|(document, _)| document.is_site_written()) {
+        for (document, _) in state.listed().filter(|(document, _)| document.is_site_written()) {
             match self.load(&document) {
                 Ok(Some(found)) if found.oldest_uncompacted_epoch(author, before_ms).is_some() => {
                     uncovered.push((document, found));

@@ -19,7 +19,7 @@ impl DocumentLayer {
             return self.projection.outdate_scope(scope, position);
         }
         let Some(state) = self.storage.catalog.scope(scope) else { return };
-        self.projection.rebuild_each(state.listed(scope).map(|(document, _)| (document, position)));
+        self.projection.rebuild_each(state.listed().map(|(document, _)| (document, position)));
     }
 
     /// Applies an event that entered the log at `position` to its document.
@@ -138,8 +138,8 @@ impl DocumentLayer {
 
     /// Discards all document states and rebuilds them from their events, which must give the same result.
     pub(in crate::replica) fn rebuild_all(&mut self) -> Result<(), StoreError> {
-        for (scope, state) in self.storage.catalog.scopes() {
-            let listed = state.listed(scope).map(|(document, entry)| (document, entry.version));
+        for (_, state) in self.storage.catalog.scopes() {
+            let listed = state.listed().map(|(document, entry)| (document, entry.version));
             self.projection.rebuild_each(listed);
         }
         self.storage.catalog.drop_states();

@@ -107,8 +107,10 @@ impl ReplayPass {
     }
 
     /// Returns whether the pass has yet to replay a document, assuming that its scope is affected.
-    fn awaits(&self, scope: &Scope, key: &(Kind, String), version: u64) -> bool {
-        let is_ahead = self.done.as_ref().is_none_or(|(done, last)| (done, last) < (scope, key));
+    fn awaits(&self, scope: &Scope, document: &Document, version: u64) -> bool {
+        let key = (scope, document.kind(), document.name());
+        let is_ahead =
+            self.done.as_ref().is_none_or(|(done, (kind, name))| (done, *kind, name.as_str()) < key);
         !self.is_over && version < self.below && is_ahead
     }
 
@@ -121,11 +123,14 @@ impl ReplayPass {
 
     /// Returns the next outdated documents of a scope that the catalog lists.
     fn next_listed(&self, scope: &Scope, state: &ScopeState, documents_max: usize) -> Option<ReplayBatch> {
-        let waiting = state.documents.iter().filter(|(key, entry)| self.awaits(scope, key, entry.version));
-        let part: Vec<&(Kind, String)> = waiting.map(|(key, _)| key).take(documents_max).collect();
-        let last = (scope.clone(), (*part.last()?).clone());
-        let documents = part.iter().filter_map(|(kind, name)| document_in(scope, *kind, name).ok());
-        Some(ReplayBatch { documents: documents.collect(), last, cost: part.len() })
+        let done = self.done.as_ref().filter(|(done, _)| done == scope);
+        let done = done.and_then(|(_, (kind, name))| document_in(scope, *kind, name).ok());
+        let rest = state.documents.iter_from(done.as_ref().map_or(Bound::Unbounded, Bound::Excluded));
+        let waiting = rest.filter(|(document, entry)| self.awaits(scope, document, entry.version));
+        let documents: Vec<Document> =
+            waiting.map(|(document, _)| document.clone()).take(documents_max).collect();
+        let last = documents.last().map(|last| (scope.clone(), (last.kind(), last.name().to_owned())))?;
+        Some(ReplayBatch { cost: documents.len(), documents, last })
     }
 
     /// Returns the next outdated entries of a scope, among a bounded number of records.
@@ -206,9 +211,8 @@ impl ReplayPasses {
         let scopes = catalog.scopes().map(|(scope, state)| {
             let concerned = self.passes.iter().filter(|(cause, walk)| walk.concerns(cause, scope, state));
             let walks: Vec<&ReplayPass> = concerned.map(|(_, walk)| walk).collect();
-            let is_outdated = |(key, version): (&(Kind, String), u64)| {
-                walks.iter().any(|walk| walk.awaits(scope, key, version))
-            };
+            let is_outdated =
+                |(key, version): (&Document, u64)| walks.iter().any(|walk| walk.awaits(scope, key, version));
             if walks.is_empty() {
                 0
             } else if scope.is_entries() {
@@ -228,7 +232,6 @@ impl ReplayPasses {
             return false;
         }
         let scope = document.scope();
-        let key = (document.kind(), document.name().to_owned());
         let Some(state) = storage.catalog.scope(&scope) else { return false };
         if scope.is_entries() {
             let mut walks = self.passes.iter();
@@ -238,12 +241,14 @@ impl ReplayPasses {
                     let record = storage.entry_record(document);
                     record.map_or(true, |record| record.is_some_and(|record| walk.affects(cause, &record)))
                 };
-                walk.awaits(&scope, &key, 0) && walk.concerns(cause, &scope, state) && is_affected()
+                walk.awaits(&scope, document, 0) && walk.concerns(cause, &scope, state) && is_affected()
             });
         }
-        let Some(version) = state.documents.get(&key).map(|entry| entry.version) else { return false };
+        let Some(version) = state.documents.get(document).map(|entry| entry.version) else { return false };
         let mut walks = self.passes.iter();
-        walks.any(|(cause, walk)| walk.awaits(&scope, &key, version) && walk.concerns(cause, &scope, state))
+        walks.any(|(cause, walk)| {
+            walk.awaits(&scope, document, version) && walk.concerns(cause, &scope, state)
+        })
     }
 
     /// Starts a replay pass over the documents of `authors`, for a cause that was learnt at `position`.

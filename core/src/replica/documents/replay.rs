@@ -24,6 +24,7 @@ impl DocumentLayer {
         self.pinned.schedule_checks(&self.storage, false, |_, _| true);
         self.projection.resume(&self.storage);
         self.rebuild_damaged_scopes(damage, rebuilds_all)?;
+        self.storage.build_missing_indexes()?;
         self.replay()
     }
 
@@ -33,6 +34,7 @@ impl DocumentLayer {
             self.storage.log.tail().map(|(scope, entry)| (scope.clone(), entry.clone())).collect();
         for (scope, entry) in entries {
             self.replay_entry(&scope, &entry)?;
+            self.storage.catalog.trim_states();
         }
         self.rebuild_documents()?;
         if self.storage.log.assigned() > self.storage.log.position() {
@@ -79,7 +81,8 @@ impl DocumentLayer {
                 continue;
             }
             let flushed = self.storage.catalog.scope(scope).map_or(0, |state| state.flushed);
-            self.replay_segments(scope, flushed)?;
+            let log_bytes = self.replay_segments(scope, flushed)?;
+            self.storage.catalog.note_flushed(scope, flushed, log_bytes);
             self.storage.catalog.note_rebuilt(scope);
             if rebuilds_all || damage.is_older {
                 // Finish the rebuilds before the scope's record claims that all of this is applied.
@@ -102,18 +105,19 @@ impl DocumentLayer {
         self.storage.write_scope(scope, flushed)
     }
 
-    /// Replays a scope's log up to a position, skipping events that are already applied.
-    fn replay_segments(&mut self, scope: &Scope, flushed: u64) -> Result<(), StoreError> {
-        let mut after = 0;
+    /// Replays a scope's log up to a position, skipping events that are already applied. Returns its size in bytes.
+    fn replay_segments(&mut self, scope: &Scope, flushed: u64) -> Result<u64, StoreError> {
+        let (mut after, mut bytes) = (0, 0);
         loop {
             let read = self.storage.log.read(scope, after, READ_BYTES)?;
             for entry in read.entries.iter().filter(|entry| entry.last <= flushed) {
                 self.replay_entry(scope, entry)?;
                 self.limit_dirty_entries(scope)?;
+                bytes += entry.bytes.len() as u64;
             }
             after = read.next;
             if read.end {
-                return Ok(());
+                return Ok(bytes);
             }
         }
     }

@@ -196,10 +196,8 @@ impl ScopeVerification {
     }
 
     fn read_chains(&mut self, documents: &DocumentLayer, bytes_max: usize) -> Result<bool, StoreError> {
-        let scope = self.report.scope.clone();
         let until = self.chains.until;
-        let read = documents.storage.log.inspect(&scope, self.chains.after, bytes_max)?;
-        self.chains.after = read.next;
+        let read = self.chains.read_log(&documents.storage, bytes_max)?;
         self.report.counts.bytes += read.bytes as u64;
         for _ in &read.unreadable {
             self.note(VerificationFinding::at(FindingKind::Unreadable, Some(read.next)));
@@ -252,9 +250,12 @@ impl ScopeVerification {
             self.documents.clear();
             return;
         }
+        if self.chains.is_index_wrong() {
+            self.note(VerificationFinding::at(FindingKind::Misplaced, None));
+        }
         let listed = documents.storage.catalog.scope(&self.report.scope).into_iter();
-        for key in listed.flat_map(|state| state.documents.keys()) {
-            self.documents.entry(key.clone()).or_default();
+        for document in listed.flat_map(|state| state.documents.keys()) {
+            self.documents.entry((document.kind(), document.name().to_owned())).or_default();
         }
     }
 

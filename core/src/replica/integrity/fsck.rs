@@ -6,6 +6,7 @@
 //! | log entries | their signatures, position order, chain links and dependencies |
 //! | version vectors | the chain heads in the log |
 //! | documents | a replay of their events |
+//! | document indexes | the log |
 //! | positions | the highest assigned position |
 //! | interrupted operations | completed, as the next start would |
 //!
@@ -26,6 +27,7 @@ use crate::replica::documents::{DocumentLayer, REBUILDS_PER_SCAN};
 use crate::replica::merge::quarantine::LostRange;
 use crate::replica::storage::ReplicaStorage;
 use crate::replica::storage::entries::NameRange;
+use crate::replica::storage::history::LogAccess;
 use crate::replica::storage::record_check::id_at;
 use crate::replica::{OpenError, Replica, ReplicaConfig};
 use crate::store::{OverlayStore, ScanOrder, Store, StoreError, keys, scan_around};
@@ -181,16 +183,34 @@ impl FsckReport {
         if self.findings.len() < FINDINGS_MAX { self.findings.push(finding) } else { self.more += 1 }
     }
 
+    /// Scrubs a scope, counting its events and reporting a defective document index.
+    fn scrub(&mut self, replica: &mut Replica, scope: &Scope) -> Result<(), StoreError> {
+        let Some(mut scrub) = replica.begin_scrub(scope) else { return Ok(()) };
+        self.events += loop {
+            if let Some(found) = replica.scrub_part(&mut scrub, usize::MAX)? {
+                break found.events;
+            }
+        };
+        let index = keys::ScopeTable::DocumentIndex.key(scope, &[]);
+        let is_of_index =
+            |defect: &Defect| matches!(defect, Defect::Damaged { key } if key.starts_with(&index));
+        if (scrub.is_index_wrong() || scrub.is_index_unreadable()) && !self.findings.iter().any(is_of_index) {
+            self.note(Defect::Damaged { key: index });
+        }
+        Ok(())
+    }
+
     /// Compares each stored document of a scope with a replay of its events.
     fn compare_documents(&mut self, documents: &DocumentLayer, scope: &Scope) -> Result<(), StoreError> {
         if scope.is_entries() {
             return self.compare_entries(documents, scope);
         }
         let Some(state) = documents.storage.catalog.scope(scope) else { return Ok(()) };
-        let listed = state.listed(scope).map(|(document, _)| document);
+        let listed = state.listed().map(|(document, _)| document);
         let listed: Vec<Document> = listed.filter(|document| !documents.is_outdated(document)).collect();
         for part in listed.chunks(REBUILDS_PER_SCAN) {
-            let mut histories = documents.storage.histories(scope, &part.iter().collect())?;
+            let mut histories =
+                documents.storage.read_histories(scope, &part.iter().collect(), LogAccess::FullScan)?;
             for document in part {
                 let history = histories.remove(document).unwrap_or_default();
                 let events = history.iter().map(|entry| (&*entry.event, entry.effect));
@@ -282,9 +302,7 @@ fn check_boxed(store: Box<dyn Store>, config: ReplicaConfig) -> Result<FsckRepor
             checked.note(Defect::Log { scope: scope.clone(), position, what });
         }
         checked.compare_documents(&replica.documents, &scope)?;
-        if let Some(found) = replica.scrub_scope(&scope)? {
-            checked.events += found.events;
-        }
+        checked.scrub(replica, &scope)?;
         for fault in replica.storage().missing.ranges(&scope) {
             let chain = fault.chain;
             let from_seq = fault.from_seq;
@@ -379,7 +397,7 @@ impl LogOrderCheck {
 /// Returns a document's state from its stored record, or from memory if it is dirty. `None` if the record is stale.
 fn recorded(held: &ReplicaStorage, document: &Document) -> Result<Option<DocumentState>, StoreError> {
     if let Some(state) = held.catalog.state(document).filter(|_| held.catalog.is_dirty(document)) {
-        return Ok(Some(DocumentState::clone(state)));
+        return Ok(Some(DocumentState::clone(&state)));
     }
     let version = held.catalog.entry(document).map_or(0, |entry| entry.version);
     let stored = held.stored(document)?.filter(|(stored, _)| *stored >= version);

@@ -85,6 +85,7 @@ impl IntegrityState {
             (&key, &record),
         )?;
         documents.storage.catalog.note_repaired(scope, settled);
+        documents.storage.index_log(scope)?;
         if scope.is_entries() {
             documents.storage.clear_entries(scope)?;
             documents.rebuild_entry_scope(scope)?;

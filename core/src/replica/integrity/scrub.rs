@@ -20,15 +20,15 @@ use crate::event::record::LogRecord;
 use crate::event::record::group::GroupItem;
 use crate::event::version_vector::VersionVector;
 use crate::ids::{Author, Digest, EventId};
-use crate::log::LogEntry;
+use crate::log::{IndexCheck, InspectedPage, LogEntry};
 use crate::name::{Document, Kind, Scope};
 use crate::replica::Replica;
 use crate::replica::documents::DocumentLayer;
 use crate::replica::integrity::IntegrityState;
 use crate::replica::integrity::set_hash::EventSetHash;
 use crate::replica::storage::ReplicaStorage;
-use crate::replica::storage::catalog::scope::ScopeScrubReport;
-use crate::replica::storage::catalog::{ScopeCatalog, document_in};
+use crate::replica::storage::catalog::ScopeCatalog;
+use crate::replica::storage::catalog::scope::{CompactedByDocument, ScopeScrubReport};
 use crate::replica::storage::missing::{FAULTS_MAX, MissingRange};
 use crate::replica::storage::record_check::{RecordFlaw, compacted_to, decode_and_verify, id_at};
 use crate::store::StoreError;
@@ -45,7 +45,7 @@ pub struct Scrub {
     /// The scope's durable version vector when the scrub began.
     pub(in crate::replica) vector: VersionVector,
     pub(in crate::replica) until: u64,
-    covered: BTreeMap<(Kind, String), ChainSeqs>,
+    covered: CompactedByDocument,
     /// The trim horizon: the last event of each chain that a trim drops.
     horizon: VersionVector,
     /// The scope's rewrite count when the scrub began. If it changes, the scrub restarts.
@@ -54,12 +54,14 @@ pub struct Scrub {
     chains: BTreeMap<ChainId, ChainScan>,
     set_hash: EventSetHash,
     /// For each document, the last sequence number of each chain that was found in the log.
-    seen: BTreeMap<(Kind, String), ChainSeqs>,
+    seen: BTreeMap<Document, ChainSeqs>,
     /// Entries whose records lack an event found in the log. Scopes of entries use this instead of `seen`.
     stale_entries: BTreeSet<Document>,
     /// The authors whose epoch fences were found in the log.
     fence_authors: BTreeSet<Author>,
     unreadable: Vec<Vec<u8>>,
+    /// The comparison of the document index with the log, if there is an index.
+    index: Option<IndexCheck>,
     report: ScopeScrubReport,
     /// The documents that remain to be checked, set once the log has been read.
     documents: Option<Vec<Document>>,
@@ -192,10 +194,9 @@ impl IntegrityState {
             };
             return Ok(is_done.then(|| self.end_scrub(documents, scrub)));
         }
-        let read = documents.storage.log.inspect(&scrub.scope, scrub.after, bytes_max)?;
+        let read = scrub.read_log(&documents.storage, bytes_max)?;
         scrub.unreadable.extend(read.unreadable);
         scrub.report.bytes += read.bytes as u64;
-        scrub.after = read.next;
         let until = scrub.until;
         for entry in read.entries.iter().filter(|entry| entry.last <= until) {
             match scrub.follow(documents.storage.fleet, entry) {
@@ -254,9 +255,59 @@ impl Scrub {
             stale_entries: BTreeSet::new(),
             fence_authors: BTreeSet::new(),
             unreadable: vec![],
+            index: None,
             report: found,
             documents: None,
         })
+    }
+
+    /// Reads about `bytes_max` more bytes of the log, and compares the document index with them.
+    pub(super) fn read_log(
+        &mut self,
+        storage: &ReplicaStorage,
+        bytes_max: usize,
+    ) -> Result<InspectedPage, StoreError> {
+        if self.after == 0 {
+            self.index = storage.log.check_index(&self.scope)?;
+        }
+        let read = storage.log.inspect(&self.scope, self.after, bytes_max)?;
+        self.after = read.next;
+        if let Some(index) = &mut self.index {
+            index.follow(&read.entries);
+        }
+        Ok(read)
+    }
+
+    /// Returns whether the document index disagrees with the log, although neither a loss nor pruning explains that.
+    ///
+    /// An older release prunes a log without updating its index, which is harmless.
+    pub(super) fn is_index_wrong(&self) -> bool {
+        let may_be_pruned = !self.covered.is_empty() || !self.fence_authors.is_empty();
+        self.report.missing == 0 && !may_be_pruned && self.index.as_ref().is_some_and(IndexCheck::differs)
+    }
+
+    /// Returns whether a page of the document index is damaged, stale or lost.
+    pub(super) fn is_index_unreadable(&self) -> bool {
+        self.index.as_ref().is_some_and(|index| !index.is_readable)
+    }
+
+    /// Rebuilds the document index unless it is sound, and has the next flush replace a damaged listing.
+    fn repair_tables(&self, storage: &mut ReplicaStorage) -> Result<(), StoreError> {
+        let scope = &self.scope;
+        if self.index.as_ref().is_none_or(|index| !index.is_readable || index.differs()) {
+            if self.index.is_some() {
+                tracing::warn!(%scope, "rebuilding the document index, because it does not match the log");
+            }
+            storage.log.drop_index(scope)?;
+            storage.index_log(scope)?;
+        }
+        if let Some(state) = storage.catalog.scope(scope)
+            && state.has_damaged_pages(storage.log.store(), scope)?
+        {
+            tracing::error!(%scope, "rewriting the listing of a scope, because a page of it is damaged");
+            storage.catalog.note_damaged_listing(scope);
+        }
+        Ok(())
     }
 
     /// Records the events that the log lacks, and returns the documents to check next.
@@ -264,6 +315,7 @@ impl Scrub {
     /// Returns none while events are missing, because the documents could not be rebuilt.
     fn conclude_log(&mut self, documents: &mut DocumentLayer) -> Result<Vec<Document>, StoreError> {
         self.report.runs_dropped = documents.storage.log.drop_unreadable(&self.unreadable)?;
+        self.repair_tables(&mut documents.storage)?;
         let faults = self.conclude();
         let is_whole = faults.is_empty();
         documents.storage.missing.set_ranges(&documents.storage.catalog, &self.scope, faults);
@@ -276,8 +328,7 @@ impl Scrub {
             return Ok(std::mem::take(&mut self.stale_entries).into_iter().collect());
         }
         let listed = documents.storage.catalog.scope(&self.scope).filter(|_| is_whole);
-        let listed = listed.into_iter().flat_map(|state| state.documents.keys());
-        Ok(listed.filter_map(|(kind, name)| document_in(&self.scope, *kind, name).ok()).collect())
+        Ok(listed.into_iter().flat_map(|state| state.documents.keys()).cloned().collect())
     }
 
     /// Rebuilds those of the given documents whose stored records are wrong, and returns their number.
@@ -303,11 +354,11 @@ impl Scrub {
             let held = documents.storage.catalog.state(&document);
             // For a dirty document, the state in memory is authoritative.
             let executed = if documents.storage.catalog.is_dirty(&document) {
-                held.map(|held| &**held)
+                held.as_deref()
             } else {
-                stored.as_ref().filter(|stored| held.is_none_or(|held| **held == **stored))
+                stored.as_ref().filter(|stored| held.as_ref().is_none_or(|held| **held == **stored))
             };
-            let met = self.seen.get(&(document.kind(), document.name().to_owned()));
+            let met = self.seen.get(&document);
             let met = met.into_iter().flat_map(ChainSeqs::entries);
             let is_whole =
                 executed.is_some_and(|state| met.clone().all(|(chain, seq)| state.has_applied(chain, *seq)));
@@ -388,11 +439,12 @@ impl Scrub {
             GroupItem::Event(event) => {
                 self.report.events += 1;
                 walk.last_present = walk.last_present.max(seq);
-                let key = (event.header().document.kind(), event.header().document.name().to_owned());
-                if key.0 != Kind::Entry {
-                    self.seen.entry(key.clone()).or_default().raise(chain, seq);
+                let document = &event.header().document;
+                if document.kind() != Kind::Entry {
+                    self.seen.entry(document.clone()).or_default().raise(chain, seq);
                 }
-                let is_covered = self.covered.get(&key).is_some_and(|covered| covered.reaches(&chain, seq));
+                let is_covered =
+                    self.covered.get(document).is_some_and(|covered| covered.reaches(&chain, seq));
                 if !is_covered && !self.horizon.covers(&chain, seq) {
                     self.set_hash.add(&event.id());
                 }

@@ -156,7 +156,7 @@ impl MergeState {
         let Some(state) = documents.storage.catalog.scope(&scope) else { return Ok(()) };
         let before = DurableScopeState { vector: state.durable.clone(), digest: state.digest };
         let rewrites = state.rewrites + 1;
-        let listed = state.listed(&scope).filter(|(_, entry)| !entry.deleted);
+        let listed = state.listed().filter(|(_, entry)| !entry.deleted);
         let gone: Vec<Document> = listed.map(|(document, _)| document).collect();
         self.forget(documents, &scope)?;
         documents.storage.catalog.pending_fences_mut().forget(&scope);

@@ -30,8 +30,8 @@ use crate::replica::documents::DocumentLayer;
 use crate::replica::merge::quarantine::dependencies::QuarantineWaitList;
 use crate::replica::merge::{MergeError, MergeState};
 use crate::replica::storage::catalog::ScopeCatalog;
-use crate::replica::storage::catalog::scope::{RECORD_VERSION, read_scope, record_version};
-use crate::replica::storage::damage::{Damage, RecoveryOutcome};
+use crate::replica::storage::catalog::scope::read_scope;
+use crate::replica::storage::damage::{Damage, RecoveryOutcome, has_scope_to_rebuild};
 use crate::replica::storage::keep_position;
 use crate::store::{BATCH_KEYS_MAX, ScanOrder, Store, StoreError, WriteBatch, keys, scan_around};
 
@@ -101,17 +101,6 @@ pub(in crate::replica) fn quarantine_after_losses(
     change_marks(store, &given_up, |batch, scope, _| batch.delete(keys::QUARANTINE.key(scope)))?;
     store.flush()?;
     Ok(RecoveryOutcome { rebuilds_all: true, position, in_shared_log: in_tail })
-}
-
-/// Returns whether any scope record is damaged or was written by an older release, so that scopes will be rebuilt.
-fn has_scope_to_rebuild(store: &dyn Store) -> Result<bool, StoreError> {
-    let mut found = false;
-    let _last = scan_around(store, keys::SCOPE.all(), ScanOrder::Ascending, &mut |key, value| {
-        let present = keys::SCOPE.scope(key).map_or(RECORD_VERSION, |scope| record_version(&scope));
-        found |= value.and_then(|value| value.first()).is_none_or(|version| *version < present);
-        if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })?;
-    Ok(found)
 }
 
 /// Saves the version vectors of all scope records, before a rebuild lowers them, so that losses can be reported.

@@ -3,21 +3,25 @@
 mod completeness;
 mod dirty;
 pub(in crate::replica) mod label_index;
+mod listing;
+mod names;
 pub(in crate::replica) mod pending_fences;
 mod recent_views;
 pub(in crate::replica) mod scope;
+pub(in crate::replica) mod small_map;
+mod state_cache;
 mod unproven_gaps;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use dirty::DirtyDocuments;
-use label_index::{LabelIndex, LabelSelector};
+use dirty::{DirtyDocuments, DirtySince};
+use label_index::{LabelIndex, has_labels, label_set};
 use recent_views::RecentViews;
 use scope::{DocumentEntry, ScopeState, record_version};
 use serde_json::Value;
+use state_cache::StateCache;
 
 use crate::authority::KeyStatement;
 use crate::document::DocumentState;
@@ -33,10 +37,7 @@ use crate::replica::storage::catalog::scope::{
     CompactedByDocument, DurableScopeState, ScopeLogUsage, ScopeScrubReport,
 };
 use crate::replica::storage::record_check::compacted_to;
-use crate::store::StoreError;
-
-/// Maximum number of clean document states that are cached in memory.
-const CACHED_DOCUMENTS_MAX: usize = 4_096;
+use crate::store::{Store, StoreError, WriteBatch};
 
 /// Approximate size in bytes of the gap that a fenced chain leaves in the log until the log is rewritten.
 const GAP_BYTES: u64 = 160;
@@ -57,9 +58,10 @@ pub struct DocumentChange {
 /// The replica's in-memory metadata: its scopes, the documents in each, and cached document states.
 #[derive(Debug)]
 pub(in crate::replica) struct ScopeCatalog {
-    scopes: BTreeMap<Scope, ScopeState>,
+    /// Boxed, because a third of the slots of a B-tree are empty.
+    scopes: BTreeMap<Scope, Box<ScopeState>>,
     pub(in crate::replica) labels: LabelIndex,
-    states: BTreeMap<Document, Arc<DocumentState>>,
+    states: StateCache,
     /// Cached JSON resources of recently written documents, whose states are in `states`.
     views: RecentViews,
     /// Epoch fences received from peers that cannot be applied yet.
@@ -68,52 +70,54 @@ pub(in crate::replica) struct ScopeCatalog {
     newly_fenced: BTreeSet<Scope>,
     /// Documents whose in-memory state is newer than their stored record.
     dirty: DirtyDocuments,
+    /// Scopes whose stored listing is damaged, and which the next flush writes.
+    damaged_listings: BTreeSet<Scope>,
 }
 
 impl ScopeCatalog {
     /// Creates a catalog from the scope records that were loaded from the store.
-    pub(in crate::replica) fn new(scopes: BTreeMap<Scope, ScopeState>) -> Self {
+    pub(in crate::replica) fn new(scopes: BTreeMap<Scope, Box<ScopeState>>) -> Self {
         Self {
             scopes,
             labels: LabelIndex::default(),
-            states: BTreeMap::new(),
+            states: StateCache::default(),
             views: RecentViews::default(),
             pending_fences: PendingFences::default(),
             newly_fenced: BTreeSet::new(),
             dirty: DirtyDocuments::default(),
+            damaged_listings: BTreeSet::new(),
         }
     }
 
     /// Builds the label index over the documents of all scopes.
-    pub(super) fn index_labels(&mut self) -> Result<(), NameError> {
-        for (scope, state) in &mut self.scopes {
-            for ((kind, name), entry) in &mut state.documents {
+    pub(super) fn index_labels(&mut self) {
+        for state in self.scopes.values_mut() {
+            state.documents.retain(|document, entry| {
                 self.labels.intern(&mut entry.labels);
-                let document = document_in(scope, *kind, name)?;
                 if !entry.deleted {
-                    self.labels.insert(&document, &entry.labels);
+                    self.labels.insert(document, &entry.labels);
                 }
-            }
+                true
+            });
         }
-        Ok(())
     }
 
     /// Iterates over all scopes with their metadata, in order.
-    pub(in crate::replica) fn scopes(&self) -> btree_map::Iter<'_, Scope, ScopeState> {
-        self.scopes.iter()
+    pub(in crate::replica) fn scopes(&self) -> impl Iterator<Item = (&Scope, &ScopeState)> {
+        self.scopes_from(Bound::Unbounded)
     }
 
     /// Iterates over the scopes from a lower bound on, in order.
     pub(in crate::replica) fn scopes_from(
         &self,
         from: Bound<&Scope>,
-    ) -> btree_map::Range<'_, Scope, ScopeState> {
-        self.scopes.range::<Scope, _>((from, Bound::Unbounded))
+    ) -> impl Iterator<Item = (&Scope, &ScopeState)> + use<'_> {
+        self.scopes.range::<Scope, _>((from, Bound::Unbounded)).map(|(scope, state)| (scope, &**state))
     }
 
     /// Returns a scope's metadata, if the replica knows the scope.
     pub(in crate::replica) fn scope(&self, scope: &Scope) -> Option<&ScopeState> {
-        self.scopes.get(scope)
+        self.scopes.get(scope).map(Box::as_ref)
     }
 
     /// Returns a scope's metadata for modification, adding the scope if it is new.
@@ -123,14 +127,13 @@ impl ScopeCatalog {
 
     /// Removes a scope and its documents from the catalog. Returns the key statements that its events made.
     pub(in crate::replica) fn forget(&mut self, scope: &Scope) -> Option<Vec<KeyStatement>> {
-        let state = self.scopes.remove(scope)?;
-        for ((kind, name), entry) in state.documents {
-            if let Ok(document) = document_in(scope, kind, &name) {
-                self.labels.remove(&document, &entry.labels);
-                self.states.remove(&document);
-            }
-            self.labels.release(entry.labels);
-        }
+        let mut state = self.scopes.remove(scope)?;
+        state.documents.retain(|document, entry| {
+            self.labels.remove(document, &entry.labels);
+            self.states.remove(document);
+            self.labels.release(std::mem::take(&mut entry.labels));
+            false
+        });
         Some(state.statements)
     }
 
@@ -181,59 +184,7 @@ impl ScopeCatalog {
 
     /// Returns a document's catalog entry: its version, deletion flag, conflict count and labels.
     pub(in crate::replica) fn entry(&self, document: &Document) -> Option<&DocumentEntry> {
-        let key = (document.kind(), document.name().to_owned());
-        self.scopes.get(&document.scope())?.documents.get(&key)
-    }
-
-    /// Returns the live documents of a kind that have all `labels`, in one namespace or all, sorted by namespace and
-    /// name.
-    pub(in crate::replica) fn select(
-        &self,
-        kind: Kind,
-        namespace: Option<&str>,
-        labels: &LabelSelector,
-    ) -> Vec<Document> {
-        self.labels.select(kind, namespace, labels)
-    }
-
-    /// Returns the live documents of a kind and namespace whose names start with `prefix`, sorted by name.
-    pub(in crate::replica) fn with_prefix(&self, kind: Kind, namespace: &str, prefix: &str) -> Vec<Document> {
-        self.labels.with_prefix(kind, namespace, prefix)
-    }
-
-    /// Returns the documents of a kind, including deleted ones, in one namespace or all. Scans every scope.
-    pub(in crate::replica) fn names_ever(&self, kind: Kind, namespace: Option<&str>) -> Vec<Document> {
-        let of_kind = self.scopes.iter().flat_map(|(scope, state)| {
-            state.of_kind(kind).filter_map(move |(name, _)| document_in(scope, kind, name).ok())
-        });
-        of_kind.filter(|document| namespace.is_none_or(|wanted| wanted == document.namespace())).collect()
-    }
-
-    /// Returns the documents with conflicts, sorted by kind, namespace and name. Scans every document.
-    pub(in crate::replica) fn conflicted(&self) -> Vec<Document> {
-        let mut conflicted: Vec<Document> = vec![];
-        for (scope, state) in &self.scopes {
-            let listed = state.documents.iter().filter(|(_, entry)| entry.conflicts > 0);
-            conflicted.extend(listed.filter_map(|((kind, name), _)| document_in(scope, *kind, name).ok()));
-        }
-        conflicted.sort_unstable();
-        conflicted
-    }
-
-    /// Returns the most recently changed documents of some kinds with their positions, newest first. Scans all of them.
-    pub(in crate::replica) fn last_changed(&self, kinds: &[Kind], limit: usize) -> Vec<(u64, Document)> {
-        let entries = self.scopes.iter().flat_map(|(scope, state)| {
-            kinds.iter().flat_map(move |kind| {
-                state.of_kind(*kind).map(move |(name, entry)| (entry.version, scope, *kind, name))
-            })
-        });
-        let mut newest: Vec<_> = entries.collect();
-        newest.sort_unstable_by_key(|(position, ..)| Reverse(*position));
-        newest.truncate(limit);
-        let document = |(position, scope, kind, name): (u64, &Scope, Kind, &str)| {
-            Some((position, document_in(scope, kind, name).ok()?))
-        };
-        newest.into_iter().filter_map(document).collect()
+        self.scopes.get(&document.scope())?.documents.get(document)
     }
 
     /// Records a document's new state as of `position`: updates its catalog entry, caches the state and marks it dirty.
@@ -243,10 +194,11 @@ impl ScopeCatalog {
         state: Arc<DocumentState>,
         position: u64,
     ) -> DocumentChange {
-        let (change, recorded) = self.update_entry(document, &state, position);
+        let scope = document.scope();
+        let (change, recorded) = self.update_entry(&scope, document, &state, position);
         self.views.forget(document);
-        self.states.insert(document.clone(), state);
-        self.dirty.note(document, position, recorded);
+        self.states.insert(change.document.clone(), state);
+        self.dirty.note(scope, &change.document, DirtySince { position, recorded });
         change
     }
 
@@ -263,42 +215,54 @@ impl ScopeCatalog {
     }
 
     /// Updates a document's catalog entry and labels from `state`. Returns the change and the entry's previous version.
+    ///
+    /// The change shares the listed name, so that the indexes, caches and change feed keep no copies of it.
     fn update_entry(
         &mut self,
+        scope: &Scope,
         document: &Document,
         state: &DocumentState,
         position: u64,
     ) -> (DocumentChange, Option<u64>) {
-        let mut entry = DocumentEntry::of(state, position);
-        self.labels.intern(&mut entry.labels);
+        let documents = &mut self.scopes.entry(scope.clone()).or_default().documents;
+        let row = documents.row_mut(document);
+        let labels = match &row {
+            Some((_, before)) if has_labels(state, &before.labels) => Arc::clone(&before.labels),
+            _ => {
+                let mut labels = label_set(state);
+                self.labels.intern(&mut labels);
+                labels
+            }
+        };
+        let entry = DocumentEntry::with_labels(state, position, labels);
         let deleted = entry.deleted;
-        let labels = Arc::clone(&entry.labels);
-        let key = (document.kind(), document.name().to_owned());
-        let before = self.scopes.entry(document.scope()).or_default().documents.insert(key, entry);
-        let listed = before.as_ref().filter(|before| !before.deleted).map(|before| &*before.labels);
-        self.labels.change(document, listed, (!deleted).then_some(&*labels));
+        let document = row.as_ref().map_or(document, |(listed, _)| *listed).clone();
+        let before = row.map(|(_, before)| before);
         let version = before.as_ref().map(|before| before.version);
-        let created = before.as_ref().is_none_or(|before| before.deleted) && !deleted;
-        // Drop this reference first, because `release` relies on the reference count.
-        drop(labels);
-        before.into_iter().for_each(|before| self.labels.release(before.labels));
-        (DocumentChange { position, document: document.clone(), deleted, created }, version)
+        let live_labels = before.as_ref().filter(|before| !before.deleted).map(|before| &*before.labels);
+        let created = live_labels.is_none() && !deleted;
+        self.labels.change(&document, live_labels, (!deleted).then_some(&*entry.labels));
+        match before {
+            Some(before) => self.labels.release(std::mem::replace(before, entry).labels),
+            None => documents.insert(document.clone(), entry),
+        }
+        (DocumentChange { position, document, deleted, created }, version)
     }
 
-    /// Returns a document's state if it is cached.
-    pub(in crate::replica) fn state(&self, document: &Document) -> Option<&Arc<DocumentState>> {
+    /// Returns a document's state if it is in memory.
+    pub(in crate::replica) fn state(&self, document: &Document) -> Option<Arc<DocumentState>> {
         self.states.get(document)
     }
 
     /// Returns a document's cached JSON resource, if it was written recently and its state is still cached.
     pub(in crate::replica) fn view(&self, document: &Document) -> Option<&Arc<Value>> {
-        self.views.get(document).filter(|_| self.states.contains_key(document))
+        self.views.get(document).filter(|_| self.states.decoded(document).is_some())
     }
 
     /// Caches the JSON resource of a document's current state. Site-written documents are skipped, to save memory at
     /// edges.
     pub(in crate::replica) fn keep_view(&mut self, document: &Document, resource: &Arc<Value>) {
-        if let Some(state) = self.states.get(document).filter(|_| !document.is_site_written()) {
+        if let Some(state) = self.states.decoded(document).filter(|_| !document.is_site_written()) {
             self.views.keep(document, resource, state.bytes());
         }
     }
@@ -327,19 +291,21 @@ impl ScopeCatalog {
 
     /// Evicts all document states from memory, including dirty ones.
     pub(in crate::replica) fn drop_states(&mut self) {
-        self.states.clear();
+        self.states = StateCache::default();
     }
 
     /// Evicts the cached document states that are not dirty.
     pub(in crate::replica) fn drop_written_states(&mut self) {
-        self.states.retain(|document, _| self.dirty.contains(document));
+        self.states.drop_clean(|document| self.dirty.contains(document));
     }
 
-    /// Evicts all clean document states if the cache exceeds its limit.
+    /// Evicts decoded document states if the cache exceeds its limit.
     pub(in crate::replica) fn trim_states(&mut self) {
-        if self.states.len() > CACHED_DOCUMENTS_MAX + self.dirty.len() {
-            self.drop_written_states();
-        }
+        self.states.trim(|document| {
+            let scope = document.scope();
+            self.dirty.of(&scope)?.get(document)?;
+            Some(self.scopes.get(&scope)?.documents.get(document)?.version)
+        });
     }
 
     /// Returns the number of documents whose in-memory state is newer than their stored record.
@@ -364,7 +330,38 @@ impl ScopeCatalog {
         flushed: u64,
     ) -> Result<Vec<u8>, StoreError> {
         let empty = ScopeState::default();
-        self.scopes.get(scope).unwrap_or(&empty).encode(record_version(scope), flushed, self.dirty.of(scope))
+        self.scope(scope).unwrap_or(&empty).encode(record_version(scope), flushed, self.dirty.of(scope))
+    }
+
+    /// Writes a scope's record as of a flushed position, atomically with `batch`.
+    pub(super) fn write_scope(
+        &mut self,
+        store: &mut dyn Store,
+        scope: &Scope,
+        flushed: u64,
+        batch: WriteBatch,
+    ) -> Result<(), StoreError> {
+        let mut empty = ScopeState::default();
+        let state = self.scopes.get_mut(scope).map_or(&mut empty, Box::as_mut);
+        state.write(store, scope, flushed, self.dirty.of(scope), batch)
+    }
+
+    /// Returns the record of a document that was just marked clean. The caller must write it, and then its scope's.
+    pub(super) fn take_record(&mut self, document: &Document) -> Option<Vec<u8>> {
+        let state = self.scopes.get_mut(&document.scope())?;
+        state.note_changed(document);
+        self.states.take_record(document, state.documents.get(document)?.version)
+    }
+
+    /// Makes the next flush write a scope's whole listing.
+    pub(in crate::replica) fn note_damaged_listing(&mut self, scope: &Scope) {
+        self.scope_or_new(scope).paged = None;
+        self.damaged_listings.insert(scope.clone());
+    }
+
+    /// Returns and clears the scopes whose stored listing is damaged.
+    pub(super) fn take_damaged_listings(&mut self) -> BTreeSet<Scope> {
+        std::mem::take(&mut self.damaged_listings)
     }
 
     /// Advances a chain's head in the scope's staged version vector.
@@ -379,7 +376,11 @@ impl ScopeCatalog {
 
     /// Records an enrolment or revocation that an event of a scope made.
     pub(in crate::replica) fn add_statement(&mut self, scope: &Scope, statement: KeyStatement) {
-        self.scope_or_new(scope).statements.push(statement);
+        let statements = &mut self.scope_or_new(scope).statements;
+        if statements.len() == statements.capacity() {
+            statements.reserve_exact(1 + statements.len() / 4);
+        }
+        statements.push(statement);
     }
 
     /// Returns the keys that a chain's events enrol or revoke.
@@ -390,16 +391,21 @@ impl ScopeCatalog {
 
     /// Records that a checkpoint of a document compacts these chains, each up to a sequence number.
     pub(super) fn mark_compacted(&mut self, document: &Document, chains: &[(ChainId, u64)]) {
-        let key = (document.kind(), document.name().to_owned());
-        let covered = self.scope_or_new(&document.scope()).compacted.entry(key).or_default();
+        let state = self.scope_or_new(&document.scope());
+        let mut covered = state.compacted.get(document).cloned().unwrap_or_default();
         chains.iter().for_each(|(chain, seq)| covered.raise(*chain, *seq));
+        let document = state.shared_name(document);
+        state.note_changed(&document);
+        // A clone has no spare capacity.
+        state.compacted.insert(document, covered.clone());
     }
 
     /// Removes and returns a scope's record of what its checkpoints compact, so that it can be recomputed.
     pub(super) fn take_compacted(&mut self, scope: &Scope) -> CompactedByDocument {
-        self.scopes
-            .get_mut(scope)
-            .map_or_else(CompactedByDocument::new, |state| std::mem::take(&mut state.compacted))
+        let Some(state) = self.scopes.get_mut(scope) else { return CompactedByDocument::default() };
+        // Appended rows cannot remove earlier ones.
+        state.paged = None;
+        std::mem::take(&mut state.compacted)
     }
 
     /// Adds to the estimate of how many bytes of a scope's log are compacted and can be pruned.
@@ -466,7 +472,7 @@ impl ScopeCatalog {
     }
 
     /// Records that a scope's log is flushed to segments up to a position, which added `bytes` bytes.
-    pub(super) fn note_flushed(&mut self, scope: &Scope, position: u64, bytes: u64) {
+    pub(in crate::replica) fn note_flushed(&mut self, scope: &Scope, position: u64, bytes: u64) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.weight.log_bytes = state.weight.log_bytes.saturating_add(bytes);
             state.flushed = position;
@@ -490,6 +496,7 @@ impl ScopeCatalog {
     pub(in crate::replica) fn note_repaired(&mut self, scope: &Scope, flushed: u64) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.flushed = flushed;
+            state.paged = None;
             state.rewrites += 1;
         }
     }
@@ -502,15 +509,16 @@ impl ScopeCatalog {
     ) {
         for document in documents {
             let Some(state) = self.scopes.get_mut(&document.scope()) else { continue };
-            let key = (document.kind(), document.name().to_owned());
-            state.documents.entry(key).or_default().version = version;
+            let entry = state.documents.get(document).cloned().unwrap_or_default();
+            state.documents.insert(document.clone(), DocumentEntry { version, ..entry });
+            state.note_changed(document);
         }
     }
 
     /// Stores the result of a completed scrub of one scope.
     pub(in crate::replica) fn note_scrubbed(&mut self, found: &ScopeScrubReport) {
         if let Some(state) = self.scopes.get_mut(&found.scope) {
-            state.scrubbed = Some(found.clone());
+            state.scrubbed = Some(Box::new(found.clone()));
         }
     }
 
@@ -535,7 +543,7 @@ impl ScopeCatalog {
     /// Returns the result of a scope's last scrub, or `None` if its version vector has changed since.
     pub(in crate::replica) fn scrubbed(&self, scope: &Scope) -> Option<&ScopeScrubReport> {
         let state = self.scope(scope)?;
-        state.scrubbed.as_ref().filter(|found| found.digest == state.digest)
+        state.scrubbed.as_deref().filter(|found| found.digest == state.digest)
     }
 
     /// Iterates in order over the scopes after `after` that have durable events.

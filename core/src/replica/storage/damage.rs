@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use crate::log::{has_segments_beyond, last_position};
 use crate::name::Scope;
-use crate::replica::storage::catalog::scope::{ScopeState, read_scope};
+use crate::replica::storage::catalog::scope::{RECORD_VERSION, ScopeState, read_scope, record_version};
 use crate::store::{ScanOrder, Store, StoreError, keys, scan_around};
 
 /// The unreadable records found while opening a replica, and what must be rebuilt because of them.
@@ -41,8 +41,8 @@ impl Damage {
         &mut self,
         store: &dyn Store,
         prepared: &RecoveryOutcome,
-    ) -> Result<BTreeMap<Scope, ScopeState>, StoreError> {
-        let mut scopes = BTreeMap::new();
+    ) -> Result<BTreeMap<Scope, Box<ScopeState>>, StoreError> {
+        let mut scopes = BTreeMap::<Scope, Box<ScopeState>>::new();
         let mut damaged = vec![];
         let mut rebuilt = vec![];
         let mut outcome = Ok(());
@@ -52,7 +52,7 @@ impl Damage {
                 return ControlFlow::Continue(());
             };
             match read_scope(key, value) {
-                Ok((scope, state)) => drop(scopes.insert(scope, state)),
+                Ok((scope, state)) => drop(scopes.insert(scope, Box::new(state))),
                 Err(error) if error.is_older_record() => rebuilt.extend(keys::SCOPE.scope(key)),
                 Err(error) => outcome = Err(error),
             }
@@ -66,12 +66,17 @@ impl Damage {
                 "an older version wrote the records of scopes and documents; they are rebuilt"
             );
         }
+        for (scope, state) in &mut scopes {
+            if !state.load_pages(store, scope)? {
+                damaged.push(keys::SCOPE.key(scope));
+            }
+        }
         for key in damaged {
             self.note(&key, "the record of a scope");
             rebuilt.extend(keys::SCOPE.scope(&key));
         }
         for scope in &prepared.in_shared_log {
-            let settled = scopes.get(scope).map_or(0, |state: &ScopeState| state.flushed);
+            let settled = scopes.get(scope).map_or(0, |state| state.flushed);
             if !rebuilt.contains(scope) && has_segments_beyond(store, scope, settled)? {
                 self.note(
                     &keys::SCOPE.key(scope),
@@ -85,16 +90,34 @@ impl Damage {
             rebuilt.extend(scopes.keys().cloned());
         }
         for scope in rebuilt {
-            let settled = scopes.get(&scope).map_or(0, |state: &ScopeState| state.flushed);
+            let settled = scopes.get(&scope).map_or(0, |state| state.flushed);
             let settled = settled.max(last_position(store, &scope)?);
             let state = ScopeState { flushed: settled, ..ScopeState::default() };
-            scopes.insert(scope.clone(), state);
+            scopes.insert(scope.clone(), Box::new(state));
             self.scopes.push(scope);
         }
         // Rebuild the fleet scope first, because its enrolments decide who may write in all others.
         self.scopes.sort_by_key(|scope| (*scope != Scope::fleet(), scope.clone()));
         Ok(scopes)
     }
+}
+
+/// Returns whether any scope record is damaged or was written by an older release, so that scopes will be rebuilt.
+pub(in crate::replica) fn has_scope_to_rebuild(store: &dyn Store) -> Result<bool, StoreError> {
+    let mut paged = vec![];
+    let flow = scan_around(store, keys::SCOPE.all(), ScanOrder::Ascending, &mut |key, value| {
+        let present = keys::SCOPE.scope(key).map_or(RECORD_VERSION, |scope| record_version(&scope));
+        if value.and_then(|value| value.first()).is_none_or(|version| *version < present) {
+            let Some(Ok(scope)) = value.map(|value| read_scope(key, value)) else {
+                return ControlFlow::Break(());
+            };
+            paged.push(scope);
+        }
+        ControlFlow::Continue(())
+    })?;
+    paged.iter().try_fold(flow.is_break(), |found, (scope, state)| {
+        Ok(found || state.has_damaged_pages(store, scope)?)
+    })
 }
 
 /// The results of the recovery that runs before the log is opened.

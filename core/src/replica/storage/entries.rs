@@ -18,7 +18,7 @@ use crate::log::delete_range;
 use crate::name::{Document, Kind, Scope};
 use crate::replica::storage::ReplicaStorage;
 use crate::replica::storage::catalog::scope::{ENTRY_RECORD_VERSION, INVALID_SCOPE_RECORD};
-use crate::store::keys::{self, EntryIndex};
+use crate::store::keys::{self, ScopeTable};
 use crate::store::{BATCH_KEYS_MAX, Store, StoreError, VALUE_BYTES_MAX, WriteBatch};
 use catch_up::CatchUpCaches;
 use positions::GroupCache;
@@ -261,7 +261,7 @@ impl ReplicaStorage {
         let mut batch = WriteBatch::default();
         batch.put(keys::SCOPE.key(scope), INVALID_SCOPE_RECORD);
         self.log.store_mut().apply(batch)?;
-        delete_range(self.log.store_mut(), keys::documents_in(scope).0, &EntryIndex::Chains.all(scope).1)
+        delete_range(self.log.store_mut(), keys::documents_in(scope).0, &ScopeTable::Chains.all(scope).1)
     }
 
     /// Reads an entry's record from the store, with its size.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::authority::{Heads, RevocationCutoffs, RevocationList, StatementPosition};
 use crate::document::Effect;
 use crate::event::record::LogRecord;
-use crate::event::record::group::may_contain_document;
+use crate::event::record::group::visit_document_names;
 use crate::event::{ChainId, Event};
 use crate::ids::{Author, EventId};
 use crate::log::LogEntry;
@@ -38,6 +38,13 @@ pub struct EventsRead {
     pub end: bool,
 }
 
+/// Whether a read of histories may skip log entries by the document index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::replica) enum LogAccess {
+    Indexed,
+    FullScan,
+}
+
 impl ReplicaStorage {
     /// Returns a document's events in log order, including staged ones.
     pub(in crate::replica) fn history(&self, document: &Document) -> Result<Vec<HistoryEntry>, StoreError> {
@@ -45,7 +52,7 @@ impl ReplicaStorage {
         Ok(histories.remove(document).unwrap_or_default())
     }
 
-    /// Returns the histories of several documents of one scope, with one log scan or, for entries, from their index.
+    /// Returns the histories of several documents of one scope.
     pub(in crate::replica) fn histories(
         &self,
         scope: &Scope,
@@ -67,12 +74,23 @@ impl ReplicaStorage {
         Ok(histories)
     }
 
-    /// Reads the histories of several documents in one scan of their scope's log.
+    /// Reads the histories of several documents in one pass over their scope's log, ignoring the records of entries.
     pub(in crate::replica) fn scan_histories(
         &self,
         scope: &Scope,
         wanted: &BTreeSet<&Document>,
     ) -> Result<BTreeMap<Document, Vec<HistoryEntry>>, StoreError> {
+        self.read_histories(scope, wanted, LogAccess::Indexed)
+    }
+
+    /// Reads histories as [`Self::scan_histories`] does. The result is the same for either access.
+    pub(in crate::replica) fn read_histories(
+        &self,
+        scope: &Scope,
+        wanted: &BTreeSet<&Document>,
+        access: LogAccess,
+    ) -> Result<BTreeMap<Document, Vec<HistoryEntry>>, StoreError> {
+        let names: BTreeSet<_> = wanted.iter().map(|document| (document.kind(), document.name())).collect();
         let mut histories = BTreeMap::<Document, Vec<HistoryEntry>>::new();
         let mut outcome = Ok(());
         let is_wanted = |event: &&Arc<Event>| wanted.contains(&event.header().document);
@@ -89,8 +107,11 @@ impl ReplicaStorage {
             fault.events().filter(is_wanted).for_each(|event| keep(row(event, fault.after())));
         }
         let mut take = |entry: &LogEntry| {
-            let concerns = may_contain_document(&entry.bytes, |document| wanted.contains(document));
-            if !concerns || self.catalog.is_fenced(scope, &entry.chain) {
+            let mut concerns = false;
+            let header = visit_document_names(&entry.bytes, &mut |kind, name| {
+                concerns |= names.contains(&(kind, name))
+            });
+            if (header.is_ok() && !concerns) || self.catalog.is_fenced(scope, &entry.chain) {
                 return ControlFlow::Continue(());
             }
             match self.decode(&entry.bytes) {
@@ -108,7 +129,10 @@ impl ReplicaStorage {
                 }
             }
         };
-        self.log.visit(scope, 0, &mut |entry| take(&entry))?;
+        match access {
+            LogAccess::Indexed => self.log.visit_documents(scope, wanted, &mut |entry| take(&entry))?,
+            LogAccess::FullScan => self.log.visit(scope, 0, &mut |entry| take(&entry))?,
+        }
         let staged = self.log.staged().iter().filter(|(staged, _)| staged == scope);
         let _ = staged.map(|(_, entry)| entry).try_for_each(&mut take);
         outcome?;

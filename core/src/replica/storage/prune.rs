@@ -19,6 +19,7 @@ use crate::log::LogEntry;
 use crate::name::{Document, Scope};
 use crate::replica::storage::ReplicaStorage;
 use crate::replica::storage::catalog::scope::CompactedByDocument;
+use crate::replica::storage::catalog::small_map::SmallMap;
 use crate::store::StoreError;
 
 /// A scope is pruned once compacted events make up at least 1/N of its log.
@@ -48,6 +49,7 @@ impl ReplicaStorage {
         let mut ends = BTreeMap::new();
         let is_droppable =
             |event: &Event| is_compacted(&covered, event.header()) && !needed.contains(&event.id());
+        self.log.drop_index(scope)?;
         let log_bytes = self.log.rewrite(scope, |entries| {
             let open = entries.into_iter().filter_map(|entry| closed.pass(entry));
             let read = open
@@ -56,7 +58,8 @@ impl ReplicaStorage {
             join_gaps(thinned.filter_map(|read| trim_overlapping_gap(read, &mut ends)).collect())
         })?;
         self.catalog.note_pruned(scope, log_bytes);
-        self.write_scope(scope, settled)
+        self.write_scope(scope, settled)?;
+        self.index_log(scope)
     }
 
     /// Returns the compacted events that must be retained, because a later event depends on them and no checkpoint
@@ -147,12 +150,12 @@ impl ReplicaStorage {
 /// Filters the entries of fenced writer epochs out of a scope's log while it is rewritten.
 pub(in crate::replica) struct FencedEpochFilter {
     vector: VersionVector,
-    fences: BTreeMap<Author, Arc<[u8]>>,
+    fences: SmallMap<Author, Arc<[u8]>>,
     placed: BTreeSet<Author>,
 }
 
 impl FencedEpochFilter {
-    pub(in crate::replica) fn new(vector: VersionVector, closings: BTreeMap<Author, Arc<[u8]>>) -> Self {
+    pub(in crate::replica) fn new(vector: VersionVector, closings: SmallMap<Author, Arc<[u8]>>) -> Self {
         Self { vector, fences: closings, placed: BTreeSet::new() }
     }
 
@@ -200,8 +203,7 @@ impl LaterEvents {
 }
 
 pub(in crate::replica) fn is_compacted(covered: &CompactedByDocument, header: &Header) -> bool {
-    let key = (header.document.kind(), header.document.name().to_owned());
-    covered.get(&key).is_some_and(|covered| covered.reaches(&header.chain, header.author_seq))
+    covered.get(&header.document).is_some_and(|covered| covered.reaches(&header.chain, header.author_seq))
 }
 
 /// A log entry with its decoded record, or `None` if it cannot be decoded.

@@ -1,13 +1,10 @@
 //! Verifies individual records that are read back from the log.
 
-use std::collections::BTreeMap;
-
-use crate::document::ChainSeqs;
 use crate::event::ChainId;
 use crate::event::record::LogRecord;
 use crate::event::record::group::GroupItem;
 use crate::ids::EventId;
-use crate::name::Kind;
+use crate::replica::storage::catalog::scope::CompactedByDocument;
 
 /// Decodes a record and verifies its signature. Returns `None` if either fails.
 pub(in crate::replica) fn verified_record(fleet: crate::ids::FleetId, bytes: &[u8]) -> Option<LogRecord> {
@@ -31,11 +28,8 @@ pub(in crate::replica) fn id_at(record: &LogRecord, seq: u64) -> Option<EventId>
 }
 
 /// Returns the highest sequence number of a chain that any checkpoint compacts, or 0 if none does.
-pub(in crate::replica) fn compacted_to(
-    covered: &BTreeMap<(Kind, String), ChainSeqs>,
-    chain: &ChainId,
-) -> u64 {
-    covered.values().map(|covered| covered.seq(chain)).max().unwrap_or(0)
+pub(in crate::replica) fn compacted_to(covered: &CompactedByDocument, chain: &ChainId) -> u64 {
+    covered.iter().map(|(_, covered)| covered.seq(chain)).max().unwrap_or(0)
 }
 
 /// Why a log entry is treated as if it were missing.

@@ -114,7 +114,7 @@ impl ReplicaStorage {
             return Ok(self.load_entry(document)?.map(|record| Arc::clone(&record.state)));
         }
         if let Some(state) = self.catalog.state(document) {
-            return Ok(Some(Arc::clone(state)));
+            return Ok(Some(state));
         }
         let Some(version) = self.catalog.entry(document).map(|entry| entry.version) else { return Ok(None) };
         self.load_recorded(document, version)?.map_or_else(|| self.load_by_replay(document), Ok).map(Some)
@@ -129,7 +129,7 @@ impl ReplicaStorage {
         version: u64,
     ) -> Result<Option<Arc<DocumentState>>, StoreError> {
         if let Some(state) = self.catalog.state(document) {
-            return Ok(Some(Arc::clone(state)));
+            return Ok(Some(state));
         }
         match self.stored(document) {
             Ok(Some((stored, state))) if stored >= version => Ok(Some(Arc::new(state))),
@@ -138,7 +138,7 @@ impl ReplicaStorage {
         }
     }
 
-    /// Rebuilds a document's state from its events, without caching it. Scans the scope's log.
+    /// Rebuilds a document's state from its events, without caching it.
     pub(in crate::replica) fn load_by_replay(
         &self,
         document: &Document,

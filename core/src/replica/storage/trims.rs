@@ -21,7 +21,7 @@ use crate::name::{Document, FLEET_NAMESPACE, Kind, NameError, Scope, ScopeKind};
 use crate::replica::storage::ReplicaStorage;
 use crate::replica::storage::catalog::scope::{ENTRY_RECORD_VERSION, decode_record, encode_record};
 use crate::replica::storage::history::HistoryEntry;
-use crate::store::keys::EntryIndex;
+use crate::store::keys::ScopeTable;
 use crate::store::{StoreError, WriteBatch};
 
 /// Name prefix of a trim statement's `Setting`, followed by the namespace and the collection.
@@ -128,7 +128,7 @@ impl TrimProgress {
 
     fn put(&mut self, scope: &Scope, batch: &mut WriteBatch) -> Result<(), StoreError> {
         self.is_unwritten = false;
-        batch.put(EntryIndex::Trim.key(scope, &[]), encode_record(ENTRY_RECORD_VERSION, self)?);
+        batch.put(ScopeTable::Trim.key(scope, &[]), encode_record(ENTRY_RECORD_VERSION, self)?);
         Ok(())
     }
 }
@@ -258,7 +258,7 @@ impl ReplicaStorage {
             }
         }
         for (scope, _) in self.catalog.scopes().filter(|(scope, _)| scope.is_entries()) {
-            let stored = match self.log.store().get(&EntryIndex::Trim.key(scope, &[])) {
+            let stored = match self.log.store().get(&ScopeTable::Trim.key(scope, &[])) {
                 Err(StoreError::Damaged { .. }) => None,
                 stored => stored?,
             };

@@ -20,9 +20,7 @@ pub(super) struct GroupHeader {
 impl GroupHeader {
     pub(super) fn decode(reader: &mut BinaryReader<'_>) -> Result<Self, DecodeError> {
         let (chain, first_seq, previous) = decode_link(reader)?;
-        let succeeds = decode_option(reader, "succeeds", |reader| {
-            Ok((WriterEpoch(reader.fixed("boot before")?), reader.varint("seq of the boot before")?))
-        })?;
+        let succeeds = decode_succeeds(reader)?;
         // Only the first event of a writer epoch refers to the previous epoch, and it must if there is one.
         if succeeds.is_some() != (first_seq == 1 && previous.is_some()) {
             return Err(reader.fault("succeeds"));
@@ -30,8 +28,7 @@ impl GroupHeader {
         let namespace = reader.text(NAME_LABEL_BYTES_MAX, "namespace")?.to_owned();
         let mut documents = vec![];
         for _ in 0..reader.count(GROUP_EVENTS_MAX, "documents")? {
-            let kind = Kind::from_code(reader.byte("kind")?).ok_or_else(|| reader.fault("kind"))?;
-            let name = reader.text(NAME_BYTES_MAX, "document name")?;
+            let (kind, name) = decode_name(reader)?;
             documents.push(Document::new(kind, &namespace, name).map_err(|_| reader.fault("document name"))?);
         }
         let mut notes = vec![];
@@ -42,15 +39,23 @@ impl GroupHeader {
     }
 }
 
-/// Returns whether an encoded record may contain events of a wanted document, judging by its header alone.
-pub(crate) fn may_contain_document(bytes: &[u8], is_wanted: impl Fn(&Document) -> bool) -> bool {
-    let mut reader = BinaryReader::new(bytes);
-    match reader.byte("record type") {
-        Ok(TYPE_GROUP) => {
-            GroupHeader::decode(&mut reader).map_or(true, |front| front.documents.iter().any(is_wanted))
-        }
-        _ => true,
+/// Visits the kind and name of each document of an encoded group, without allocating. Other records have none.
+pub(crate) fn visit_document_names(
+    bytes: &[u8],
+    visit: &mut dyn FnMut(Kind, &str),
+) -> Result<(), DecodeError> {
+    let reader = &mut BinaryReader::new(bytes);
+    if reader.byte("record type")? != TYPE_GROUP {
+        return Ok(());
     }
+    decode_link(reader)?;
+    decode_succeeds(reader)?;
+    reader.text(NAME_LABEL_BYTES_MAX, "namespace")?;
+    for _ in 0..reader.count(GROUP_EVENTS_MAX, "documents")? {
+        let (kind, name) = decode_name(reader)?;
+        visit(kind, name);
+    }
+    Ok(())
 }
 
 /// Returns whether an encoded record is a group that lacks its first event.
@@ -64,4 +69,15 @@ pub(crate) fn lacks_first_event(bytes: &[u8]) -> bool {
         Ok::<_, DecodeError>(reader.byte("item type")? == ITEM_MISSING)
     };
     is_missing(&mut BinaryReader::new(bytes)).unwrap_or_default()
+}
+
+fn decode_succeeds(reader: &mut BinaryReader<'_>) -> Result<Option<(WriterEpoch, u64)>, DecodeError> {
+    decode_option(reader, "succeeds", |reader| {
+        Ok((WriterEpoch(reader.fixed("boot before")?), reader.varint("seq of the boot before")?))
+    })
+}
+
+fn decode_name<'a>(reader: &mut BinaryReader<'a>) -> Result<(Kind, &'a str), DecodeError> {
+    let kind = Kind::from_code(reader.byte("kind")?).ok_or_else(|| reader.fault("kind"))?;
+    Ok((kind, reader.text(NAME_BYTES_MAX, "document name")?))
 }

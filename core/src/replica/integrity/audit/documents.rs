@@ -206,7 +206,7 @@ fn matches_stored_state(
     let is_listed =
         (in_memory.is_none() && stored.is_none()) || *entry == DocumentEntry::of(state, entry.version);
     Ok(is_listed
-        && in_memory.is_none_or(|held| **held == *state)
+        && in_memory.is_none_or(|held| *held == *state)
         && stored.is_none_or(|(_, stored)| stored == *state))
 }
 

@@ -32,7 +32,7 @@ pub enum FindingKind {
     Signature,
     /// A record does not link to the previous event of its chain.
     Unlinked,
-    /// A record belongs to another scope, or its log positions are invalid.
+    /// A record belongs to another scope, its log positions are invalid, or the document index misstates them.
     Misplaced,
     /// Events of a chain are neither stored nor compacted into a checkpoint.
     Missing,
@@ -77,7 +77,7 @@ impl fmt::Display for FindingKind {
             Self::Malformed => "an entry of the log cannot be decoded",
             Self::Signature => "these bytes are not what their author signed",
             Self::Unlinked => "this record does not link to the previous event of its chain",
-            Self::Misplaced => "this record is of another scope, or is at an invalid log position",
+            Self::Misplaced => "a record is of another scope, at an invalid log position, or indexed wrongly",
             Self::Missing => "events are missing, and no checkpoint replaces them",
             Self::Unlisted => "the chain's last event disagrees with the node's version vector",
             Self::Stranger => "the author of this event was never enrolled with permission to write it",

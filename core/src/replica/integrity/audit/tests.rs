@@ -41,7 +41,7 @@ fn write(node: &mut Replica, round: u32) {
     node.commit().unwrap();
 }
 
-fn examined(node: &Replica, scope: &Scope, bytes_max: usize) -> VerificationReport {
+pub(in crate::replica) fn examined(node: &Replica, scope: &Scope, bytes_max: usize) -> VerificationReport {
     let mut examination = node.begin_examination(scope).unwrap();
     loop {
         if let Some(found) = node.examine_part(&mut examination, bytes_max).unwrap() {
@@ -169,7 +169,7 @@ fn enrolment_without_event_is_reported() {
     let fleet_scope = Scope::fleet();
     let node = after(|store| {
         let key = keys::SCOPE.key(&Scope::fleet());
-        let mut state = ScopeState::decode(RECORD_VERSION, &store.get(&key).unwrap().unwrap()).unwrap();
+        let mut state = ScopeState::decode(&Scope::fleet(), &store.get(&key).unwrap().unwrap()).unwrap();
         let mut invented = state.statements[0].clone();
         invented.key = Author([66; 32]);
         invented.claim = KeyClaim::Enrolled(Enrolment::Hub { name: "mallory".to_owned() });
@@ -184,7 +184,7 @@ fn enrolment_without_event_is_reported() {
 fn removed_enrolment_is_reported() {
     let node = after(|store| {
         let key = keys::SCOPE.key(&Scope::fleet());
-        let mut state = ScopeState::decode(RECORD_VERSION, &store.get(&key).unwrap().unwrap()).unwrap();
+        let mut state = ScopeState::decode(&Scope::fleet(), &store.get(&key).unwrap().unwrap()).unwrap();
         state.statements.pop().unwrap();
         overwrite(store, &key, Some(state.encode(RECORD_VERSION, state.flushed, None).unwrap()));
     });
@@ -196,7 +196,7 @@ fn removed_enrolment_is_reported() {
 fn truncated_version_vector_is_reported() {
     let node = after(|store| {
         let key = keys::SCOPE.key(&profiles());
-        let mut state = ScopeState::decode(RECORD_VERSION, &store.get(&key).unwrap().unwrap()).unwrap();
+        let mut state = ScopeState::decode(&profiles(), &store.get(&key).unwrap().unwrap()).unwrap();
         let (chain, mut head) = state.vector.iter().next().unwrap();
         head.seq -= 1;
         state.vector = state

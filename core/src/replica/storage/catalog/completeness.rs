@@ -12,8 +12,7 @@ impl ScopeCatalog {
         if self.history_completeness(document) == HistoryCompleteness::Closed {
             return true;
         }
-        let key = (document.kind(), document.name().to_owned());
-        self.scope(&document.scope()).is_some_and(|state| state.compacted.contains_key(&key))
+        self.scope(&document.scope()).is_some_and(|state| state.compacted.contains_key(document))
     }
 
     /// Returns whether the replica stores any event of a site other than its tombstone.

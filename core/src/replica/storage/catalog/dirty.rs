@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::name::{Document, Kind, Scope};
-use crate::replica::storage::catalog::document_in;
+use crate::name::{Document, Scope};
+use crate::replica::storage::catalog::small_map::SmallMap;
 
 /// The first change that a dirty document's stored record lacks.
 #[derive(Debug, Clone, Copy)]
@@ -13,8 +13,8 @@ pub(in crate::replica) struct DirtySince {
     pub(in crate::replica) recorded: Option<u64>,
 }
 
-/// The documents of one scope whose stored records lag behind the log, by kind and name.
-pub(in crate::replica) type DirtyInScope = BTreeMap<(Kind, String), DirtySince>;
+/// The documents of one scope whose stored records lag behind the log.
+pub(in crate::replica) type DirtyInScope = SmallMap<Document, DirtySince>;
 
 /// The documents whose stored records have yet to be written.
 #[derive(Debug, Default)]
@@ -26,14 +26,13 @@ pub(in crate::replica) struct DirtyDocuments {
 }
 
 impl DirtyDocuments {
-    /// Marks a document as dirty since `position`. A document that is already dirty keeps its earlier position.
-    pub(in crate::replica) fn note(&mut self, document: &Document, position: u64, recorded: Option<u64>) {
-        let key = (document.kind(), document.name().to_owned());
-        let count = &mut self.count;
-        self.scopes.entry(document.scope()).or_default().entry(key).or_insert_with(|| {
-            *count += 1;
-            DirtySince { position, recorded }
-        });
+    /// Marks a document as dirty. A document that is already dirty keeps its earlier position.
+    pub(in crate::replica) fn note(&mut self, scope: Scope, document: &Document, since: DirtySince) {
+        let documents = self.scopes.entry(scope).or_default();
+        if !documents.contains_key(document) {
+            documents.insert(document.clone(), since);
+            self.count += 1;
+        }
     }
 
     /// Marks a dirty document as rebuilt from its full history.
@@ -43,19 +42,16 @@ impl DirtyDocuments {
 
     /// Marks all dirty documents of a scope as rebuilt from their full history.
     pub(super) fn all_rebuilt(&mut self, scope: &Scope) {
-        let documents = self.scopes.get(scope).into_iter().flat_map(BTreeMap::keys);
-        self.rebuilt.extend(documents.filter_map(|(kind, name)| document_in(scope, *kind, name).ok()));
+        self.rebuilt.extend(self.scopes.get(scope).into_iter().flat_map(SmallMap::keys).cloned());
     }
 
     /// Removes and returns a scope's documents that have been dirty since position `until` or earlier.
     pub(in crate::replica) fn take(&mut self, scope: &Scope, until: u64) -> Vec<Document> {
         let Some(documents) = self.scopes.get_mut(scope) else { return vec![] };
         let mut taken = vec![];
-        documents.retain(|(kind, name), since| {
-            let due = (since.position <= until).then(|| document_in(scope, *kind, name).ok()).flatten();
-            let stays = due.is_none();
-            taken.extend(due);
-            stays
+        documents.retain(|document, since| {
+            taken.extend((since.position <= until).then(|| document.clone()));
+            since.position > until
         });
         if documents.is_empty() {
             self.scopes.remove(scope);
@@ -73,7 +69,7 @@ impl DirtyDocuments {
         for document in &taken {
             let scope = document.scope();
             if let Some(documents) = self.scopes.get_mut(&scope) {
-                documents.remove(&(document.kind(), document.name().to_owned()));
+                documents.remove(document);
                 self.count -= 1;
                 if documents.is_empty() {
                     self.scopes.remove(&scope);
@@ -89,8 +85,7 @@ impl DirtyDocuments {
     }
 
     pub(in crate::replica) fn contains(&self, document: &Document) -> bool {
-        let key = (document.kind(), document.name().to_owned());
-        self.scopes.get(&document.scope()).is_some_and(|documents| documents.contains_key(&key))
+        self.scopes.get(&document.scope()).is_some_and(|documents| documents.contains_key(document))
     }
 
     pub(in crate::replica) fn len(&self) -> usize {

@@ -7,22 +7,31 @@ use std::sync::Arc;
 use crate::document::DocumentState;
 use crate::json::pointer::unescape;
 use crate::name::{Document, Kind};
+use crate::replica::storage::catalog::small_map::SmallMap;
+
+const LABELS_PATH: &str = "/metadata/labels/";
 
 /// An equality-based label selector: a document matches if it has all of these labels.
 pub type LabelSelector = Labels;
+
+/// A document's labels, sorted by key. The stored encoding is that of [`Labels`].
+pub(crate) type LabelSet = [(Box<str>, Box<str>)];
+
+/// The documents that carry a label key, by its value. Many values belong to a single site.
+type DocumentsByValue = BTreeMap<Box<str>, SmallMap<Document, ()>>;
 
 /// An index of the live documents by kind, and by kind and label.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct LabelIndex {
     documents: BTreeMap<Kind, BTreeSet<Document>>,
-    labelled: BTreeMap<(Kind, String, String), BTreeSet<Document>>,
+    labelled: BTreeMap<(Kind, Box<str>), DocumentsByValue>,
     /// The distinct label sets of all documents, including deleted ones, interned because many documents share one.
-    interned: BTreeSet<Arc<Labels>>,
+    interned: BTreeSet<Arc<LabelSet>>,
 }
 
 impl LabelIndex {
     /// Interns a label set: replaces `labels` with the shared copy of an equal set, if there is one.
-    pub(in crate::replica) fn intern(&mut self, labels: &mut Arc<Labels>) {
+    pub(in crate::replica) fn intern(&mut self, labels: &mut Arc<LabelSet>) {
         match self.interned.get(labels) {
             Some(carried) => *labels = Arc::clone(carried),
             None => drop(self.interned.insert(Arc::clone(labels))),
@@ -30,18 +39,18 @@ impl LabelIndex {
     }
 
     /// Releases a document's reference to an interned label set, and drops the set if that was the last one.
-    pub(super) fn release(&mut self, labels: Arc<Labels>) {
+    pub(super) fn release(&mut self, labels: Arc<LabelSet>) {
         const OURS_AND_THIS: usize = 2;
         if Arc::strong_count(&labels) == OURS_AND_THIS {
             self.interned.remove(&labels);
         }
     }
 
-    pub(in crate::replica) fn insert(&mut self, document: &Document, labels: &Labels) {
+    pub(in crate::replica) fn insert(&mut self, document: &Document, labels: &LabelSet) {
         self.documents.entry(document.kind()).or_default().insert(document.clone());
         for (key, value) in labels {
-            let label = (document.kind(), key.clone(), value.clone());
-            self.labelled.entry(label).or_default().insert(document.clone());
+            let values = self.labelled.entry((document.kind(), key.clone())).or_default();
+            values.entry(value.clone()).or_default().insert(document.clone(), ());
         }
     }
 
@@ -49,8 +58,8 @@ impl LabelIndex {
     pub(in crate::replica) fn change(
         &mut self,
         document: &Document,
-        before: Option<&Labels>,
-        now: Option<&Labels>,
+        before: Option<&LabelSet>,
+        now: Option<&LabelSet>,
     ) {
         if before == now {
             return;
@@ -63,17 +72,20 @@ impl LabelIndex {
         }
     }
 
-    pub(in crate::replica) fn remove(&mut self, document: &Document, labels: &Labels) {
+    pub(in crate::replica) fn remove(&mut self, document: &Document, labels: &LabelSet) {
         if let Some(documents) = self.documents.get_mut(&document.kind()) {
             documents.remove(document);
         }
         for (key, value) in labels {
-            let label = (document.kind(), key.clone(), value.clone());
-            if let Some(documents) = self.labelled.get_mut(&label) {
-                documents.remove(document);
-                if documents.is_empty() {
-                    self.labelled.remove(&label);
-                }
+            let key = (document.kind(), key.clone());
+            let Some(values) = self.labelled.get_mut(&key) else { continue };
+            let Some(documents) = values.get_mut(value) else { continue };
+            documents.remove(document);
+            if documents.is_empty() {
+                values.remove(value);
+            }
+            if values.is_empty() {
+                self.labelled.remove(&key);
             }
         }
     }
@@ -118,18 +130,23 @@ impl LabelIndex {
     ) -> Vec<Document> {
         let mut sets = Vec::with_capacity(labels.len());
         for (key, value) in labels {
-            match self.labelled.get(&(kind, key.clone(), value.clone())) {
+            match self
+                .labelled
+                .get(&(kind, key.as_str().into()))
+                .and_then(|values| values.get(value.as_str()))
+            {
                 Some(set) => sets.push(set),
                 None => return vec![],
             }
         }
         sets.sort_by_key(|set| set.len());
-        let all = sets.first().copied().or_else(|| self.documents.get(&kind));
+        let all = self.documents.get(&kind).filter(|_| sets.is_empty());
         let rest = sets.get(1..).unwrap_or_default();
         all.into_iter()
             .flatten()
+            .chain(sets.first().into_iter().flat_map(|rarest| rarest.keys()))
             .filter(|document| namespace.is_none_or(|namespace| document.namespace() == namespace))
-            .filter(|document| rest.iter().all(|set| set.contains(document)))
+            .filter(|document| rest.iter().all(|set| set.contains_key(document)))
             .cloned()
             .collect()
     }
@@ -137,13 +154,29 @@ impl LabelIndex {
 
 /// Extracts the `metadata.labels` of a document from its state.
 pub(in crate::replica) fn labels(state: &DocumentState) -> Labels {
-    const PREFIX: &str = "/metadata/labels/";
-    let labels = state.registers_from(PREFIX).filter_map(|(path, values)| {
-        let key = unescape(path.strip_prefix(PREFIX)?).into_owned();
+    let labels = state.registers_from(LABELS_PATH).filter_map(|(path, values)| {
+        let key = unescape(path.strip_prefix(LABELS_PATH)?).into_owned();
         let value: String = serde_json::from_str(&values.first()?.value).ok()?;
         Some((key, value))
     });
     labels.collect()
+}
+
+/// Extracts the labels of a document in their compact form.
+pub(super) fn label_set(state: &DocumentState) -> Arc<LabelSet> {
+    labels(state).into_iter().map(|(key, value)| (key.into(), value.into())).collect()
+}
+
+/// Returns true only if a state has exactly these labels, without parsing them. Escapes may cause a false negative.
+pub(super) fn has_labels(state: &DocumentState, labels: &LabelSet) -> bool {
+    let mut labels = labels.iter();
+    let all_match = state.registers_from(LABELS_PATH).all(|(path, values)| {
+        let text = values.first().and_then(|winner| winner.value.strip_prefix('"')?.strip_suffix('"'));
+        let text = text.filter(|text| text.bytes().all(|byte| byte >= b' ' && byte != b'\\' && byte != b'"'));
+        let key = unescape(&path[LABELS_PATH.len()..]);
+        labels.next().is_some_and(|label| *label.0 == *key && text == Some(&*label.1))
+    });
+    all_match && labels.next().is_none()
 }
 
 /// Labels of a document.
@@ -157,7 +190,7 @@ mod tests {
     #[test]
     fn equal_label_sets_are_interned_while_in_use() {
         let mut index = LabelIndex::default();
-        let made = || Arc::new(Labels::from([("tier".to_owned(), "store".to_owned())]));
+        let made = || Arc::<LabelSet>::from([("tier".into(), "store".into())]);
         let mut first = made();
         let mut second = made();
         index.intern(&mut first);

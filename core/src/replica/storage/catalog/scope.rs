@@ -1,6 +1,7 @@
 //! Per-scope metadata and its stored form: the version vector, the documents, and what checkpoints have compacted.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,8 @@ use crate::ids::{Author, Digest};
 use crate::name::{Document, Kind, Scope};
 use crate::replica::ReplicaConfig;
 use crate::replica::storage::catalog::dirty::DirtyInScope;
-use crate::replica::storage::catalog::label_index::{Labels, labels};
+use crate::replica::storage::catalog::label_index::{LabelSet, label_set};
+use crate::replica::storage::catalog::small_map::SmallMap;
 use crate::replica::storage::catalog::unproven_gaps::UnprovenGaps;
 use crate::store::{StoreError, VALUE_BYTES_MAX, keys};
 
@@ -28,6 +30,9 @@ pub(crate) const RECORD_VERSION: u8 = 5;
 pub(crate) const ENTRY_RECORD_VERSION: u8 = 6;
 /// A scope record that is older than any version, so that the next start rebuilds the scope from its log.
 pub(crate) const INVALID_SCOPE_RECORD: [u8; 1] = [0];
+/// First byte of a scope record whose listing is in pages. Releases without pages take the record for an older one, and
+/// rebuild the scope from its log.
+const PAGED_RECORD: u8 = 0;
 
 /// Returns the version of the records of a scope and its documents.
 pub(crate) fn record_version(scope: &Scope) -> u8 {
@@ -41,23 +46,28 @@ pub(crate) struct DocumentEntry {
     pub(crate) version: u64,
     pub(crate) deleted: bool,
     pub(crate) conflicts: u32,
-    pub(crate) labels: Arc<Labels>,
+    pub(crate) labels: Arc<LabelSet>,
 }
 
 impl DocumentEntry {
     /// Summarises a document's state at `version`.
     pub(in crate::replica) fn of(state: &DocumentState, version: u64) -> Self {
+        Self::with_labels(state, version, label_set(state))
+    }
+
+    /// Summarises a state whose labels are known.
+    pub(super) fn with_labels(state: &DocumentState, version: u64, labels: Arc<LabelSet>) -> Self {
         Self {
             version,
             deleted: state.is_deleted() || state.incarnation() == 0,
             conflicts: u32::try_from(state.conflicts().len()).unwrap_or(u32::MAX),
-            labels: Arc::new(labels(state)),
+            labels,
         }
     }
 }
 
 /// For each document of a scope, how far its checkpoints have compacted each chain.
-pub(in crate::replica) type CompactedByDocument = BTreeMap<(Kind, String), ChainSeqs>;
+pub(in crate::replica) type CompactedByDocument = SmallMap<Document, ChainSeqs>;
 
 /// The durable version vector of a scope at some commit, with its digest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -100,13 +110,13 @@ pub(crate) struct ScopeState {
     /// Position up to which the scope's entries are flushed from the shared log to segments.
     pub(crate) flushed: u64,
     /// Empty in a scope of entries.
-    pub(crate) documents: BTreeMap<(Kind, String), DocumentEntry>,
+    pub(crate) documents: SmallMap<Document, DocumentEntry>,
     /// The enrolments and revocations that the scope's events make.
     pub(crate) statements: Vec<KeyStatement>,
     /// For each document, the events that its checkpoints have compacted.
     pub(crate) compacted: CompactedByDocument,
     /// The encoded latest epoch fence of each author.
-    pub(crate) fences: BTreeMap<Author, Arc<[u8]>>,
+    pub(crate) fences: SmallMap<Author, Arc<[u8]>>,
     /// The size of the scope's log, and how much of it can be pruned.
     pub(crate) weight: ScopeLogUsage,
     /// Gaps received from peers that no record has proven yet.
@@ -114,7 +124,49 @@ pub(crate) struct ScopeState {
     /// Number of times that the scope's log was rewritten since the replica was opened.
     pub(crate) rewrites: u64,
     /// The result of the last scrub.
-    pub(crate) scrubbed: Option<ScopeScrubReport>,
+    pub(crate) scrubbed: Option<Box<ScopeScrubReport>>,
+    /// The pages that the next write can append to. Without them, it writes the whole listing.
+    pub(crate) paged: Option<Box<PagedListing>>,
+}
+
+/// The stored pages of a scope's listing, and what they lack.
+#[derive(Debug)]
+pub(crate) struct PagedListing {
+    pub(super) pages: PageRange,
+    /// Number of rows in the pages, including replaced ones.
+    pub(super) rows: usize,
+    /// Number of key statements in the pages.
+    pub(super) statements: usize,
+    /// The documents whose rows have to be appended.
+    pub(super) changed: BTreeSet<Document>,
+}
+
+impl PagedListing {
+    pub(super) fn new(pages: PageRange) -> Box<Self> {
+        Box::new(Self { pages, rows: 0, statements: 0, changed: BTreeSet::new() })
+    }
+}
+
+/// A half-open range of page numbers, and the checksum of the pages' content.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct PageRange {
+    pub(super) first: u64,
+    pub(super) end: u64,
+    pub(super) checksum: u32,
+}
+
+/// Stored rows of a scope's listing: the part of its metadata that grows with its documents.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct ListingRows {
+    documents: Vec<(Kind, String, DocumentEntry)>,
+    statements: Vec<KeyStatement>,
+    covered: Vec<(Kind, String, ChainSeqs)>,
+}
+
+impl ListingRows {
+    pub(super) fn count(&self) -> usize {
+        self.documents.len() + self.statements.len() + self.covered.len()
+    }
 }
 
 /// The stored form of a scope's metadata.
@@ -122,10 +174,8 @@ pub(crate) struct ScopeState {
 struct ScopeRecord {
     settled: u64,
     vector: Vec<(ChainId, ChainHead)>,
-    documents: Vec<(Kind, String, DocumentEntry)>,
-    statements: Vec<KeyStatement>,
-    covered: Vec<(Kind, String, ChainSeqs)>,
-    closings: BTreeMap<Author, Arc<[u8]>>,
+    rows: ListingRows,
+    closings: Vec<(Author, Arc<[u8]>)>,
     weight: ScopeLogUsage,
 }
 
@@ -149,87 +199,145 @@ impl ScopeState {
         DurableScopeState { vector, digest }
     }
 
-    /// Iterates over the scope's documents, including deleted ones, with their summaries. `scope` is this scope's name.
-    pub(in crate::replica) fn listed<'a>(
+    /// Iterates over the scope's documents, including deleted ones, with their summaries.
+    pub(in crate::replica) fn listed(&self) -> impl Iterator<Item = (Document, &DocumentEntry)> {
+        self.documents.iter().map(|(document, entry)| (document.clone(), entry))
+    }
+
+    /// Iterates over the scope's documents, including deleted ones, from `least` to the last one of its kind.
+    pub(super) fn of_kind<'a>(
         &'a self,
-        scope: &'a Scope,
-    ) -> impl Iterator<Item = (Document, &'a DocumentEntry)> {
-        self.documents
-            .iter()
-            .filter_map(move |((kind, name), entry)| Some((document_in(scope, *kind, name).ok()?, entry)))
+        least: &'a Document,
+    ) -> impl Iterator<Item = (&'a Document, &'a DocumentEntry)> {
+        self.documents.iter_from(Bound::Included(least)).take_while(|(found, _)| found.kind() == least.kind())
     }
 
-    /// Iterates by name over the scope's documents of one kind, including deleted ones.
-    pub(in crate::replica) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&str, &DocumentEntry)> {
-        let from = self.documents.range((kind, String::new())..);
-        let of_kind = from.take_while(move |((found, _), _)| *found == kind);
-        of_kind.map(|((_, name), entry)| (name.as_str(), entry))
+    /// Notes that the stored listing lacks a change of a document's rows.
+    pub(super) fn note_changed(&mut self, document: &Document) {
+        if let Some(paged) = &mut self.paged {
+            paged.changed.insert(document.clone());
+        }
     }
 
-    /// Encodes the scope's stored record, as of the position `flushed`.
-    ///
-    /// A document in `dirty` is listed with the version of its stored record, or omitted if it has none. Recovery
-    /// replays later events on top of that.
-    ///
-    /// If a site writes so much that the record exceeds the store's value limit, an invalid marker is stored instead,
-    /// and the next start rebuilds the scope from its log.
+    /// Encodes the scope's stored record with its whole listing, as of the position `flushed`.
     pub(in crate::replica) fn encode(
         &self,
         version: u8,
         flushed: u64,
         dirty: Option<&DirtyInScope>,
     ) -> Result<Vec<u8>, StoreError> {
-        let mut documents = flat(&self.documents);
-        if let Some(dirty) = dirty {
-            documents.retain_mut(|(kind, name, entry)| match dirty.get(&(*kind, name.clone())) {
-                Some(since) => {
-                    // A later version would make the record look stale, and each such record costs a read of the log.
-                    entry.version = since.recorded.unwrap_or(0).min(since.position.saturating_sub(1));
-                    since.recorded.is_some()
-                }
-                None => true,
-            });
-        }
-        let record = ScopeRecord {
-            settled: flushed,
-            vector: self.vector.iter().collect(),
-            documents,
-            statements: self.statements.clone(),
-            covered: flat(&self.compacted),
-            closings: self.fences.clone(),
-            weight: self.weight,
-        };
-        let bytes = encode_record(version, &record)?;
-        Ok(if bytes.len() > VALUE_BYTES_MAX { INVALID_SCOPE_RECORD.to_vec() } else { bytes })
+        encode_record(version, &self.record(flushed, self.all_rows(dirty))).map(within_limit)
     }
 
-    /// Decodes a scope's stored record.
-    pub(crate) fn decode(version: u8, bytes: &[u8]) -> Result<Self, StoreError> {
-        let record: ScopeRecord = decode_record(version, bytes)?;
+    /// Encodes the stored record of a scope whose listing is in `pages`.
+    pub(super) fn encode_paged(&self, flushed: u64, pages: PageRange) -> Result<Vec<u8>, StoreError> {
+        let record = (RECORD_VERSION, pages, self.record(flushed, ListingRows::default()));
+        encode_record(PAGED_RECORD, &record).map(within_limit)
+    }
+
+    fn record(&self, flushed: u64, rows: ListingRows) -> ScopeRecord {
+        ScopeRecord {
+            settled: flushed,
+            vector: self.vector.iter().collect(),
+            rows,
+            closings: self.fences.iter().map(|(author, fence)| (*author, Arc::clone(fence))).collect(),
+            weight: self.weight,
+        }
+    }
+
+    pub(super) fn all_rows(&self, dirty: Option<&DirtyInScope>) -> ListingRows {
+        ListingRows {
+            documents: self
+                .documents
+                .iter()
+                .filter_map(|(document, entry)| entry_row(document, entry, dirty))
+                .collect(),
+            statements: self.statements.clone(),
+            covered: self.compacted.iter().map(|(document, chains)| row(document, chains)).collect(),
+        }
+    }
+
+    /// Returns the rows that the stored pages lack.
+    pub(super) fn changed_rows(&self, paged: &PagedListing, dirty: Option<&DirtyInScope>) -> ListingRows {
+        let entry = |document| entry_row(document, self.documents.get(document)?, dirty);
+        let covered = |document| Some(row(document, self.compacted.get(document)?));
+        ListingRows {
+            documents: paged.changed.iter().filter_map(entry).collect(),
+            statements: self.statements[paged.statements..].to_vec(),
+            covered: paged.changed.iter().filter_map(covered).collect(),
+        }
+    }
+
+    /// Adds stored rows, which replace those of the same documents.
+    pub(super) fn add_rows(&mut self, scope: &Scope, rows: ListingRows) -> Result<(), StoreError> {
+        let named =
+            |kind, name: &str| document_in(scope, kind, name).map_err(|error| damaged(error.to_string()));
+        for (kind, name, entry) in rows.documents {
+            self.documents.insert(named(kind, &name)?, entry);
+        }
+        for (kind, name, chains) in rows.covered {
+            let document = self.shared_name(&named(kind, &name)?);
+            self.compacted.insert(document, chains);
+        }
+        self.statements.reserve_exact(rows.statements.len());
+        self.statements.extend(rows.statements);
+        Ok(())
+    }
+
+    /// Returns a copy of a document's identity that shares its memory with the listed one, if there is one.
+    pub(super) fn shared_name(&mut self, document: &Document) -> Document {
+        self.documents.row_mut(document).map_or(document, |(listed, _)| listed).clone()
+    }
+
+    /// Decodes a scope's stored record. [`Self::load_pages`] adds the listing of a large scope.
+    pub(crate) fn decode(scope: &Scope, bytes: &[u8]) -> Result<Self, StoreError> {
+        let version = record_version(scope);
+        let (paged, record): (_, ScopeRecord) = match bytes {
+            [PAGED_RECORD, rest @ ..] if !rest.is_empty() => {
+                let (pages, record) = decode_record(version, rest)?;
+                (Some(PagedListing::new(pages)), record)
+            }
+            _ => (None, decode_record(version, bytes)?),
+        };
         let vector: VersionVector = record.vector.into_iter().collect();
-        Ok(Self {
+        let mut state = Self {
             durable: vector.clone(),
             digest: vector.digest(),
             vector,
             flushed: record.settled,
-            documents: nested(record.documents),
-            statements: record.statements,
-            compacted: nested(record.covered),
-            fences: record.closings,
+            fences: record.closings.into_iter().collect(),
             weight: record.weight,
-            unproven_gaps: UnprovenGaps::default(),
-            rewrites: 0,
-            scrubbed: None,
-        })
+            paged,
+            ..Self::default()
+        };
+        state.add_rows(scope, record.rows)?;
+        Ok(state)
     }
 }
 
-fn flat<T: Clone>(map: &BTreeMap<(Kind, String), T>) -> Vec<(Kind, String, T)> {
-    map.iter().map(|((kind, name), value)| (*kind, name.clone(), value.clone())).collect()
+fn row<T: Clone>(document: &Document, value: &T) -> (Kind, String, T) {
+    (document.kind(), document.name().to_owned(), value.clone())
 }
 
-fn nested<T>(rows: Vec<(Kind, String, T)>) -> BTreeMap<(Kind, String), T> {
-    rows.into_iter().map(|(kind, name, value)| ((kind, name), value)).collect()
+/// Returns a document's row. A dirty document has the version of its stored record, or no row if it has no record.
+///
+/// Recovery replays later events on top of that.
+fn entry_row(
+    document: &Document,
+    entry: &DocumentEntry,
+    dirty: Option<&DirtyInScope>,
+) -> Option<(Kind, String, DocumentEntry)> {
+    let (kind, name, mut entry) = row(document, entry);
+    if let Some(since) = dirty.and_then(|dirty| dirty.get(document)) {
+        // A later version would make the record look stale, and each such record costs a replay.
+        entry.version = since.recorded?.min(since.position.saturating_sub(1));
+    }
+    Some((kind, name, entry))
+}
+
+/// Replaces a scope record that exceeds the store's value limit, so that the next start rebuilds the scope.
+fn within_limit(record: Vec<u8>) -> Vec<u8> {
+    if record.len() > VALUE_BYTES_MAX { INVALID_SCOPE_RECORD.to_vec() } else { record }
 }
 
 /// Encodes a record as a version byte followed by bincode.
@@ -294,6 +402,6 @@ pub(in crate::replica) fn read_scope(key: &[u8], value: &[u8]) -> Result<(Scope,
     let unnamed =
         || StoreError::Damaged { key: Some(key.to_vec()), reason: "the name of a scope".to_owned() };
     let scope = keys::SCOPE.scope(key).ok_or_else(unnamed)?;
-    let state = ScopeState::decode(record_version(&scope), value)?;
+    let state = ScopeState::decode(&scope, value)?;
     Ok((scope, state))
 }

@@ -18,7 +18,7 @@ use crate::name::{Document, Scope};
 use crate::replica::storage::ReplicaStorage;
 use crate::replica::storage::catalog::scope::{ENTRY_RECORD_VERSION, body};
 use crate::replica::storage::history::HistoryEntry;
-use crate::store::keys::{EntryIndex, KeyRange};
+use crate::store::keys::{KeyRange, ScopeTable};
 use crate::store::{ScanOrder, StoreError, scan_around};
 
 /// Maximum number of positions in an entry's record, and the exact number in each overflow record.
@@ -281,7 +281,7 @@ pub(super) fn overflow_range(scope: &Scope, name: &str) -> KeyRange {
 }
 
 fn overflow_key(scope: &Scope, name: &str, last: u64) -> Vec<u8> {
-    EntryIndex::Positions.key(scope, &[name.as_bytes(), &[0], &last.to_be_bytes()])
+    ScopeTable::Positions.key(scope, &[name.as_bytes(), &[0], &last.to_be_bytes()])
 }
 
 fn encode_ascending(writer: &mut BinaryWriter, positions: &[u64]) {

@@ -17,7 +17,7 @@ use crate::name::Scope;
 use crate::replica::storage::catalog::label_index::labels;
 use crate::replica::storage::catalog::scope::{ENTRY_RECORD_VERSION, body};
 use crate::replica::storage::history::HistoryEntry;
-use crate::store::keys::{self, EntryIndex};
+use crate::store::keys::{self, ScopeTable};
 use crate::store::{ScanOrder, Store, StoreError, scan_around};
 
 const FLAG_LOG: u8 = 1;
@@ -109,7 +109,7 @@ impl IndexTerm {
 
     /// Returns the key that lists an entry under this term.
     pub(super) fn key(self, scope: &Scope, name: &str) -> Vec<u8> {
-        EntryIndex::Terms.key(scope, &[&self.0, name.as_bytes()])
+        ScopeTable::Terms.key(scope, &[&self.0, name.as_bytes()])
     }
 }
 
@@ -129,7 +129,7 @@ impl ChainNumbers {
     pub(super) fn read(store: &dyn Store, scope: &Scope) -> Result<Self, StoreError> {
         let mut read = Self::default();
         let _all =
-            scan_around(store, EntryIndex::Chains.all(scope), ScanOrder::Ascending, &mut |key, value| {
+            scan_around(store, ScopeTable::Chains.all(scope), ScanOrder::Ascending, &mut |key, value| {
                 let number = keys::position(key);
                 read.next = number.saturating_add(1);
                 if let Some(chain) = value.and_then(decode_chain) {
@@ -147,7 +147,7 @@ impl ChainNumbers {
         let unwritten = self.chains.range(std::mem::replace(&mut self.unwritten, self.next)..);
         let record = |(number, chain): (&u64, &ChainId)| {
             let value = [&[ENTRY_RECORD_VERSION][..], &chain.author.0, &chain.boot.0].concat();
-            (EntryIndex::Chains.key(scope, &[&number.to_be_bytes()]), value)
+            (ScopeTable::Chains.key(scope, &[&number.to_be_bytes()]), value)
         };
         unwritten.map(record).collect()
     }

@@ -82,6 +82,29 @@ fn values_keep_their_encodings() {
     TABLE.check(rows);
 }
 
+#[test]
+fn tables_of_large_scopes_keep_their_encodings() {
+    let (written, mut hub) = daily();
+    hub.documents.storage.log.extend_index(&profiles(), 0).unwrap();
+    (0..130).for_each(|number| write(&mut hub, &format!("p-{number}")));
+    hub.flush_to_segments().unwrap();
+    write(&mut hub, "vpn");
+    hub.flush_to_segments().unwrap();
+    let [index, listing] =
+        [keys::ScopeTable::DocumentIndex, keys::ScopeTable::Listing].map(|table| table.all(&profiles()));
+    let last_key = |(start, end): keys::KeyRange| {
+        written.values.lock().unwrap().range(start..end).next_back().unwrap().0.clone()
+    };
+    TABLE.check([
+        ("table/index head", Rebuilt, written.of(&index.0)),
+        ("table/index key", Rebuilt, last_key(index.clone())),
+        ("table/index page", Rebuilt, written.last(index)),
+        ("table/listing key", Rebuilt, last_key(listing.clone())),
+        ("table/listing page", Rebuilt, written.last(listing)),
+        ("table/paged scope", Rebuilt, written.of(&keys::SCOPE.key(&profiles()))),
+    ]);
+}
+
 /// Returns a scope that uses every field of its record.
 fn scope() -> ScopeState {
     let (chain, head) = vector().iter().next().unwrap();
@@ -95,15 +118,15 @@ fn scope() -> ScopeState {
         KeyClaim::Enrolled(Enrolment::Site { namespace, site, node }),
         KeyClaim::Revoked(Revoked { stands, part }),
     ];
-    let labels = BTreeMap::from([("tier".to_owned(), "gold".to_owned())]);
+    let labels = [("tier".into(), "gold".into())];
     let entry = DocumentEntry { version: 258, deleted: false, conflicts: 1, labels: Arc::new(labels) };
-    let machine = (Kind::Machine, "store-17.m1".to_owned());
+    let machine = document(Kind::Machine, "store-17.m1");
     ScopeState {
         vector: vector(),
-        documents: [(machine.clone(), entry)].into(),
+        documents: [(machine.clone(), entry)].into_iter().collect(),
         statements: claims.map(|claim| KeyStatement { key: author(EDGE), claim, chain, seq: 2 }).into(),
-        compacted: [(machine, [(chain, head.seq)].into_iter().collect())].into(),
-        fences: [(author(EDGE), vec![4, 5].into())].into(),
+        compacted: [(machine, [(chain, head.seq)].into_iter().collect())].into_iter().collect(),
+        fences: [(author(EDGE), vec![4, 5].into())].into_iter().collect(),
         weight: ScopeLogUsage { log_bytes: 4_000, covered_bytes: 300 },
         ..ScopeState::default()
     }

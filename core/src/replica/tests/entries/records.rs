@@ -3,7 +3,7 @@
 use super::*;
 use crate::replica::LabelSelector;
 use crate::replica::storage::catalog::scope::RECORD_VERSION;
-use crate::store::keys::{self as store_keys, EntryIndex};
+use crate::store::keys::{self as store_keys, ScopeTable};
 use crate::store::{Store, WriteBatch};
 
 const TIER: &str = "/metadata/labels/tier";
@@ -33,7 +33,7 @@ fn ranges_and_indexes_merge_written_and_unwritten_records() {
         assert_eq!(node.last_changed(&[Kind::Entry], 1), [(node.version(&entry("i")).unwrap(), entry("i"))]);
         node.flush_to_segments().unwrap();
     }
-    assert_eq!(stored_keys(&node, EntryIndex::Terms.all(&shop())).len(), 4);
+    assert_eq!(stored_keys(&node, ScopeTable::Terms.all(&shop())).len(), 4);
     node.forget(&shop()).unwrap();
     assert!(node.store().records().all(|(key, _)| !key.starts_with(b"dentries")));
     assert_eq!(node.count(Kind::Entry), 0);
@@ -125,7 +125,7 @@ fn lost_and_damaged_records_are_repaired_by_a_scrub() {
     let mut batch = WriteBatch::default();
     batch.delete(store_keys::document(&entry("0000")));
     batch.put(store_keys::document(&entry("0001")), [6, 0xff]);
-    batch.delete(stored_keys(&node, EntryIndex::Positions.all(&shop())).remove(0));
+    batch.delete(stored_keys(&node, ScopeTable::Positions.all(&shop())).remove(0));
     let mut damaged = reopen(changed(&node, batch), 1, 3);
     assert_eq!(state(&damaged, "0001"), state(&node, "0001"));
     assert_eq!(damaged.history(&entry("0003")).unwrap().len(), 301);

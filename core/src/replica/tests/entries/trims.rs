@@ -47,7 +47,7 @@ fn a_trim_drops_history_deleted_entries_and_appends_everywhere() {
         let kept = node.events(&shop(), 0, usize::MAX).unwrap().entries;
         assert_eq!(kept.iter().map(|row| row.event.is_snapshot()).collect::<Vec<_>>(), [false, true]);
         assert!((1..kept[0].position).contains(&node.trimmed_through(&shop())));
-        assert_eq!(stored_keys(node, store_keys::EntryIndex::Positions.all(&shop())).len(), 0);
+        assert_eq!(stored_keys(node, store_keys::ScopeTable::Positions.all(&shop())).len(), 0);
         assert_sound(node);
     }
 }
@@ -269,7 +269,7 @@ fn a_trimmed_scope_survives_the_loss_of_its_records() {
     sync(first, second);
     second.flush_to_segments().unwrap();
     let run = stored_keys(second, store_keys::segments_in(&shop())).remove(2);
-    for lost in [store_keys::SCOPE.key(&shop()), store_keys::EntryIndex::Trim.key(&shop(), &[]), run] {
+    for lost in [store_keys::SCOPE.key(&shop()), store_keys::ScopeTable::Trim.key(&shop(), &[]), run] {
         let mut batch = crate::store::WriteBatch::default();
         batch.put(lost, [0]);
         let mut damaged = reopen(records::changed(second, batch), 2, 3);
