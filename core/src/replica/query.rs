@@ -69,7 +69,7 @@ impl Replica {
 
     /// Returns a document's view, or `None` if it does not exist or is deleted.
     ///
-    /// Costs at most one read, plus a scan of the scope's log if the document is [outdated](Replica::outdated).
+    /// Costs at most one read, plus a read of its history if the document is [outdated](Replica::outdated).
     pub fn get(&self, document: &Document) -> Result<Option<View>, StoreError> {
         self.documents.get(document)
     }
@@ -86,7 +86,7 @@ impl Replica {
 
     /// Calls `visit` with the view of each document, in the given order.
     ///
-    /// Costs one read per document, plus one log scan per 256 outdated documents of a scope.
+    /// Costs one read per document, plus the histories of the outdated ones.
     pub fn get_each(
         &self,
         documents: &[Document],
@@ -110,7 +110,7 @@ impl Replica {
     /// Returns a document's events in log order, including staged ones. Events compacted into a checkpoint may be
     /// absent.
     ///
-    /// Scans the scope's log; for an entry, reads only the groups that contain its events.
+    /// Reads the segments that contain its events, and the end of the log that is not indexed yet.
     pub fn history(&self, document: &Document) -> Result<Vec<HistoryEntry>, StoreError> {
         self.storage().history(document)
     }
@@ -260,7 +260,7 @@ impl Replica {
 
     /// Replays a batch of outdated documents and stages the result for the next commit. Returns whether any remain.
     ///
-    /// Replays at most 64 documents, and scans the logs of their scopes.
+    /// Replays at most 64 documents, and reads their histories.
     pub fn execute_outdated(&mut self) -> Result<bool, StoreError> {
         if !self.documents.has_outdated() {
             return Ok(false);

@@ -77,7 +77,7 @@ fn consistent_index_that_omits_events_is_reported_and_replaced() {
     let bytes = hub.store().get(&segment).unwrap();
     overwrite(&mut hub, &segment, None);
     hub.documents.storage.log.drop_index(&scope).unwrap();
-    hub.documents.storage.index_log(&scope).unwrap();
+    hub.documents.storage.log.extend_index(&scope, 0).unwrap();
     overwrite(&mut hub, &segment, bytes);
     let findings = |hub: &Node| -> Vec<FindingKind> {
         examined(hub, &scope, SCRUB_STEP_BYTES).findings.iter().map(|finding| finding.kind).collect()
