@@ -59,6 +59,11 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(std::future::ready(()))
     }
 
+    /// Refreshes the presence of one site, as [`Backend::look_again`] does for all.
+    fn refresh_presence_of(&self, _site: Scope) -> BackendFuture<'_, ()> {
+        self.look_again()
+    }
+
     /// Returns a site's connectivity and sync state. The default reports them as unknown.
     fn presence(&self, _namespace: &str, _site: &str) -> SitePresence {
         SitePresence::default()
@@ -305,11 +310,11 @@ impl LocalNode for BackendNode {
     }
 
     fn presence_changes(&self, after: u64) -> Option<(u64, Option<Vec<Scope>>)> {
-        self.0.presence_changes(after)
+        self.backend.presence_changes(after)
     }
 
     fn presence_changes(&self, after: u64) -> Option<(u64, Option<Vec<Scope>>)> {
-        self.0.presence_changes(after)
+        self.backend.presence_changes(after)
     }
 
     fn has_link_to_hub(&self, key: Author) -> bool {

@@ -85,9 +85,16 @@ impl Backend for Runtime {
         Box::pin(self.refresh_presence())
     }
 
+    fn refresh_presence_of(&self, site: Scope) -> BackendFuture<'_, ()> {
+        Box::pin(self.refresh_presence_of(site))
+    }
+
+    fn presence_changes(&self, after: u64) -> Option<(u64, Option<Vec<Scope>>)> {
+        Some(self.presence_log().changes(after))
+    }
+
     fn presence(&self, namespace: &str, site: &str) -> SitePresence {
-        let key = (namespace.to_owned(), site.to_owned());
-        let own = self.local().site.as_ref() == Some(&key);
+        let own = self.local().site.as_ref().is_some_and(|own| (&*own.0, &*own.1) == (namespace, site));
         match own {
             // An edge's own site is always present.
             true => {
@@ -99,7 +106,7 @@ impl Backend for Runtime {
                     ..SitePresence::default()
                 }
             }
-            false => self.presences().site(namespace, site),
+            false => self.presences().site(&Scope::site(namespace, site)),
         }
     }
 

@@ -17,6 +17,7 @@ use super::credentials::Credentials;
 use super::credentials::people::CredentialRegistry;
 use super::links::blobs::BlobLinks;
 use super::links::presence::CachedPresence;
+use super::links::presence::log::PresenceLog;
 use super::links::revocation_notice::Notices;
 use super::links::traffic::LinkTraffic;
 use super::owner::DaemonNode;
@@ -55,6 +56,7 @@ pub(crate) struct RuntimeShared {
     pub(crate) credentials: watch::Receiver<Arc<Credentials>>,
     /// Presence of sites and hubs, as of the last reading from the engine.
     pub(crate) presences: RwLock<Arc<CachedPresence>>,
+    pub(crate) presence_log: PresenceLog,
     /// Last use of each credential.
     pub(crate) credential_usage: CredentialRegistry,
     pub(crate) notices: Notices,
@@ -64,7 +66,7 @@ pub(crate) struct RuntimeShared {
     pub(crate) traffic: LinkTraffic,
     pub(crate) content: ContentStore,
     pub(crate) blob_links: BlobLinks,
-    /// Lock that serialises on-demand refreshes of the presence snapshot.
+    /// Lock that serialises refreshes of the presence snapshot.
     pub(crate) presence_refresh: tokio::sync::Mutex<()>,
     /// Signal to redial links immediately, for example after an operator has healed them.
     pub(crate) healed: watch::Sender<()>,
@@ -202,6 +204,10 @@ impl Runtime {
 
     pub(crate) fn presences(&self) -> Arc<CachedPresence> {
         Arc::clone(&self.shared.presences.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn presence_log(&self) -> &PresenceLog {
+        &self.shared.presence_log
     }
 
     pub(crate) fn credential_usage(&self) -> &CredentialRegistry {

@@ -446,6 +446,7 @@ impl StartParameters {
             cluster: self.cluster,
             credentials,
             presences: RwLock::default(),
+            presence_log: Default::default(),
             credential_usage: people?,
             notices: Notices::default(),
             time,

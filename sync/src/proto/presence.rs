@@ -147,6 +147,11 @@ impl Presence {
         })
     }
 
+    /// Lists the sites that have a lease, once for each hub at which they have one.
+    pub fn sites(&self) -> impl Iterator<Item = &Scope> {
+        self.own.keys().chain(self.hubs.values().flat_map(|hub| hub.sites.keys()))
+    }
+
     /// Lists the other hubs that this node has or had a session with.
     pub fn hubs(&self) -> impl Iterator<Item = (&PeerId, &HubPresence)> {
         self.hubs.iter()

@@ -165,7 +165,7 @@ pub(super) async fn current(
 ) -> Result<Option<Arc<FeedObject>>, StatusError> {
     // A client may poll one site until its `Synced` condition is true, so its presence must reflect all durable events.
     if document.kind() == Kind::Site {
-        api.backend().look_again().await;
+        api.backend().refresh_presence_of(document.scope()).await;
     }
     feed.one(api, document, ReadConsistency::Statuses).await
 }

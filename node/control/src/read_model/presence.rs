@@ -44,7 +44,7 @@ impl PresenceSnapshot {
         let presence = control.node().presence(site.namespace(), site.name());
         let now_ms = control.now_ms();
         let phase = presence.phase(now_ms);
-        let is_old = presence.as_of_ms.is_some_and(|as_of_ms| now_ms.saturating_sub(as_of_ms) >= FRESH_MS);
+        let is_old = presence.is_report_old(now_ms);
         let local = control.local();
         let is_own = local.site.is_none() && presence.hub.is_none() && presence.last_seen_ms.is_some();
         let own_hub = is_own.then(|| local.node.as_str().into());
@@ -121,6 +121,11 @@ pub async fn phases(control: &Control) -> Result<BTreeMap<&'static str, usize>, 
 }
 
 impl SitePresence {
+    /// Returns whether the hub that reported the site is no longer `Fresh` itself.
+    pub fn is_report_old(&self, now_ms: u64) -> bool {
+        self.as_of_ms.is_some_and(|as_of_ms| now_ms.saturating_sub(as_of_ms) >= FRESH_MS)
+    }
+
     /// Returns the phase of the site. It is `Fresh` as long as a hub has a session with the site.
     pub fn phase(&self, now_ms: u64) -> &'static str {
         if self.is_connected { "Fresh" } else { phase(self.last_seen_ms, now_ms) }

@@ -4,8 +4,10 @@
 //! connected until its session ends, while the transport knows when the peer was last seen: see
 //! [`Pulse`](driftless_sync::quic::Pulse).
 
+pub(crate) mod log;
+
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use driftless_api::SitePresence;
@@ -23,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(40);
 
 /// A snapshot of the presence of all sites and hubs.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct CachedPresence {
     known: proto::Presence,
     /// Durable log position when the snapshot was taken.
@@ -33,6 +35,8 @@ pub(crate) struct CachedPresence {
     wall_ms: u64,
     /// Sites that have or had a session with this node.
     links: BTreeMap<Scope, SiteLinkState>,
+    /// Sites that were read again since the snapshot.
+    refreshed: Mutex<BTreeMap<Scope, SitePresence>>,
     /// Replication lag of sites as reported by other hubs, by hub name.
     lags: BTreeMap<String, Arc<SiteLag>>,
     /// Last-seen time of each connected hub, in Unix milliseconds.
@@ -55,9 +59,11 @@ struct SiteLinkState {
 /// Reads presence from the engine for as long as the node runs.
 pub(crate) async fn watch(runtime: Runtime) {
     loop {
+        let turn = runtime.lock_presence_refresh().await;
         let read = runtime.owner.read_async(|node| (CachedPresence::of(node), node.engine.site_has_uplink()));
         let Ok((presences, is_linked)) = read.await else { return };
-        runtime.set_presences(presences);
+        runtime.publish_presence(presences).await;
+        drop(turn);
         if runtime.local().site.is_some() {
             runtime.record_uplink_state(is_linked).await;
         }
@@ -78,21 +84,63 @@ impl Runtime {
         let ago = Duration::from_millis(now_ms().saturating_sub(last.wall_ms));
         tokio::time::sleep(REFRESH_INTERVAL_MIN.saturating_sub(ago)).await;
         if let Ok(presences) = self.owner.read_async(CachedPresence::of).await {
-            self.set_presences(presences);
+            self.publish_presence(presences).await;
+        }
+    }
+
+    /// Refreshes the presence of one site like [`Runtime::refresh_presence`], at a cost that does not grow with the fleet.
+    pub(crate) async fn refresh_presence_of(&self, site: Scope) {
+        let position = *self.positions().borrow();
+        let turn = self.lock_presence_refresh().await;
+        let last = self.presences();
+        if last.position >= position {
+            return;
+        }
+        let own = site.clone();
+        let read = self
+            .owner
+            .read_async(move |node| CachedPresence::with_peers(node, node.engine.live_peers_of(&own)));
+        let Ok(mut now) = read.await else { return };
+        match last.links.get(&site).filter(|_| now.links.is_empty()) {
+            // The site has just disconnected, and only the list of all peers says why.
+            Some(link) if link.last_seen_ms.is_some() => {
+                drop(turn);
+                return self.refresh_presence().await;
+            }
+            Some(link) => drop(now.links.insert(site.clone(), link.clone())),
+            None => {}
+        }
+        last.refreshed().insert(site.clone(), now.site(&site));
+        self.presence_log().note(&site, &now);
+    }
+
+    /// Replaces the snapshot, and notes the sites whose presence differs in it.
+    async fn publish_presence(&self, presences: CachedPresence) {
+        self.set_presences(presences);
+        if self.local().site.is_some() || !self.presence_log().has_readers() {
+            return;
+        }
+        let (log, presences) = (self.presence_log().clone(), self.presences());
+        if let Err(error) = tokio::task::spawn_blocking(move || log.note_all(&presences)).await {
+            tracing::debug!(%error, "the comparison of presence was interrupted; the next snapshot repeats it");
         }
     }
 }
 
 impl CachedPresence {
     pub(crate) fn of(node: &DaemonNode) -> Self {
+        Self::with_peers(node, node.engine.peers())
+    }
+
+    fn with_peers(node: &DaemonNode, peers: Vec<PeerStatus>) -> Self {
         let wall_ms = now_ms();
         let engine_ms = node.now_ms();
         let position = node.replica.position();
         let known = node.engine.presence().clone();
-        let (links, hubs) = Default::default();
+
         let lags = node.engine.site_lags();
-        let mut presences = Self { known, position, engine_ms, wall_ms, links, lags, hubs, hub_ms: None };
-        for peer in node.engine.peers() {
+        let mut presences = Self { known, position, engine_ms, wall_ms, lags, ..Self::default() };
+        for peer in peers {
             let heard_ms = peer.session.map(|session| wall_ms.saturating_sub(node.silent_ms(session)));
             let Some(site) = peer.peer.kind.own_scope() else {
                 let hub = presences.hubs.entry(peer.peer.key);
@@ -120,10 +168,12 @@ impl CachedPresence {
     }
 
     /// Returns the presence of a site.
-    pub(crate) fn site(&self, namespace: &str, site: &str) -> SitePresence {
-        let scope = Scope::site(namespace, site);
-        let link = self.links.get(&scope).cloned().unwrap_or_default();
-        let Some(heard) = self.known.site(&scope) else {
+    pub(crate) fn site(&self, scope: &Scope) -> SitePresence {
+        if let Some(newer) = self.refreshed().get(scope) {
+            return newer.clone();
+        }
+        let link = self.links.get(scope).cloned().unwrap_or_default();
+        let Some(heard) = self.known.site(scope) else {
             let why = "no hub that this node has spoken with has heard the site";
             return SitePresence {
                 why: Some(why.to_owned()),
@@ -146,7 +196,7 @@ impl CachedPresence {
         match &presence.hub {
             None => SitePresence { synced: link.synced, why: link.why, ..presence },
             Some(hub) if heard.lease.is_connected() => {
-                let synced = self.lags.get(hub).map(|lag| lag.is_synced(&scope));
+                let synced = self.lags.get(hub).map(|lag| lag.is_synced(scope));
                 let why = match synced {
                     Some(true) => None,
                     Some(false) => Some(format!("events are on their way through {hub}")),
@@ -158,6 +208,10 @@ impl CachedPresence {
             }
             Some(hub) => SitePresence { why: Some(format!("last seen by {hub}; not connected")), ..presence },
         }
+    }
+
+    fn refreshed(&self) -> MutexGuard<'_, BTreeMap<Scope, SitePresence>> {
+        self.refreshed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns when another hub was last seen (Unix milliseconds), and whether a session with it is open.

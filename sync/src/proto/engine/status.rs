@@ -29,10 +29,7 @@ impl SyncEngine {
     /// Returns the status of every peer: connected ones first, by session id, then disconnected ones.
     pub fn peers(&self) -> Vec<PeerStatus> {
         let holdings = &self.exchange.holdings;
-        let connected = self.sessions.values().map(|session| {
-            let last = self.disconnected.get(PeerId(session.peer.key));
-            session.status(holdings.lag(session.scopes.all_known()), last.map(|gone| gone.reason.clone()))
-        });
+        let connected = self.sessions.values().map(|session| self.status_of(session));
         let gone = self.disconnected.without(&self.sessions).map(|gone| PeerStatus {
             peer: gone.peer.clone(),
             session: None,
@@ -47,6 +44,21 @@ impl SyncEngine {
             reason: Some(gone.reason.clone()),
         });
         connected.chain(gone).collect()
+    }
+
+    /// Returns the status of the nodes of one site that have completed their handshake, without a scan of all peers.
+    pub fn live_peers_of(&self, site: &Scope) -> Vec<PeerStatus> {
+        let sessions = self.sessions.interested(site).into_iter().filter_map(|id| self.sessions.get(&id));
+        let of_site = sessions.filter(|session| session.peer.kind.own_scope().as_ref() == Some(site));
+        of_site.map(|session| self.status_of(session)).collect()
+    }
+
+    fn status_of(&self, session: &PeerSession) -> PeerStatus {
+        let last = self.disconnected.get(PeerId(session.peer.key));
+        session.status(
+            self.exchange.holdings.lag(session.scopes.all_known()),
+            last.map(|gone| gone.reason.clone()),
+        )
     }
 
     /// Iterates over the version vectors that each peer has acknowledged as durable, in its current or last session. A
