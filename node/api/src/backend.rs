@@ -313,10 +313,6 @@ impl LocalNode for BackendNode {
         self.backend.presence_changes(after)
     }
 
-    fn presence_changes(&self, after: u64) -> Option<(u64, Option<Vec<Scope>>)> {
-        self.backend.presence_changes(after)
-    }
-
     fn has_link_to_hub(&self, key: Author) -> bool {
         self.backend.has_link_to_hub(key)
     }
