@@ -210,10 +210,12 @@ async fn lock_updated(control: &Control, namespace: &str, position: u64) -> Resu
     let (update, desired, follower) = known.plan_update(control, namespace).await?;
     let control = control.clone();
     inline_if_few(update.sites(), move || {
-for profile in update.objects.iter().filter(|object| object.kind() == Kind::Profile) {
-known.counters.forget(profile.name());
-if desired.spec(profile).is_none() { control.0.sites.every.representatives().remove(profile); }
-}
+        for profile in update.objects.iter().filter(|object| object.kind() == Kind::Profile) {
+            known.counters.forget(profile.name());
+            if desired.spec(profile).is_none() {
+                control.0.sites.every.representatives().remove(profile);
+            }
+        }
         update.run(control.threads()).into_iter().for_each(|(site, now)| known.set(&control, site, now));
         known.follower = follower;
         known.position = Some(follower.position());
