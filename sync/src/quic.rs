@@ -12,18 +12,23 @@
 
 mod pulse;
 mod setup;
+mod tls;
 
 use std::future::Future;
-use std::pin::pin;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
+use driftless_core::event::codec::DecodeError;
+use quinn::{Chunk, Connection, ConnectionError, ReadError, RecvStream, SendStream, VarInt};
 use tokio::sync::mpsc;
 
-use crate::proto::frame::{FRAME_BYTES_MAX, frame_length};
+use crate::proto::frame::frame_length;
 
 pub use pulse::Pulse;
-pub use setup::{PING_EVERY, client_config, endpoint_config, server_config, transport};
+pub use setup::{
+    PING_EVERY, client_config, compact_server_config, endpoint_config, server_config, transport,
+};
 
 #[doc(hidden)]
 pub use crate::compat::quic::*;
@@ -31,7 +36,7 @@ pub use crate::compat::quic::*;
 /// Capacity of the outgoing queue to one peer, in frames. The engine keeps fewer in flight, and a peer that overflows
 /// the queue is disconnected.
 pub const OUTGOING_FRAMES_MAX: usize = 1_024;
-/// Maximum number of bytes per read from a stream.
+/// Maximum number of bytes that are read from a stream for one delivery.
 const READ_BYTES: usize = 64 * 1024;
 /// Size in bytes up to which frames are coalesced into one write.
 const WRITE_BYTES: usize = 64 * 1024;
@@ -131,7 +136,7 @@ where
         reason = &mut writing => reason,
         reason = read_frames(receive, deliver) => if connection.close_reason().is_some() { reason } else {
             // The engine's last messages, such as the reason for refusing the peer, are already queued.
-            let last = tokio::time::timeout(DRAIN_TIMEOUT, &mut writing);
+            let last = boxed_timeout(DRAIN_TIMEOUT, &mut writing);
             outgoing_ended(last.await.ok(), reason)
         },
         () = pulse.wait_for_timeout(connection) => {
@@ -171,12 +176,13 @@ fn outgoing_ended(last: Option<String>, reason: String) -> String {
 
 /// Writes frames until the queue ends or requests a close. Returns the reason.
 async fn write_frames(send: &mut SendStream, outgoing: &mut mpsc::Receiver<Outgoing>) -> String {
-    let mut buffer = Vec::new();
     while let Some(first) = outgoing.recv().await {
+        let mut buffer = Vec::new();
         let mut next = Some(first);
         let mut close = None;
         while let Some(item) = next.take() {
             match item {
+                Outgoing::Frame(bytes) if buffer.is_empty() => buffer = bytes,
                 Outgoing::Frame(bytes) => buffer.extend_from_slice(&bytes),
                 Outgoing::Close { reason, .. } => close = Some(reason),
             }
@@ -184,19 +190,24 @@ async fn write_frames(send: &mut SendStream, outgoing: &mut mpsc::Receiver<Outgo
                 next = outgoing.try_recv().ok();
             }
         }
-        let mut rest = &buffer[..];
-        while !rest.is_empty() {
-            match tokio::time::timeout(WRITE_TIMEOUT, send.write(rest)).await {
-                Ok(Ok(written)) => rest = &rest[written..],
+        let mut bytes_left = buffer.len();
+        // The stream takes over the allocation until the peer acknowledges it, so it should have no spare capacity.
+        let mut rest = [buffer.into_boxed_slice().into()];
+        while bytes_left > 0 {
+            let written = match poll_once(send.write_chunks(&mut rest)) {
+                Poll::Ready(written) => Ok(written),
+                Poll::Pending => boxed_timeout(WRITE_TIMEOUT, send.write_chunks(&mut rest)).await,
+            };
+            match written {
+                Ok(Ok(written)) => bytes_left -= written.bytes,
                 Ok(Err(error)) => return format!("sending failed: {error}"),
                 Err(_) => return format!("the peer has read nothing for {} s", WRITE_TIMEOUT.as_secs()),
             }
         }
-        buffer = Vec::new();
         if let Some(reason) = close {
             // The peer should read the last frames before it learns of the close. It may also be gone.
             let _ = send.finish();
-            let _ = tokio::time::timeout(DRAIN_TIMEOUT, send.stopped()).await;
+            let _ = boxed_timeout(DRAIN_TIMEOUT, send.stopped()).await;
             return reason;
         }
     }
@@ -209,34 +220,74 @@ where
     F: FnMut(Vec<Vec<u8>>) -> D,
     D: Future<Output = bool>,
 {
-    let mut buffer: Vec<u8> = Vec::new();
+    let mut partial = Vec::new();
     loop {
         // The chunk is the connection's memory, so an idle session needs no read buffer.
-        let chunk = match receive.read_chunk(READ_BYTES, true).await {
-            Ok(Some(chunk)) => chunk.bytes,
-            Ok(None) => return "the peer ended the session".to_owned(),
-            Err(error) => return format!("receiving failed: {error}"),
-        };
-        buffer.extend_from_slice(&chunk);
+        let first = receive.read_chunk(READ_BYTES, true).await;
         let mut frames = vec![];
-        let mut start = 0;
-        loop {
-            match frame_length(&buffer[start..]) {
-                Ok(Some(length)) if length <= buffer.len() - start => {
-                    frames.push(buffer[start..start + length].to_vec());
-                    start += length;
-                }
-                Ok(_) => break,
-                Err(error) => return format!("the peer sent an invalid frame: {error}"),
-            }
-        }
-        buffer.drain(..start);
-        if buffer.is_empty() {
-            buffer = Vec::new();
-        }
-        debug_assert!(buffer.len() <= FRAME_BYTES_MAX + READ_BYTES, "a frame is bounded");
+        let read = read_available(&mut receive, first, &mut partial, &mut frames);
         if !frames.is_empty() && !deliver(frames).await {
             return String::new();
         }
+        if let Err(reason) = read {
+            return reason;
+        }
     }
 }
+
+/// Collects the frames of the chunk `read` and of those that have arrived behind it. Fails with the session's end.
+///
+/// A chunk is one packet, and a delivery can cost the node an fsync, so a backlog should not arrive packet by packet.
+fn read_available(
+    receive: &mut RecvStream,
+    mut read: Result<Option<Chunk>, ReadError>,
+    partial: &mut Vec<u8>,
+    frames: &mut Vec<Vec<u8>>,
+) -> Result<(), String> {
+    let mut bytes_left = READ_BYTES;
+    loop {
+        let chunk = read.map_err(|error| format!("receiving failed: {error}"))?;
+        let bytes = chunk.ok_or("the peer ended the session")?.bytes;
+        split_frames(&bytes, partial, frames)
+            .map_err(|error| format!("the peer sent an invalid frame: {error}"))?;
+        bytes_left -= bytes.len();
+        if bytes_left == 0 {
+            return Ok(());
+        }
+        let Poll::Ready(next) = poll_once(receive.read_chunk(bytes_left, true)) else { return Ok(()) };
+        read = next;
+    }
+}
+
+/// Appends `bytes` to the incomplete frame `partial`, and moves each frame that they complete to `frames`.
+fn split_frames(
+    mut bytes: &[u8],
+    partial: &mut Vec<u8>,
+    frames: &mut Vec<Vec<u8>>,
+) -> Result<(), DecodeError> {
+    while !bytes.is_empty() {
+        let length = frame_length(if partial.is_empty() { bytes } else { partial })?;
+        // A length prefix that spans two chunks is completed byte by byte.
+        let missing = length.map_or(1, |length| length - partial.len());
+        let (taken, rest) = bytes.split_at(missing.min(bytes.len()));
+        partial.extend_from_slice(taken);
+        bytes = rest;
+        if frame_length(partial)? == Some(partial.len()) {
+            frames.push(std::mem::take(partial));
+        }
+    }
+    Ok(())
+}
+
+/// Polls a cancel-safe future once, without arranging a wake-up.
+fn poll_once<F: Future>(future: F) -> Poll<F::Output> {
+    pin!(future).poll(&mut Context::from_waker(Waker::noop()))
+}
+
+/// Puts a rare wait on the heap, so that the task of every idle session does not reserve space for it.
+fn boxed_timeout<F: Future>(limit: Duration, future: F) -> Pin<Box<tokio::time::Timeout<F>>> {
+    Box::pin(tokio::time::timeout(limit, future))
+}
+
+#[cfg(test)]
+mod tests;

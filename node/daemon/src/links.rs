@@ -93,10 +93,14 @@ pub(crate) async fn accept(runtime: Runtime) {
         let joins = Arc::clone(&joins);
         let joins_of_one = joins_of_one.clone();
         let runtime = runtime.clone();
+        let accepting = runtime.clone();
+        // The box frees the handshake's state, for which the task would otherwise keep space as long as the session.
+        let handshake = Box::pin(async move {
+            let _limits = (permit, share);
+            timeout(HANDSHAKE_TIMEOUT, accepting.accept(incoming).ok()?).await.ok()?.ok()
+        });
         sessions.spawn(async move {
-            let Ok(connecting) = runtime.accept(incoming) else { return };
-            let Ok(Ok(connection)) = timeout(HANDSHAKE_TIMEOUT, connecting).await else { return };
-            drop((permit, share));
+            let Some(connection) = handshake.await else { return };
             match alpn(&connection).as_deref() {
                 Some(ALPN_JOIN) if runtime.identity().is_hub() => {
                     let share = joins_of_one.take(network, "joins");

@@ -19,6 +19,7 @@ use quinn::{
 };
 
 use super::ConnectionSide;
+use super::tls::CompactingTlsServer;
 
 /// Default idle time after which a dialler pings. Pings also keep NAT mappings open.
 pub const PING_EVERY: Duration = Duration::from_secs(5);
@@ -31,10 +32,23 @@ const ID_BYTES: (usize, usize) = (6, 2);
 
 /// Returns the server side of QUIC with this system's limits, for a rustls configuration.
 pub fn server_config(tls: rustls::ServerConfig) -> Result<ServerConfig, NoInitialCipherSuite> {
-    let mut config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls)?));
+    Ok(with_limits(ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls)?))))
+}
+
+/// Like [`server_config`], but connections with the ALPN protocol `protocol` free their TLS state after the handshake.
+///
+/// That saves about 6 KB each. They keep the peer's certificates and can update keys, but cannot export keying material.
+pub fn compact_server_config(
+    tls: rustls::ServerConfig,
+    protocol: &'static [u8],
+) -> Result<ServerConfig, NoInitialCipherSuite> {
+    Ok(with_limits(ServerConfig::with_crypto(Arc::new(CompactingTlsServer::new(tls, protocol)?))))
+}
+
+fn with_limits(mut config: ServerConfig) -> ServerConfig {
     config.transport_config(Arc::new(transport(ConnectionSide::Accepted, PING_EVERY)));
     config.max_incoming(1_024);
-    Ok(config)
+    config
 }
 
 /// Returns the client side of QUIC with this system's limits, for a rustls configuration.

@@ -11,6 +11,7 @@ use driftless::identity::{
     ALPN_SYNC, NodeIdentity, QUIC_SERVER_NAME, quic_client_config, quic_server_config,
 };
 use driftless_sync::quic;
+use rustls::pki_types::CertificateDer;
 use rustls::quic::{ClientConnection, KeyChange, ServerConnection, Version};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -81,7 +82,7 @@ pub(super) async fn measure(
 /// Runs the child process that accepts QUIC connections and keeps them open and idle.
 pub(crate) async fn accept(dir: &Path) -> anyhow::Result<()> {
     let identity = NodeIdentity::load(dir)?;
-    let config = quic::server_config(quic_server_config(&identity)?)?;
+    let config = quic::compact_server_config(quic_server_config(&identity)?, ALPN_SYNC)?;
     let endpoint = quinn::Endpoint::server(config, ANY)?;
     print_reply(json!(ChildReady { quic: endpoint.local_addr()? })).await?;
     let mut connections = JoinSet::new();
@@ -125,8 +126,8 @@ pub(crate) fn handshakes(count: usize, dir: &Path) -> anyhow::Result<Value> {
     Ok(bytes.into())
 }
 
-/// State that a QUIC server retains after a handshake: the TLS connection and the packet keys.
-type ServerHandshakeState = (ServerConnection, Option<KeyChange>);
+/// State that a hub retains after a handshake: the peer's certificates and the packet keys.
+type ServerHandshakeState = (Option<Vec<CertificateDer<'static>>>, Option<KeyChange>);
 
 fn handshake(
     client: &Arc<rustls::ClientConfig>,
@@ -146,7 +147,7 @@ fn handshake(
         keys = server.write_hs(&mut flight).or(keys);
         client.read_hs(&flight)?;
         if !server.is_handshaking() && !client.is_handshaking() {
-            return Ok((server, keys));
+            return Ok((server.peer_certificates().map(<[_]>::to_vec), keys));
         }
     }
     anyhow::bail!("a handshake that does not end")

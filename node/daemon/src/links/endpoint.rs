@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_core::ids::WriterEpoch;
-use driftless_identity::{NodeIdentity, TlsClock, quic_server_config_with};
+use driftless_identity::{ALPN_SYNC, NodeIdentity, TlsClock, quic_server_config_with};
 use driftless_sync::quic::{self, ConnectionSide};
 use quinn::{Connecting, ConnectionError, Incoming};
 
@@ -34,7 +34,7 @@ impl AcceptConfigs {
         ping_every: Duration,
     ) -> Result<Self, DaemonError> {
         let transport = || quic::transport(ConnectionSide::Accepted, ping_every);
-        let mut usual = quic::server_config(quic_server_config_with(identity, clock)?)?;
+        let mut usual = quic::compact_server_config(quic_server_config_with(identity, clock)?, ALPN_SYNC)?;
         usual.transport_config(Arc::new(transport()));
         let (mut crowded, mut unsegmented) = (usual.clone(), transport());
         unsegmented.enable_segmentation_offload(false);

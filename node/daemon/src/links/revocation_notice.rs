@@ -88,7 +88,12 @@ pub(crate) fn request(runtime: &Runtime) {
 
 /// Waits for a revocation notice for this node's key on a connection, and stores it if it is valid.
 pub(crate) async fn receive(runtime: &Runtime, connection: &quinn::Connection) {
-    let Ok(mut stream) = connection.accept_uni().await else { return };
+    let Ok(stream) = connection.accept_uni().await else { return };
+    // The box keeps the task of an idle link small.
+    Box::pin(store_if_valid(runtime, connection, stream)).await;
+}
+
+async fn store_if_valid(runtime: &Runtime, connection: &quinn::Connection, mut stream: quinn::RecvStream) {
     let Ok(Ok(bytes)) = timeout(NOTICE_TIMEOUT, stream.read_to_end(NOTICE_BYTES_MAX)).await else { return };
     let Some(records) = records(&bytes) else { return };
     let taken = runtime

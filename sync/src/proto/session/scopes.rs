@@ -82,7 +82,8 @@ struct RestartProgress {
 /// A session's state for all scopes. Between two hubs, a scope that was equal and has not changed since has no entry.
 #[derive(Debug, Default)]
 pub(crate) struct SessionScopes {
-    states: BTreeMap<Scope, ScopeSync>,
+    /// Boxed, because a node of the map has space for eleven entries, and most edges use three.
+    states: BTreeMap<Scope, Box<ScopeSync>>,
     /// Scopes that are being compared, ordered by stage and then by priority.
     differing: BTreeSet<(ComparisonStage, Scope)>,
     /// Scopes whose retransmission this node has requested and the peer has not started yet.
@@ -164,6 +165,9 @@ impl SessionScopes {
         }
         if stage.is_comparing() {
             self.differing.insert((stage, scope.clone()));
+        } else if self.differing.is_empty() {
+            // Free the root node that an empty set keeps, because most sessions never compare again.
+            self.differing = BTreeSet::new();
         }
     }
 
