@@ -37,7 +37,7 @@ pub fn server_config(tls: rustls::ServerConfig) -> Result<ServerConfig, NoInitia
 
 /// Like [`server_config`], but connections with the ALPN protocol `protocol` free their TLS state after the handshake.
 ///
-/// That saves about 6 KB each. They keep the peer's certificates and can update keys, but cannot export keying material.
+/// That saves about 6 KB each. They keep the peer's certificates and update keys, but cannot export keying material.
 pub fn compact_server_config(
     tls: rustls::ServerConfig,
     protocol: &'static [u8],

@@ -26,7 +26,7 @@ pub(super) trait System {
         bail!("the system has no relay")
     }
 
-    /// Makes `changes` changes, `pause` apart, and returns the milliseconds until the hub knew that `sites` sites ran each.
+    /// Makes changes `pause` apart, and returns the milliseconds until the hub knew that `sites` sites ran each.
     async fn apply(&self, _sites: usize, _changes: u64, _pause: Duration) -> anyhow::Result<Vec<f64>> {
         bail!("the system applies no configuration")
     }
