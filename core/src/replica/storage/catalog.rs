@@ -255,7 +255,6 @@ impl ScopeCatalog {
     }
 
     /// Returns a document's cached JSON resource, if it was written recently and its state is still cached.
-
     pub(in crate::replica) fn view(&self, document: &Document) -> Option<Arc<Value>> {
         self.views.get(document).filter(|_| self.states.decoded(document).is_some())
     }

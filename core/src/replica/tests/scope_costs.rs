@@ -20,7 +20,6 @@ fn concurrent_edit_and_history_read_no_more_in_a_longer_log() {
         assert_eq!(["/spec/values/net", "/spec/values/dns"].map(|path| value(&node, "p-7", path)), [2, 3]);
         node.store().reads().bytes - before
     });
-    eprintln!("COUNT read {short} {long}");
     assert!(long < 2 * short, "{short} and {long} bytes");
 }
 
@@ -39,7 +38,6 @@ fn flush_writes_no_more_in_a_scope_with_more_documents() {
         };
         log.operations()[before..].iter().map(bytes).sum::<usize>() / 50
     });
-    eprintln!("COUNT flush {few} {many}");
     assert!(many < few + few / 4, "{few} and {many} bytes");
 }
 
@@ -60,8 +58,7 @@ fn merged_update_takes_few_allocations() {
         let merge = || assert_eq!(carry(&hub, &mut follower).accepted, UPDATES);
         allocation_counter::measure(merge).count_total / UPDATES
     });
-    eprintln!("COUNT allocations {counts:?}");
-    assert!(counts.iter().all(|count| *count <= 45), "{counts:?} allocations");
+    assert!(counts.iter().all(|count| *count <= 22), "{counts:?} allocations");
 }
 
 #[test]
@@ -72,7 +69,6 @@ fn site_takes_little_memory_at_a_hub() {
         memory_after_opening(&hub)
     });
     let per_site = (many - few) / 200;
-    eprintln!("COUNT idle {per_site}");
     assert!(per_site < 2_200, "{per_site} bytes");
 }
 
@@ -81,7 +77,6 @@ fn unflushed_site_takes_little_memory_at_a_hub() {
     // Both sizes leave the cache of decoded states equally full.
     let [few, many] = [50, 50 + 342].map(|sites| memory_after_opening(&with_sites(sites)));
     let per_site = (many - few) / 342;
-    eprintln!("COUNT unflushed {per_site}");
     assert!(per_site < 5_000, "{per_site} bytes");
 }
 

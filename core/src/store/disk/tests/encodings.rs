@@ -20,7 +20,7 @@ fn entries_and_files_keep_their_encodings() {
     watermark.truncate(16);
     let (mut journal, _) = Journal::open(dir.path(), 258).unwrap();
     journal.add(&[(b"till-1".to_vec(), Some(b"open".to_vec())), (b"till-2".to_vec(), None)]);
-    journal.write(10).unwrap();
+    journal.append(10).unwrap();
     let mut records = fs::read(dir.path().join(JOURNAL_FILE)).unwrap();
     records.truncate(50);
     TABLE.check([
