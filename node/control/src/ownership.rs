@@ -28,7 +28,7 @@ use crate::GROUP_VERSION;
 use field_set::FieldSet;
 use structure::{FieldDiff, MergeShape, compare, fields_of, merged, with_named, without};
 
-pub(crate) use compact::CompactOwnership;
+pub(crate) use compact::{CompactOwnership, OwnershipEffect};
 
 /// Maximum number of `Update` managers per resource. Beyond it, the oldest are merged.
 const UPDATERS_MAX: usize = 10;

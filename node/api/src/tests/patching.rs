@@ -86,6 +86,7 @@ fn request(random: &mut Random) -> (String, &'static str, Value) {
         6 => json!({"spec": {"priority": value}}),
         7 => json!({"spec": {"selector": {"matchLabels": {"class": value}}}}),
         8 | 9 => json!({"spec": {"values": {"pos-\"/": value}}}),
+        11 => json!({"spec": {"values": {"pos": {"replicas": value, "version": null}}}}),
         10 => json!({"spec": {"values": {"pos": {"replicas": 2, "version": value}}}}),
         _ => json!({"spec": {"values": {"pos": {"replicas": value}}}}),
     };

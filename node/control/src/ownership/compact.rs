@@ -4,7 +4,8 @@
 
 use driftless_core::document::NODE_ANNOTATIONS;
 use driftless_core::json::canonical::same_value;
-use serde_json::Value;
+use driftless_format::time::rfc3339;
+use serde_json::{Value, json};
 
 use super::field_set::FieldSet;
 use super::stored::{REST, has_status_of_hubs};
@@ -26,6 +27,14 @@ struct CompactManager<'a> {
     time: &'a str,
     /// The manager's fields; `None` if it owns all that no other manager lists.
     listed: Option<FieldSet>,
+}
+
+/// How a merge patch changes the stored ownership.
+pub(crate) enum OwnershipEffect {
+    /// Every stored entry stays as it is.
+    Kept,
+    /// The only manager still owns every field, and its entry becomes this text, with a new time.
+    Renewed(String),
 }
 
 impl<'a> CompactOwnership<'a> {
@@ -51,19 +60,40 @@ impl<'a> CompactOwnership<'a> {
         Some(Self { resource, managers })
     }
 
+    /// Returns the effect of a merge patch by `manager` at `time_ms`, or `None` if finding it requires the field sets.
+    pub(crate) fn effect_of(&self, manager: &str, patch: &Value, time_ms: u64) -> Option<OwnershipEffect> {
+        let effect = match self.managers[..] {
+            [] => OwnershipEffect::Kept,
+            [
+                CompactManager {
+                    operation: operation @ ManagerOperation::Update, name, listed: None, ..
+                },
+            ] if name == manager => {
+                let edits = PatchEdits::default().with(self.resource, patch)?;
+                // As in `Ownership::update`, a removal alone keeps the time.
+                if edits.adds || (edits.removes && edits.replaces) {
+                    OwnershipEffect::Renewed(
+                        json!([[operation.name(), name, ""], rfc3339(time_ms), REST]).to_string(),
+                    )
+                } else {
+                    OwnershipEffect::Kept
+                }
+            }
+            _ if self.is_kept_by(manager, patch) => OwnershipEffect::Kept,
+            _ => return None,
+        };
+        self.is_normalized().then_some(effect)
+    }
+
     /// Returns whether a merge patch by `manager` leaves the stored ownership as it is: it adds and removes no field,
     /// and changes only values that this manager alone owns.
-    pub(crate) fn is_kept_by(&self, manager: &str, patch: &Value) -> bool {
+    fn is_kept_by(&self, manager: &str, patch: &Value) -> bool {
         let is_writer = |found: &&CompactManager<'_>| {
             (found.operation, found.name) == (ManagerOperation::Update, manager)
         };
-        let writer = self.managers.iter().find(is_writer);
-        if writer.is_none() && !self.managers.is_empty() {
-            return false;
-        }
+        let Some(writer) = self.managers.iter().find(is_writer) else { return false };
         let others = listed_by(self.managers.iter().filter(|found| !is_writer(found)));
-        let own = writer.and_then(|writer| writer.listed.as_ref());
-        replaces_owned(self.resource, patch, own, &others) && self.is_normalized()
+        replaces_owned(self.resource, patch, writer.listed.as_ref(), &others)
     }
 
     /// Returns whether a write that changes nothing would store the managers as they are.
@@ -180,13 +210,41 @@ impl RestWriter<'_> {
     }
 }
 
+/// What a merge patch does to the fields of a resource.
+#[derive(Default)]
+struct PatchEdits {
+    adds: bool,
+    removes: bool,
+    replaces: bool,
+}
+
+impl PatchEdits {
+    /// Adds the edits of `value`. Returns `None` if a map replaces another type, or the reverse.
+    fn with(mut self, value: &Value, patch: &Value) -> Option<Self> {
+        match (value, patch) {
+            (Value::Object(map), Value::Object(patch)) => {
+                for (key, patch) in patch {
+                    match map.get(key) {
+                        None => self.adds |= !patch.is_null(),
+                        Some(_) if patch.is_null() => self.removes = true,
+                        Some(value) => self = self.with(value, patch)?,
+                    }
+                }
+            }
+            (Value::Object(_), _) | (_, Value::Object(_)) => return None,
+            _ => self.replaces |= !same_value(value, patch),
+        }
+        Some(self)
+    }
+}
+
 /// Returns whether a patch only replaces existing values, of which the changed ones are in `own` and not in `others`.
 /// Without `own`, the writer owns all fields that others do not.
 fn replaces_owned(value: &Value, patch: &Value, own: Option<&FieldSet>, others: &FieldSet) -> bool {
     match (value, patch) {
         (Value::Object(map), Value::Object(patch)) => patch.iter().all(|(key, patch)| {
             let nothing = FieldSet::default();
-            let element = if own.is_none() && others.is_empty() { String::new() } else { field(key) };
+            let element = field(key);
             let own = own.map(|own| own.below(&element).unwrap_or(&nothing));
             let others = others.below(&element).unwrap_or(&nothing);
             map.get(key).is_some_and(|value| replaces_owned(value, patch, own, others))

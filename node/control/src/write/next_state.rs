@@ -1,7 +1,7 @@
 //! Computes the next state of a resource by applying a request to the form that clients see.
 //!
-//! It then updates field ownership, and converts the result to the stored form. A merge patch that only replaces values
-//! of its own manager changes neither ownership nor metadata, so it skips both conversions.
+//! It then updates field ownership, and converts the result to the stored form. A merge patch that moves no field
+//! between managers skips both conversions.
 
 use driftless_core::name::Document;
 use driftless_core::replica::{PlannedResource, View, merge_patch};
@@ -21,7 +21,7 @@ use super::{FieldValidation, WriteOperation, WriteRequest, causes, json_patch, r
 use crate::error::{StatusCause, StatusError, named};
 use crate::json_text::entries;
 use crate::metadata;
-use crate::ownership::{ApplyParams, Ownership};
+use crate::ownership::{ApplyParams, Ownership, OwnershipEffect};
 use crate::{Control, GROUP_VERSION, resource_version};
 
 /// State of a document after a planned write.
@@ -40,27 +40,36 @@ pub(super) fn next_state(
     request: &WriteRequest,
     before: Option<&View>,
 ) -> Result<(NextState, Vec<String>), StatusError> {
-    match before.and_then(|before| with_replaced_values(request, before)) {
+    match before.and_then(|before| patched_as_stored(request, before)) {
         Some(resource) => Ok((validated(held, request, before, resource)?, vec![])),
         None => through_served_form(control, held, request, before),
     }
 }
 
-/// Applies a merge patch directly to the stored form, if it only replaces values of the spec or of labels, and leaves
-/// the ownership as it is. Otherwise, or if there is anything to report, returns `None`.
-fn with_replaced_values(request: &WriteRequest, before: &View) -> Option<Value> {
+/// Applies a merge patch directly to the stored form, if it changes only the spec or labels, and no stored field set.
+/// Otherwise, or if there is anything to report, returns `None`.
+fn patched_as_stored(request: &WriteRequest, before: &View) -> Option<Value> {
     let WriteOperation::Merge(patch) = &request.operation else { return None };
-    let is_of_content = entries(patch).all(|(key, below)| {
-        key == ResourceField::Spec.key()
-            || (key == ResourceField::Metadata.key()
-                && entries(below).all(|(key, _)| key == MetadataField::Labels.key()))
+    let is_of_content = patch.as_object()?.iter().all(|(key, below)| match (key.as_str(), below) {
+        ("spec", Value::Object(_)) => true,
+        ("metadata", Value::Object(fields)) => {
+            fields.iter().all(|(key, labels)| key == MetadataField::Labels.key() && labels.is_object())
+        }
+        _ => false,
     });
-    if !is_of_content || !metadata::compact_ownership(&before.resource)?.is_kept_by(&request.manager, patch) {
+    if !is_of_content {
         return None;
     }
+    let effect =
+        metadata::compact_ownership(&before.resource)?.effect_of(&request.manager, patch, request.time_ms)?;
     let written = entries(&before.resource).filter(|(key, _)| *key != ResourceField::Status.key());
     let mut resource: Value = written.map(|(key, value)| (key.clone(), value.clone())).collect();
     MetadataMut::existing(&mut resource)?.remove_all(MetadataField::SERVER_MANAGED);
+    if let OwnershipEffect::Renewed(entry) = effect {
+        let mut fields = MetadataMut::existing(&mut resource)?;
+        let (_, stored) = fields.annotations().iter_mut().find(|(key, _)| metadata::is_reserved(key))?;
+        *stored = entry.into();
+    }
     merge_patch(&mut resource, patch);
     let is_clean = take_unknown(request, Some(before), &mut resource).is_empty()
         && metadata_rules::check(&request.document, Some(&before.resource), &resource).is_ok();

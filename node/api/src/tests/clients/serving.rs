@@ -213,7 +213,9 @@ fn patch_of_one_value_takes_at_most_400_allocations() {
         let mut response = vec![0; 16 << 10];
         let mut allocations = [0; PATCHES];
         for (number, counted) in allocations.iter_mut().enumerate() {
-            let patch = json!({"spec": {"values": {"pos": {"replicas": 77}}}}).to_string();
+            // Every second patch adds a field instead of replacing one.
+            let map = ["pos", "settings"][number % 2];
+            let patch = json!({"spec": {"values": {map: {"replicas": 77}}}}).to_string();
             let request = format!(
                 "PATCH {PROFILES}/p{number} HTTP/1.1\r\nHost: hub\r\nAccept: application/json\r\n\
                  Content-Type: application/merge-patch+json\r\nContent-Length: {}\r\n\r\n{patch}",
@@ -229,7 +231,8 @@ fn patch_of_one_value_takes_at_most_400_allocations() {
             *counted = allocation_counter::measure(|| runtime.block_on(exchange)).count_total;
         }
         allocations.sort_unstable();
-        allocations[PATCHES / 2]
+        // The first request also fills caches and buffers, and another may flush the log.
+        allocations[PATCHES - 3]
     });
     assert!(few <= 400 && many <= 400.min(few + 20), "{few} with few profiles and sites, {many} with many");
 }
