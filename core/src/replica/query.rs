@@ -22,7 +22,10 @@ use crate::replica::storage::catalog::DocumentChange;
 use crate::replica::storage::catalog::label_index::LabelSelector;
 use crate::replica::storage::history::{EventsRead, HistoryEntry};
 use crate::replica::storage::states::View;
-use crate::store::{ScanOrder, StoreError, WriteBatch, keys, prefix_end};
+use crate::store::{Fsync, ScanOrder, StoreError, WriteBatch, keys, prefix_end};
+
+/// Capacity of the negative cache of local records, which is emptied when it is full.
+const ABSENT_LOCALS_MAX: usize = 64;
 
 impl Replica {
     /// Returns the ids of the last events of a hub's key that stay valid under `list`, for `spec.heads` of a
@@ -69,7 +72,7 @@ impl Replica {
 
     /// Returns a document's view, or `None` if it does not exist or is deleted.
     ///
-    /// Costs at most one read, plus a scan of the scope's log if the document is [outdated](Replica::outdated).
+    /// Costs at most one read, plus a read of its history if the document is [outdated](Replica::outdated).
     pub fn get(&self, document: &Document) -> Result<Option<View>, StoreError> {
         self.documents.get(document)
     }
@@ -86,7 +89,7 @@ impl Replica {
 
     /// Calls `visit` with the view of each document, in the given order.
     ///
-    /// Costs one read per document, plus one log scan per 256 outdated documents of a scope.
+    /// Costs one read per document, plus the histories of the outdated ones.
     pub fn get_each(
         &self,
         documents: &[Document],
@@ -110,7 +113,7 @@ impl Replica {
     /// Returns a document's events in log order, including staged ones. Events compacted into a checkpoint may be
     /// absent.
     ///
-    /// Scans the scope's log; for an entry, reads only the groups that contain its events.
+    /// Reads the segments that contain its events, and the end of the log that is not indexed yet.
     pub fn history(&self, document: &Document) -> Result<Vec<HistoryEntry>, StoreError> {
         self.storage().history(document)
     }
@@ -219,7 +222,18 @@ impl Replica {
 
     /// Reads a small node-local record. Local records are not replicated.
     pub fn local(&self, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        self.storage().log.store().get(&keys::local(key))
+        let mut absent = self.absent_locals.borrow_mut();
+        if absent.contains(key) {
+            return Ok(None);
+        }
+        let record = self.storage().log.store().get(&keys::local(key))?;
+        if record.is_none() {
+            if absent.len() == ABSENT_LOCALS_MAX {
+                absent.clear();
+            }
+            absent.insert(key.to_owned());
+        }
+        Ok(record)
     }
 
     /// Returns the keys of the node-local records that start with `prefix`.
@@ -246,21 +260,37 @@ impl Replica {
 
     /// Writes several local records atomically, as [`Replica::set_local`] writes one.
     pub fn set_locals(&mut self, records: Vec<(&str, Option<Vec<u8>>)>) -> Result<(), StoreError> {
+        self.write_locals(records, Fsync::Now)
+    }
+
+    /// Writes local records like [`Replica::set_locals`], but leaves the fsync to the next commit.
+    pub fn set_locals_unsynced(&mut self, records: Vec<(&str, Option<Vec<u8>>)>) -> Result<(), StoreError> {
+        self.write_locals(records, Fsync::Later)
+    }
+
+    fn write_locals(
+        &mut self,
+        records: Vec<(&str, Option<Vec<u8>>)>,
+        fsync: Fsync,
+    ) -> Result<(), StoreError> {
         self.check_writable()?;
         let mut batch = WriteBatch::default();
         for (key, value) in records {
+            self.absent_locals.get_mut().remove(key);
             match value {
                 Some(value) => batch.put(keys::local(key), value),
                 None => batch.delete(keys::local(key)),
             }
         }
         self.documents.storage.log.store_mut().apply(batch)?;
-        self.documents.storage.log.store_mut().flush()
+        fsync.flush(self.documents.storage.log.store_mut())?;
+        self.commits.record(fsync);
+        Ok(())
     }
 
     /// Replays a batch of outdated documents and stages the result for the next commit. Returns whether any remain.
     ///
-    /// Replays at most 64 documents, and scans the logs of their scopes.
+    /// Replays at most 64 documents, and reads their histories.
     pub fn execute_outdated(&mut self) -> Result<bool, StoreError> {
         if !self.documents.has_outdated() {
             return Ok(false);

@@ -17,6 +17,7 @@ use super::credentials::Credentials;
 use super::credentials::people::CredentialRegistry;
 use super::links::blobs::BlobLinks;
 use super::links::presence::CachedPresence;
+use super::links::presence::log::PresenceLog;
 use super::links::revocation_notice::Notices;
 use super::links::traffic::LinkTraffic;
 use super::owner::DaemonNode;
@@ -49,11 +50,13 @@ pub(crate) struct RuntimeShared {
     /// TLS configuration for new connections to the API.
     pub(crate) api_tls: watch::Sender<Arc<rustls::ServerConfig>>,
     pub(crate) positions: watch::Receiver<u64>,
+    pub(crate) visible_positions: watch::Receiver<u64>,
     pub(crate) active: Option<Active>,
     pub(crate) cluster: Option<Arc<ClusterChannel>>,
     pub(crate) credentials: watch::Receiver<Arc<Credentials>>,
     /// Presence of sites and hubs, as of the last reading from the engine.
     pub(crate) presences: RwLock<Arc<CachedPresence>>,
+    pub(crate) presence_log: PresenceLog,
     /// Last use of each credential.
     pub(crate) credential_usage: CredentialRegistry,
     pub(crate) notices: Notices,
@@ -63,7 +66,7 @@ pub(crate) struct RuntimeShared {
     pub(crate) traffic: LinkTraffic,
     pub(crate) content: ContentStore,
     pub(crate) blob_links: BlobLinks,
-    /// Lock that serialises on-demand refreshes of the presence snapshot.
+    /// Lock that serialises refreshes of the presence snapshot.
     pub(crate) presence_refresh: tokio::sync::Mutex<()>,
     /// Signal to redial links immediately, for example after an operator has healed them.
     pub(crate) healed: watch::Sender<()>,
@@ -138,6 +141,10 @@ impl Runtime {
         self.shared.positions.clone()
     }
 
+    pub(crate) fn visible_positions(&self) -> watch::Receiver<u64> {
+        self.shared.visible_positions.clone()
+    }
+
     /// Returns a watch that wakes whenever an operator heals links.
     pub(crate) fn healed(&self) -> watch::Receiver<()> {
         self.shared.healed.subscribe()
@@ -197,6 +204,10 @@ impl Runtime {
 
     pub(crate) fn presences(&self) -> Arc<CachedPresence> {
         Arc::clone(&self.shared.presences.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn presence_log(&self) -> &PresenceLog {
+        &self.shared.presence_log
     }
 
     pub(crate) fn credential_usage(&self) -> &CredentialRegistry {
