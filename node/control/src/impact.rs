@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::resolve::{Inputs, ResolutionStatus, SelectorReach, impact, impact_unmasked};
+use driftless_core::resolve::{
+    Inputs, ResolutionKey, ResolutionStatus, SelectorReach, impact, impact_unmasked,
+};
 use driftless_core::store::StoreError;
 use driftless_fleet::inputs::{AffectedSites, NamespaceInputs, SiteFacts, pin};
 use driftless_fleet::node_replica::NodeReplica;
@@ -195,14 +197,16 @@ impl ImpactComparison {
 
     /// Returns the sites whose configuration would change, without details of masked paths.
     pub fn changed(&self, control: &Control) -> Vec<ChangedSite<'_>> {
+        if self.sites.is_empty() {
+            return self.changed_by_objects(control);
+        }
         let parts = self.each(control, |changed: &mut Vec<ChangedSite<'_>>, site, pair| match pair {
             SiteInputsPair::Both(before, after) => {
-                let impact = impact_unmasked(before, after);
-                let why = match &impact.after {
-                    ResolutionStatus::Failed(failure) => Some(failure.to_string()),
-                    ResolutionStatus::Resolved | ResolutionStatus::NoProfile => None,
-                };
-                changed.extend(SiteEffect::of(&impact).map(|effect| ChangedSite { site, effect, why }));
+                changed.extend(effect_of(before, after).map(|(effect, why)| ChangedSite {
+                    site,
+                    effect,
+                    why,
+                }));
             }
             SiteInputsPair::Created => {}
             SiteInputsPair::Deleted => {
@@ -243,6 +247,29 @@ impl ImpactComparison {
         });
         parts.into_iter().for_each(|part| tally.append(part));
         tally
+    }
+
+    /// Like [`Self::changed`] if no `Site` changes. It resolves only one of the sites that have the same layers.
+    fn changed_by_objects(&self, control: &Control) -> Vec<ChangedSite<'_>> {
+        let reaches = AffectedSites::of(&self.before, &self.after, &self.objects);
+        let (before, after) = (self.before.of_many(), self.after.of_many());
+        let sites: Vec<_> = self.facts.iter().collect();
+        let parts = control.threads().spread(&sites, |sites| {
+            let mut alike = BTreeMap::new();
+            let changed = sites.iter().filter_map(|&(site, facts)| {
+                let before = Some(before.inputs(facts)).filter(|inputs| reaches.include(inputs))?;
+                let after = after.inputs(facts);
+                let (effect, why) = match ResolutionKey::of(&before)
+                    .and_then(|key| Some((key, ResolutionKey::of(&after)?)))
+                {
+                    Some(keys) => alike.entry(keys).or_insert_with(|| effect_of(&before, &after)).clone(),
+                    None => effect_of(&before, &after),
+                }?;
+                Some(ChangedSite { site, effect, why })
+            });
+            changed.collect::<Vec<_>>()
+        });
+        parts.into_iter().flatten().collect()
     }
 
     /// Visits the sites that the change may affect, in parallel chunks, and returns one accumulator per chunk in order.
@@ -327,4 +354,14 @@ pub(crate) fn warnings_about(changed: &[ChangedSite<'_>]) -> Vec<String> {
         "sites to which no profile applies with this keep what they run, unless they set allowEmpty",
     );
     fails.into_iter().chain(none).collect()
+}
+
+/// Returns the effect of a change on a site, if any, and the reason if the site then fails to resolve.
+fn effect_of(before: &Inputs<'_>, after: &Inputs<'_>) -> Option<(SiteEffect, Option<String>)> {
+    let impact = impact_unmasked(before, after);
+    let why = match &impact.after {
+        ResolutionStatus::Failed(failure) => Some(failure.to_string()),
+        ResolutionStatus::Resolved | ResolutionStatus::NoProfile => None,
+    };
+    Some((SiteEffect::of(&impact)?, why))
 }

@@ -54,7 +54,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use driftless_core::event::NOTE_BYTES_MAX;
 use driftless_core::ids::EventId;
-use driftless_core::name::Document;
+use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, DocumentWrite, View, WriteError};
 use driftless_core::schema::{self, FieldError};
 use driftless_core::store::StoreError;
@@ -104,6 +104,8 @@ pub async fn write(control: &Control, mut request: WriteRequest) -> Result<Write
     for is_exact in [false, true] {
         let usage = match is_exact {
             false => site_usage_max(control, &request.document).await?,
+            // The bound of a profile without sites is already 0.
+            true if expects_warnings && request.document.kind() == Kind::Profile => None,
             true => site_usage(control, &request.document).await?,
         };
         let Some(usage) = usage.filter(|usage| !expects_warnings || usage.sites == 0) else { continue };
@@ -379,7 +381,6 @@ fn refusal(document: &Document, error: WriteError) -> StatusError {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use driftless_core::name::Kind;
     use driftless_core::store::LowDiskSpace;
     use serde_json::json;
 

@@ -37,11 +37,11 @@ fn requests_about_one_object_cost_the_same_in_any_fleet() {
         nothing.iter().for_each(|path| drop(runtime.block_on(rig.get(path))));
         runtime.block_on(report(&rig, "s7", reported(1_000)));
         let profile = inline(&runtime, rig.get(BASE));
+        // The lists have no items, so they cost what the refresh behind a watch does.
         let [profiles, sites] = nothing.map(|path| inline(&runtime, rig.get(&path)));
         [patch, site, profile, profiles, sites].map(|cost| cost.count_total)
     };
     let (few, many) = (costs(70), costs(280));
-    eprintln!("COSTS {few:?} {many:?}");
     assert!(few.iter().zip(many).all(|(few, many)| many <= few + 50), "{few:?} and {many:?} allocations");
 }
 
@@ -50,6 +50,8 @@ fn first_requests_about_one_site_read_no_other() {
     let cost = |size: usize| {
         let runtime = runtime();
         let rig = runtime.block_on(fleet(size));
+        // As after a restart, the documents are only in the store.
+        runtime.block_on(rig.bench.write(Box::new(|held| while held.flush_oldest().unwrap() {}))).unwrap();
         let cost = inline(&runtime, async {
             assert_eq!(rig.get(&format!("{SITES}/s1")).await.status, StatusCode::OK);
             rig.create("sites", &site("new", "nl")).await;
@@ -60,7 +62,7 @@ fn first_requests_about_one_site_read_no_other() {
         assert_eq!(rig.api.feed(ResourceType::Documents(Kind::Site)).changes().objects(None).count(), 4);
         cost.count_total
     };
-    let (few, many) = (cost(150), cost(300));
+    let (few, many) = (cost(20), cost(200));
     assert!(many <= few + 100, "{few} and {many} allocations");
 }
 
@@ -78,7 +80,6 @@ fn listed_and_watched_site_with_a_report_takes_under_3_kb() {
         -measure(|| drop((api, router))).bytes_current
     };
     let each = (bytes(450) - bytes(150)) / 300;
-    eprintln!("BYTES {each}");
     assert!((500..3_000).contains(&each), "{each} bytes for a site");
 }
 
@@ -94,7 +95,6 @@ fn response_for_a_profile_without_sites_takes_few_allocations() {
         let encoding = measure(|| drop(driftless_control::feed::object::EncodedResource::of(&view)));
         inline(&runtime, after_write(&rig.api, &view, false, false)).count_total - encoding.count_total
     });
-    eprintln!("AFTER {costs:?}");
     assert!(costs[1] <= 45, "{costs:?} allocations");
 }
 

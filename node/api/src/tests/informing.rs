@@ -289,6 +289,7 @@ async fn large_kind_bypasses_feed_until_watched() {
     assert_eq!(pages(&SITES.replace("acme", "other"), "limit=5").await, [Value::Null; 0]);
     let table = rig.get_table(&format!("{SITES}?limit=600")).await;
     assert_eq!(table["rows"].as_array().unwrap().len(), 500);
+    assert_eq!(rig.get_table(SITES).await["rows"].as_array().unwrap().len(), 20_001);
     let bare = async || rig.get_table(&format!("{SITES}?limit=3&includeObject=None")).await["rows"].take();
     let cells = bare().await;
     let feed = rig.api.feed(driftless_control::feed::ResourceType::Documents(Kind::Site));

@@ -104,7 +104,8 @@ async fn write_is_replanned_after_concurrent_change() {
     let (busy, rig) = busy().await;
     // The first request fills the caches.
     rig.get(STORE_BASE).await;
-    busy.changes.store(2, Ordering::Relaxed);
+    // The first change follows the read that bounds the number of sites.
+    busy.changes.store(3, Ordering::Relaxed);
     let patch = json!({"spec": {"values": {"pos": {"version": "3.0.0"}}}});
     let answer =
         rig.send_json(Method::PATCH, &format!("{STORE_BASE}?maxSites=10"), MERGE_PATCH, &patch).await;

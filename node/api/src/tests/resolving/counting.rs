@@ -111,6 +111,31 @@ async fn statuses_by_difference_match_counting_from_scratch() {
     assert!(wide > 10 || seeds(4).count() < 4, "{wide} profiles had many sites");
 }
 
+#[tokio::test]
+async fn site_limit_counts_the_sites_that_resolving_each_one_finds() {
+    let mut refused = 0;
+    for seed in seeds(4) {
+        let (mut random, rig) = (Random::new(seed), ApiHarness::hub());
+        for step in 0..80 {
+            change(&rig, 8, &mut random).await;
+            let mut profile = store_base();
+            profile["spec"] =
+                json!({"priority": step % 3, "selector": {"matchAll": true}, "values": {"a": 1}});
+            let each = rig.post("/v1/impact", &json!({"namespace": "acme", "apply": [profile]})).await.json();
+            let answer = rig.post(&format!("{PROFILES}?dryRun=All&maxSites=0"), &profile).await;
+            let counted =
+                answer.text.split_once("would change what ").and_then(|(_, rest)| rest.split(' ').next());
+            assert_eq!(
+                counted.unwrap_or("0"),
+                each["changed"].to_string(),
+                "seed {seed}, step {step}: {each}"
+            );
+            refused += usize::from(counted.is_some());
+        }
+    }
+    assert!(refused > 0);
+}
+
 #[test]
 fn patch_allocations_do_not_grow_with_site_count() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
@@ -139,7 +164,8 @@ fn patch_allocations_do_not_grow_with_site_count() {
         let counted = allocation_counter::measure(|| runtime.block_on(patch(4)));
         let sites = runtime.block_on(every_site(&rig.api, "acme")).unwrap();
         let store = sites.values().find(|site| !site.outcome.profiles.is_empty()).unwrap();
-        assert_eq!(Arc::strong_count(&store.outcome), 20);
+        // Each thread resolves its own share of the sites.
+        assert!(Arc::strong_count(&store.outcome) > 10);
         counted.count_total
     };
     let (few, many) = (allocations(100), allocations(1_000));
