@@ -138,22 +138,25 @@ fn through_served_form(
         keep_pin_of_stopped(before, &mut resource);
     }
     metadata_rules::check(document, live.as_ref(), &resource)?;
-    if let Some(mark) =
-        live.as_ref().and_then(|live| RawMetadata::of(live).get(MetadataField::DeletionTimestamp))
-    {
-        MetadataMut::of(&mut resource).set(MetadataField::DeletionTimestamp, mark.clone());
-    }
-    if let Some(before) = before.filter(|_| is_released_for_deletion(&resource))
-        && defer_deletion(before, &mut resource, &now)
-    {
-        MetadataMut::of(&mut resource).remove(MetadataField::DeletionTimestamp);
-    }
+    keep_deletion_mark(before, live.as_ref(), &mut resource, &now);
     let owners = owners.unwrap_or_else(|| {
         let mut owners = sent_owners(managed.as_ref()).unwrap_or(known);
         owners.update(live.as_ref(), &resource, &request.manager, &now);
         owners
     });
     Ok((into_stored(held, request, before, resource, &owners)?, warnings))
+}
+
+/// Carries `deletionTimestamp` over to the next state, unless a deletion in waves now takes its place.
+fn keep_deletion_mark(before: Option<&View>, live: Option<&Value>, resource: &mut Value, now: &str) {
+    if let Some(mark) = live.and_then(|live| RawMetadata::of(live).get(MetadataField::DeletionTimestamp)) {
+        MetadataMut::of(resource).set(MetadataField::DeletionTimestamp, mark.clone());
+    }
+    if let Some(before) = before.filter(|_| is_released_for_deletion(resource))
+        && defer_deletion(before, resource, now)
+    {
+        MetadataMut::of(resource).remove(MetadataField::DeletionTimestamp);
+    }
 }
 
 /// Converts a merged resource to the stored form, and validates it against its schema. Removing the last finalizer
