@@ -169,14 +169,17 @@ fn exit_code_of_misuse() -> u8 {
 }
 
 fn runtime(command: Option<&CliCommand>) -> std::io::Result<tokio::runtime::Runtime> {
-    let mut threads = match command {
-        Some(CliCommand::Hub(_) | CliCommand::Edge(_)) => tokio::runtime::Builder::new_multi_thread(),
-        _ => tokio::runtime::Builder::new_current_thread(),
-    };
     // An edge has little concurrent work, and each change would wake additional workers needlessly.
-    if matches!(command, Some(CliCommand::Edge(_))) && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
-        threads.worker_threads(1);
-    }
+    let has_workers = match command {
+        Some(CliCommand::Hub(_)) => true,
+        Some(CliCommand::Edge(_)) => std::env::var_os("TOKIO_WORKER_THREADS").is_some(),
+        _ => false,
+    };
+    let mut threads = if has_workers {
+        tokio::runtime::Builder::new_multi_thread()
+    } else {
+        tokio::runtime::Builder::new_current_thread()
+    };
     threads.enable_all().build()
 }
 

@@ -1,4 +1,4 @@
-//! Helpers for CPU-bound work: data parallelism, and offloading to blocking threads.
+//! Scheduling of work: data parallelism, blocking threads, and tasks.
 //!
 //! Only one task at a time fans out to additional threads. Concurrent tasks run on their callers' threads, so many
 //! requests do not multiply the number of threads.
@@ -10,6 +10,7 @@ use std::thread::{available_parallelism, scope};
 
 use driftless_core::owner::ResultSlot;
 use futures_util::FutureExt as _;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use crate::error::StatusError;
 
@@ -76,6 +77,12 @@ pub(crate) async fn run_uncancellable<T: Send + 'static>(
         Some(result) => Ok(result),
         None => tokio::spawn(work).await.map_err(StatusError::internal),
     }
+}
+
+/// Awaits a rare event with a waker of its own, so that a busy task does not poll it again at each wake-up.
+pub fn polled_when_woken<T>(event: impl Future<Output = T>) -> impl Future<Output = T> {
+    let only = FuturesUnordered::from_iter([event]).into_future();
+    only.map(|(output, _)| output.expect("the set has one future"))
 }
 
 #[cfg(test)]

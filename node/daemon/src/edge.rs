@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use driftless_agent::{AgentNode, ApplierTask, HubContact, InventoryTask};
 use driftless_api::{Backend, BackendFuture, ReplicaCommand, ReplicaQuery, Stopping};
+use driftless_control::threads::polled_when_woken;
 use driftless_core::name::Scope;
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_sync::proto::Interest;
@@ -124,7 +125,8 @@ pub async fn run(runtime: Runtime, applier: ConfigApplier, inventory: Inventory)
         }
     };
     let linked = Arc::new(AgentBackend { backend: Arc::clone(&backend), runtime: Some(runtime.clone()) });
-    tokio::join!(applier.task.run(linked, interest), inventory.run(backend), forward_interest);
+    let others = polled_when_woken(async { tokio::join!(inventory.run(backend), forward_interest) });
+    tokio::join!(applier.task.run(linked, interest), others);
 }
 
 fn shared_with_agent(backend: Arc<dyn Backend>) -> Arc<dyn AgentNode> {

@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use driftless_control::threads::polled_when_woken;
 use driftless_core::ids::Author;
 use driftless_core::name::Kind;
 use driftless_core::owner::Handle;
@@ -189,9 +190,9 @@ pub(crate) async fn session(
     let (SessionEnd { reason, silent }, ()) = tokio::select! {
         ended = async {
             let run = quic::run_with(connection, side, outgoing, deliver, &pulse);
-            tokio::join!(run, revocation_notice::receive(runtime, connection))
+            tokio::join!(run, polled_when_woken(revocation_notice::receive(runtime, connection)))
         } => ended,
-        never = blobs::carry(runtime, id, link, offered) => match never {},
+        never = polled_when_woken(blobs::carry(runtime, id, link, offered)) => match never {},
     };
     tracing::info!(session = id.0, peer = name, reason, "session ended");
     let (closed, close_reason) = (reason.clone(), connection.close_reason());

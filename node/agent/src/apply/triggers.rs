@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use driftless_control::Stopping;
+use driftless_control::threads::polled_when_woken;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
 use driftless_fleet::follower::ChangeCursor;
 use driftless_fleet::inputs::RelevantObjects;
@@ -28,6 +29,9 @@ const PAUSE_FACTOR: u32 = 4;
 /// Maximum pause after resolving.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
+/// Maximum number of events that the applier examines on its own task, instead of in a round on the writer thread.
+const SKIPPED_EVENTS_MAX: u64 = 512;
+
 /// The result of resolving the site.
 struct SiteResolution {
     wanted: DesiredState,
@@ -39,7 +43,7 @@ struct SiteResolution {
 impl ApplierLoop {
     /// Reads the latest changes and resolves the site if they can affect it, in a single read of the replica.
     pub(super) async fn take_changes(&mut self) -> Result<(), Stopping> {
-        let is_early = *self.visible_positions.borrow_and_update() > *self.positions.borrow_and_update();
+        let is_early = *self.visible_positions.borrow_and_update() > *self.positions.borrow();
         let place = self.applier.place.clone();
         let is_due =
             self.follow_cluster().await? || self.wanted.next_recheck(self.backend.now_ms()).is_some();
@@ -132,8 +136,13 @@ impl ApplierLoop {
         let not_before = Instant::now() + (self.resolve_duration * PAUSE_FACTOR).clamp(DEBOUNCE, PAUSE_MAX);
 
         let (backend, applier, failure) = (&*self.backend, &mut self.applier, &self.failure);
-        let positions = [&mut self.positions, &mut self.visible_positions];
-        let grown = replica_changed(backend, &applier.place, positions, (self.follower, &mut self.relevant));
+        let positions = &mut self.visible_positions;
+        let grown = replica_changed(
+            backend,
+            self.catch_up.is_running(),
+            positions,
+            (&mut self.follower, &mut self.relevant),
+        );
         let again = async {
             match again {
                 Some(left) => tokio::time::sleep(left).await,
@@ -165,18 +174,25 @@ impl ApplierLoop {
                 std::future::pending().await
             }
         };
-        tokio::select! {
-            grown = grown => { grown?; if Instant::now() < not_before { tokio::time::sleep_until(not_before).await; }
+        let others = async {
+            tokio::select! {
+                () = inventory => {}
+                () = content => {}
+                () = applier.pull_tokens.changed(now_ms) => {}
+                () = retry => {}
+                () = again => {}
+                () = self.target.changed() => {}
+                () = self.cluster.changed() => {}
+                () = self.rollouts.trial_due(backend) => {}
+                () = ending => {}
             }
-            () = inventory => {}
-            () = content => {}
-            () = applier.pull_tokens.changed(now_ms) => {}
-            () = retry => {}
-            () = again => {}
-            () = self.target.changed() => {}
-            () = self.cluster.changed() => {}
-            () = self.rollouts.trial_due(backend) => {}
-            () = ending => {}
+        };
+        tokio::select! {
+                    grown = grown => grown?,
+                    () = polled_when_woken(others) => return Ok(()),
+        }
+        if Instant::now() < not_before {
+            tokio::time::sleep_until(not_before).await;
         }
         Ok(())
     }
@@ -196,28 +212,24 @@ fn about_to_apply<'a>(
     is_due.then_some(desired)
 }
 
-/// Waits until the replica has new durable events, or events that await a deferred fsync and can affect the site.
+/// Waits for a change of the replica, skipping those that only concern other sites. A deferred fsync does not delay it.
 async fn replica_changed(
     backend: &dyn AgentNode,
-    place: &SiteIdentity,
-    [durable, visible]: [&mut watch::Receiver<u64>; 2],
-    (mut follower, relevant): (ChangeCursor, &mut RelevantObjects),
+    was_catching_up: bool,
+    visible: &mut watch::Receiver<u64>,
+    (follower, relevant): (&mut ChangeCursor, &mut RelevantObjects),
 ) -> Result<(), Stopping> {
     loop {
-        tokio::select! {
-            biased;
-            grown = durable.changed() => return grown.map_err(|_| Stopping),
-            grown = visible.changed() => grown.map_err(|_| Stopping)?,
-        }
-        // Watches of the API go first.
-        tokio::task::yield_now().await;
-        let mut matters = true;
+        visible.changed().await.map_err(|_| Stopping)?;
+        let mut is_skipped = false;
         backend.try_read_visible(&mut |held| {
-            let changed = follower.poll(held).documents;
-            matters = changed.is_none_or(|mut changed| changed.any(|document| can_matter(place, document)))
-                && !relevant.passes_over_in(&held.complete());
+            let is_short = held.position() - follower.position() <= SKIPPED_EVENTS_MAX;
+            is_skipped = is_short && !was_catching_up && !held.is_catching_up() && relevant.passes_over(held);
+            if is_skipped {
+                *follower = ChangeCursor::now(held);
+            }
         });
-        if matters {
+        if !is_skipped {
             return Ok(());
         }
     }

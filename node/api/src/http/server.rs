@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls_pki_types::CertificateDer;
@@ -26,6 +26,7 @@ use tokio_rustls::TlsAcceptor;
 use self::credential::{RequestCredential, ResponseMonitor};
 use self::places::ConnectionSlots;
 use driftless_control::error::StatusError;
+use driftless_control::threads::polled_when_woken;
 
 pub use self::credential::CredentialHolder;
 pub(crate) use self::places::ConnectionHandle;
@@ -235,9 +236,4 @@ fn http1() -> hyper::server::conn::http1::Builder {
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     // If the sender was dropped, the node is gone and the server stops too.
     let _ = stop.wait_for(|stop| *stop).await;
-}
-
-/// Awaits a rare event with a waker of its own, so that a connection does not poll it again for each request.
-async fn polled_when_woken(event: impl Future<Output = ()>) {
-    FuturesUnordered::from_iter([event]).next().await;
 }

@@ -31,11 +31,12 @@ const DEFERRED_EVENTS_MAX: u64 = 64;
 /// What waits for the fsync of a node's commits, and who may see them before it.
 pub(super) struct CommitPipeline {
     outputs: DurabilityBarrier<Output>,
-    positions: DurabilityBarrier<u64>,
-    /// The replica's position and its count of confirmations of provisional events, as of the last commit.
-    progress: (u64, u64),
+    positions: DurabilityBarrier<ReplicaProgress>,
+    committed: ReplicaProgress,
+    /// What `visible` last announced.
+    shown: ReplicaProgress,
     durable: watch::Sender<u64>,
-    /// The position that HTTP readers may see, which is never below the durable one.
+    /// The position that HTTP readers may see.
     visible: watch::Sender<u64>,
     /// The last commit that HTTP readers may see before its fsync.
     visible_commit: u64,
@@ -44,12 +45,27 @@ pub(super) struct CommitPipeline {
     fsync_at_ms: Option<u64>,
 }
 
+/// The two counters whose growth changes what readers see.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
+struct ReplicaProgress {
+    position: u64,
+    /// Number of commits that have confirmed provisional events.
+    confirmations: u64,
+}
+
+impl ReplicaProgress {
+    fn of(replica: &Replica) -> Self {
+        Self { position: replica.position(), confirmations: replica.confirmations() }
+    }
+}
+
 impl CommitPipeline {
     pub(super) fn new(replica: &Replica) -> Self {
         Self {
             outputs: DurabilityBarrier::default(),
             positions: DurabilityBarrier::default(),
-            progress: (replica.position(), 0),
+            committed: ReplicaProgress::of(replica),
+            shown: ReplicaProgress::of(replica),
             durable: watch::Sender::new(replica.position()),
             visible: watch::Sender::new(replica.position()),
             visible_commit: 0,
@@ -58,9 +74,10 @@ impl CommitPipeline {
         }
     }
 
-    fn show(&self, position: u64) {
-        if position > *self.visible.borrow() {
-            self.visible.send_replace(position);
+    fn show(&mut self, progress: ReplicaProgress) {
+        if progress > self.shown {
+            self.shown = progress;
+            self.visible.send_replace(progress.position);
         }
     }
 }
@@ -99,7 +116,7 @@ impl DaemonNode {
         } else if may_show && unsynced <= DEFERRED_EVENTS_MAX {
             self.commit_within(EVENTS_DEFERRAL_MS);
             self.pipeline.visible_commit = self.replica.commit_count();
-            self.pipeline.show(self.replica.position());
+            self.pipeline.show(self.pipeline.committed);
         }
         is_open
     }
@@ -136,14 +153,17 @@ impl DaemonNode {
             self.renew_credentials()?;
             self.refresh_hub_support();
         }
-        let progress = (committed.position, self.replica.confirmations());
-        let before = std::mem::replace(&mut self.pipeline.progress, progress);
-        if !committed.scopes.is_empty() || before.1 != progress.1 || self.engine.wants_commit() {
+        let progress = ReplicaProgress::of(&self.replica);
+        let before = std::mem::replace(&mut self.pipeline.committed, progress);
+        if !committed.scopes.is_empty()
+            || before.confirmations != progress.confirmations
+            || self.engine.wants_commit()
+        {
             self.handle(EngineInput::Committed { changed: committed.scopes.into_iter().collect() });
         }
         self.entries.record_catch_up(&self.engine, &mut self.replica)?;
         self.pipeline.outputs.hold(&self.replica, std::mem::take(&mut self.outputs));
-        self.pipeline.positions.hold(&self.replica, (before != progress).then_some(committed.position));
+        self.pipeline.positions.hold(&self.replica, (before != progress).then_some(progress));
         HubContactWatch::publish(self);
         self.release();
         Ok(())
@@ -153,13 +173,9 @@ impl DaemonNode {
     fn release(&mut self) {
         let outputs = self.pipeline.outputs.release(&self.replica);
         self.dispatch(outputs);
-        if let Some(position) = self.pipeline.positions.release(&self.replica).pop() {
-            // A confirmation changes what readers see without a new position.
-            if position == *self.pipeline.durable.borrow() {
-                self.pipeline.visible.send_modify(|_| ());
-            }
-            self.pipeline.show(position);
-            self.pipeline.durable.send_replace(position);
+        if let Some(progress) = self.pipeline.positions.release(&self.replica).pop() {
+            self.pipeline.durable.send_replace(progress.position);
+            self.pipeline.show(progress);
             self.entries.watchers.wake();
         }
         self.pipeline.fsync_at_ms.take_if(|_| self.replica.is_synced());

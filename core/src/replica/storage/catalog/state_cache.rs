@@ -18,8 +18,23 @@ const DECODED_STATES_MAX: [usize; 2] = [4_096, 1_024];
 /// The states in memory. A document is in at most one of the maps.
 #[derive(Debug, Default)]
 pub(super) struct StateCache {
-    decoded: [BTreeMap<Document, Arc<DocumentState>>; 2],
+    decoded: [BTreeMap<CacheKey, Arc<DocumentState>>; 2],
     encoded: BTreeMap<Document, Box<[u8]>>,
+}
+
+/// A document, ordered by a checksum of its name first, so that a lookup follows no pointer to the other keys' names.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct CacheKey {
+    checksum: u32,
+    document: Document,
+}
+
+impl CacheKey {
+    fn of(document: Document) -> Self {
+        let checksum =
+            document.name().bytes().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+        Self { checksum, document }
+    }
 }
 
 impl StateCache {
@@ -29,16 +44,16 @@ impl StateCache {
 
     /// Returns a document's state if that needs no decoding.
     pub(super) fn decoded(&self, document: &Document) -> Option<&Arc<DocumentState>> {
-        self.decoded[class(document)].get(document)
+        self.decoded[class(document)].get(&CacheKey::of(document.clone()))
     }
 
     pub(super) fn insert(&mut self, document: Document, state: Arc<DocumentState>) {
         self.encoded.remove(&document);
-        self.decoded[class(&document)].insert(document, state);
+        self.decoded[class(&document)].insert(CacheKey::of(document), state);
     }
 
     pub(super) fn remove(&mut self, document: &Document) -> Option<Arc<DocumentState>> {
-        let decoded = self.decoded[class(document)].remove(document);
+        let decoded = self.decoded[class(document)].remove(&CacheKey::of(document.clone()));
         decoded.or_else(|| decode(document, &self.encoded.remove(document)?))
     }
 
@@ -50,14 +65,14 @@ impl StateCache {
 
     /// Evicts the states that are not dirty.
     pub(super) fn drop_clean(&mut self, is_dirty: impl Fn(&Document) -> bool) {
-        self.decoded.iter_mut().for_each(|states| states.retain(|document, _| is_dirty(document)));
+        self.decoded.iter_mut().for_each(|states| states.retain(|key, _| is_dirty(&key.document)));
     }
 
     /// Evicts all decoded states of a class that exceeds its limit. `dirty_version` returns `None` for clean ones.
     pub(super) fn trim(&mut self, dirty_version: impl Fn(&Document) -> Option<u64>) {
         let classes = self.decoded.iter_mut().zip(DECODED_STATES_MAX);
         let full = classes.filter(|(states, states_max)| states.len() > *states_max);
-        for (document, state) in full.flat_map(|(states, _)| std::mem::take(states)) {
+        for (CacheKey { document, .. }, state) in full.flat_map(|(states, _)| std::mem::take(states)) {
             if let Some(version) = dirty_version(&document) {
                 self.encoded.insert(document, encode_document(version, &state).as_slice().into());
             }

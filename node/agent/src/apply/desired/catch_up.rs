@@ -27,6 +27,10 @@ impl CatchUp {
         std::mem::replace(&mut self.confirmations, replica.confirmations()) != self.confirmations
     }
 
+    pub(in crate::apply) fn is_running(&self) -> bool {
+        self.since.is_some()
+    }
+
     /// Returns the time until the catch-up has to be reported, unless it already is.
     pub(in crate::apply) fn until_reported(&self) -> Option<Duration> {
         self.since.filter(|_| !self.is_reported).map(|since| REPORT_AFTER.saturating_sub(since.elapsed()))
