@@ -188,8 +188,8 @@ impl ApplierLoop {
             }
         };
         tokio::select! {
-                    grown = grown => grown?,
-                    () = polled_when_woken(others) => return Ok(()),
+            grown = grown => grown?,
+            () = polled_when_woken(others) => return Ok(()),
         }
         if Instant::now() < not_before {
             tokio::time::sleep_until(not_before).await;
