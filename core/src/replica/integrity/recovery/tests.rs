@@ -204,24 +204,29 @@ fn records_of_a_newer_version_are_refused_with_both_versions() {
 /// If the node continued after this, its memory and log would disagree.
 #[test]
 fn a_write_that_a_read_error_interrupts_is_not_committed_later() {
-    let (disk, _) = disk();
+    // Creating a deleted document again reads its record both before and after the event is staged.
+    let document = Document::new(Kind::Profile, "acme", "p1").unwrap();
+    let mut node = open(disk().0, HUB_A, 8);
+    let resource = node.get(&document).unwrap().unwrap().resource;
+    node.write(DocumentWrite::new(document.clone(), ChangeRequest::Delete, "ann", 1)).unwrap();
+    node.commit().unwrap();
+    node.flush_to_segments().unwrap();
+    let disk = node.store().fork_applied();
     let mut interrupted = 0;
     let mut refused = 0;
     for seed in 0..200 {
         let counts = FaultCounts::default();
         let mut node = open(FaultyStore::new(disk.fork(), seed, counts.clone()), HUB_A, 9);
         node.store().set_rates(FailureRates { reads: 400_000, ..FailureRates::default() });
-        let document = Document::new(Kind::Profile, "acme", "p1").unwrap();
-        let patch = ChangeRequest::MergePatch(json!({"spec": {"priority": 7}}));
-        let written = node.write(DocumentWrite::new(document.clone(), patch, "ann", 1));
+        let put = ChangeRequest::Put((*resource).clone());
+        let written = node.write(DocumentWrite::new(document.clone(), put, "ann", 1));
         node.store().set_rates(FailureRates::default());
         let committed = node.commit();
         match written {
             Ok(_) => assert!(committed.is_ok()),
             Err(WriteError::Store(StoreError::Io { .. })) if committed.is_err() => interrupted += 1,
             Err(WriteError::Store(StoreError::Io { .. })) => {
-                let view = node.get(&document).unwrap().unwrap();
-                assert_eq!(view.resource["spec"]["priority"], 1, "seed {seed}");
+                assert!(node.get(&document).unwrap().is_none(), "seed {seed}");
                 refused += 1;
             }
             Err(error) => panic!("{error}"),
