@@ -53,8 +53,12 @@ pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
     let hub = nodes.block_on(start_hub(hub_options()))?;
     let operator = AdminClient::at(&hub_dir)?;
     let token = client.block_on(operator.edge_token(&site(sites)))?;
-    let edge = nodes.block_on(start_edge(edge_options(&scratch.path().join("edge"), Some(token), vec![])))?;
-    let edge_thread = edge.runtime().owner.read(|_| std::thread::current().id())?;
+    // Steps are attributed by thread, so the edge gets a runtime of its own.
+    let of_edge = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let edge =
+        of_edge.block_on(start_edge(edge_options(&scratch.path().join("edge"), Some(token), vec![])))?;
+    let worker = of_edge.block_on(of_edge.spawn(async { std::thread::current().id() }))?;
+    let edge_threads = [worker, edge.runtime().owner.read(|_| std::thread::current().id())?];
     let one_by_one = async |values: std::ops::Range<u64>| {
         for value in values {
             let mut positions = edge.runtime().positions();
@@ -73,9 +77,9 @@ pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
         ResultTable::new("the steps of one write, mean", vec!["time, µs".to_owned(), "CPU, µs".to_owned()]);
     for (role, names) in [("hub", &AT_HUB[..]), ("edge", &AT_EDGE[..])] {
         for name in names {
-            let own = spent
-                .iter()
-                .filter(|((thread, step), _)| step == name && (*thread == edge_thread) == (role == "edge"));
+            let own = spent.iter().filter(|((thread, step), _)| {
+                step == name && edge_threads.contains(thread) == (role == "edge")
+            });
             let sum = |which: usize| {
                 own.clone().map(|(_, seconds)| seconds[which]).sum::<f64>() * 1e6 / requests as f64
             };
@@ -86,7 +90,7 @@ pub(crate) fn measure(options: &BenchOptions) -> anyhow::Result<Section> {
         }
     }
     section.table(table);
-    nodes.block_on(edge.stop())?;
+    of_edge.block_on(edge.stop())?;
     nodes.block_on(hub.stop())?;
     Ok(section)
 }
