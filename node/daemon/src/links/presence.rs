@@ -90,12 +90,12 @@ impl Runtime {
 
     /// Refreshes the presence of one site like [`Runtime::refresh_presence`], at a cost that does not grow with the fleet.
     pub(crate) async fn refresh_presence_of(&self, site: Scope) {
-        let position = *self.positions().borrow();
-        let turn = self.lock_presence_refresh().await;
-        let last = self.presences();
-        if last.position >= position {
+        // An edge's own site is always present.
+        if self.local().site.is_some() || self.presences().position >= *self.positions().borrow() {
             return;
         }
+        let turn = self.lock_presence_refresh().await;
+        let last = self.presences();
         let own = site.clone();
         let read = self
             .owner

@@ -128,7 +128,12 @@ impl DaemonNode {
             self.commit_within(0);
         }
         self.check_disk_space_if_low();
+        let was_visible = self.visible().is_some();
         command(&mut self.replica);
+        // Resources do not depend on local records.
+        if was_visible && !self.replica.has_staged() {
+            self.pipeline.visible_commit = self.replica.commit_count();
+        }
         self.commit_within(RECORDS_DEFERRAL_MS);
     }
 

@@ -34,6 +34,9 @@ fn edge_shows_a_hubs_change_before_its_fsync_and_acknowledges_it_afterwards() {
     let due = edge.node.deadline().borrow().unwrap() - edge.node.started;
     assert!(due <= Duration::from_millis(edge.node.now_ms() + EVENTS_DEFERRAL_MS));
 
+    edge.node.write_unsynced(|replica| replica.set_locals_unsynced(vec![("marker", Some(vec![]))]).unwrap());
+    assert!(edge.node.visible().is_some() && edge.sent().is_empty());
+
     edge.node.commit().unwrap();
     assert_eq!((edge.sent().len(), *durable.borrow()), (1, before + 1));
 }
