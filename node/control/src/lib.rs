@@ -171,7 +171,12 @@ impl Control {
             answer.fill(command(held));
             control.note_changes(held);
         });
-        self.node().write(command).await.map_err(|error| StatusError::unavailable(error.to_string()))?;
+        self.node().write(command).await.map_err(|error| match slot.take() {
+            Some(_) => StatusError::internal(
+                "the commit failed, and the write may take effect once the node has restarted",
+            ),
+            None => StatusError::unavailable(error.to_string()),
+        })?;
         slot.take().ok_or_else(|| StatusError::internal("the writer thread dropped a write"))
     }
 }
