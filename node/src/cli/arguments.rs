@@ -96,9 +96,9 @@ pub struct Removal {
 }
 
 impl Limit {
-    /// Adds the limit to a request's query.
+    /// Adds the limit to a request's query, and asks for warnings about every site even without one.
     pub(super) fn on(&self, path: RequestPath) -> RequestPath {
-        path.with_parameter(self.max_sites())
+        path.with_parameter(self.max_sites()).with("countSites", "true")
     }
 
     /// Returns the query parameter for the limit. With `--yes`, a number only overrides the namespace's limit.

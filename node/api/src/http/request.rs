@@ -7,6 +7,7 @@ use axum::extract::Query;
 use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use driftless_control::error::{ResourceName, StatusError};
+use driftless_control::read_model::statuses::StatusEffort;
 use driftless_control::write::site_limits::MaxSites;
 use driftless_control::write::warnings::WarningCode;
 use driftless_core::event::BatchId;
@@ -214,6 +215,8 @@ pub(crate) struct WriteQuery {
     /// Driftless extension: permission to affect this many sites despite a lower namespace limit. It sets no limit
     /// itself.
     permit_sites: Option<String>,
+    /// Driftless extension: whether the response waits until all sites of a profile are counted.
+    count_sites: Option<String>,
     /// Driftless extension: batch id of 16 hex digits, shared by all writes of one command.
     batch: Option<String>,
     /// Driftless extension: a warning to suppress.
@@ -223,6 +226,12 @@ pub(crate) struct WriteQuery {
 impl WriteQuery {
     pub(crate) fn max_sites(&self) -> Result<Option<MaxSites>, StatusError> {
         MaxSites::parse(self.max_sites.as_deref(), self.permit_sites.as_deref())
+    }
+
+    /// Returns how much the status in the response may cost. A write with `maxSites` has visited every site anyway.
+    pub(crate) fn status_effort(&self) -> StatusEffort {
+        let is_counted = self.max_sites.is_some() || is_true(self.count_sites.as_deref());
+        if is_counted { StatusEffort::Counted } else { StatusEffort::Bounded }
     }
 
     pub(crate) fn batch(&self) -> Result<Option<BatchId>, StatusError> {

@@ -12,7 +12,7 @@ use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use driftless_control::error::StatusError;
-use driftless_control::feed::changes::{EventType, FeedObject};
+use driftless_control::feed::changes::{EventType, FeedObject, VersionExpired};
 use driftless_control::feed::object::FeedKey;
 use driftless_control::feed::{Feed, ReadConsistency, STATUSES_EVERY, expired};
 use driftless_core::name::Document;
@@ -78,7 +78,7 @@ pub(crate) async fn watch(
         _permit: permit,
     };
     match start {
-        Ok(Some(start)) if !sends_initial => watcher.after = start,
+        Ok(Some(start)) if !sends_initial => watcher.resume(start).await?,
         Ok(_) => watcher.begin(sends_initial || query.send_initial_events.is_none()).await?,
         // Clients expect 410 as an event in the stream. Many never relist after an HTTP error.
         Err(error) if error.reason() == "Expired" => {
@@ -149,6 +149,17 @@ impl ResourceWatcher {
         self.initial = selected.cloned().collect();
         // Send in ascending version order, because the client may resume from any version that it has seen.
         self.initial.sort_by_key(|object| std::cmp::Reverse(object.number));
+        Ok(())
+    }
+
+    /// Starts after a version of the feed, or makes the client list again if the feed lacks events since then.
+    async fn resume(&mut self, version: u64) -> Result<(), StatusError> {
+        self.after = version;
+        self.catch_up(ReadConsistency::Documents).await?;
+        let is_watched = |document: &Document| self.filter.is_about(document);
+        if !self.feed.can_resume(&self.api, version, self.only.as_ref(), is_watched).await? {
+            self.failure = Some(expired(VersionExpired));
+        }
         Ok(())
     }
 

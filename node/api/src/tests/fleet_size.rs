@@ -2,6 +2,7 @@
 
 use allocation_counter::{AllocationInfo, measure};
 use driftless_control::feed::{ResourceType, after_write};
+use driftless_control::read_model::statuses::StatusEffort;
 use driftless_core::replica::{ChangeRequest, DocumentWrite};
 use driftless_fleet::hubs::site_limit;
 use futures_util::FutureExt as _;
@@ -93,7 +94,8 @@ fn response_for_a_profile_without_sites_takes_few_allocations() {
         let write = DocumentWrite::new(document, change, "mia", NOON_MS);
         let view = runtime.block_on(rig.api.write(|held| held.write(write))).unwrap().unwrap().view.unwrap();
         let encoding = measure(|| drop(driftless_control::feed::object::EncodedResource::of(&view)));
-        inline(&runtime, after_write(&rig.api, &view, false, false)).count_total - encoding.count_total
+        inline(&runtime, after_write(&rig.api, &view, false, false, StatusEffort::Bounded)).count_total
+            - encoding.count_total
     });
     assert!(costs[1] <= 45, "{costs:?} allocations");
 }
@@ -121,6 +123,20 @@ async fn status_of_a_profile_with_many_sites_follows_its_write() {
             serde_json::from_slice(&events.frame().await.unwrap().unwrap().into_data().unwrap()).unwrap();
         assert_eq!(event["object"]["status"]["matched"], matched);
     }
+}
+
+#[tokio::test]
+async fn write_of_a_profile_with_many_sites_warns_of_one_that_its_override_breaks() {
+    let rig = fleet(70).await;
+    let spec = json!({"reason": "trial", "permanent": true, "values": {"queue": {"length": 1}}});
+    put_directly(&rig, Kind::Override, "s45.trial", json!({"spec": spec})).await;
+    let patch = json!({"spec": {"values": {"queue": 3}}});
+    let answer = rig.send_json(Method::PATCH, BASE, "application/merge-patch+json", &patch).await;
+    assert!(answer.headers[header::WARNING].to_str().unwrap().contains("s45"));
+    let patch = json!({"spec": {"values": {"queue": 4}}});
+    let path = format!("{BASE}?countSites=true");
+    let answer = rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
+    assert_eq!(answer.json()["status"]["failed"], 1);
 }
 
 #[tokio::test]

@@ -63,6 +63,30 @@ async fn relabel(rig: &ApiHarness, name: &str, tier: &str) {
 }
 
 #[tokio::test]
+async fn watch_from_the_version_of_a_get_has_every_event_or_expires() {
+    for (is_deleted, is_read) in [(false, false), (true, false), (false, true), (true, true)] {
+        let rig = ApiHarness::hub();
+        for name in ["store-1", "store-2"] {
+            put_directly(&rig, Kind::Site, name, site(name, "nl")).await;
+        }
+        let other = format!("{SITES}/store-2");
+        if is_read {
+            rig.get(&other).await;
+        }
+        let first = rig.get(&format!("{SITES}/store-1")).await.json();
+        match is_deleted {
+            true => drop(rig.send_json(Method::DELETE, &other, "application/json", &json!({})).await),
+            false => relabel(&rig, "store-2", "gold").await,
+        }
+        let version = first["metadata"]["resourceVersion"].as_str().unwrap();
+        let mut watching =
+            Watching::on(&rig, &format!("labelSelector=!tier&resourceVersion={version}")).await;
+        let expected = if is_read { event("DELETED", "store-2") } else { event("ERROR", "") };
+        assert_eq!(watching.kind_and_name().await, expected, "deleted: {is_deleted}");
+    }
+}
+
+#[tokio::test]
 async fn watch_without_version_sends_initial_objects_then_changes() {
     let rig = ApiHarness::hub();
     rig.create("sites", &site("store-1", "nl")).await;

@@ -12,7 +12,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use driftless_core::replica::View;
+use driftless_core::replica::{DocumentChange, View};
 use serde_json::Value;
 
 use super::object::{AFTER_ALL_NAMES, FeedKey, FeedObjectState};
@@ -90,6 +90,8 @@ pub struct FeedState {
     deletions: VecDeque<(FeedKey, u64)>,
     /// Log position up to which the feed has all objects of its kind; `None` while it has only some.
     complete_to: Option<u64>,
+    /// Number of the last change when the feed first had all objects.
+    complete_from: Option<u64>,
     /// Whether watches get an event even for a new object that is older than the feed.
     announces_all: bool,
     /// Objects whose statuses the next refresh of the whole feed must compute again.
@@ -124,6 +126,7 @@ impl FeedState {
             bytes_max: EARLIER_BYTES_MAX,
             deletions: VecDeque::new(),
             complete_to: None,
+            complete_from: None,
             announces_all: false,
             marked: BTreeSet::new(),
             retained: VecDeque::new(),
@@ -221,8 +224,13 @@ impl FeedState {
     }
 
     /// Records that the feed has all objects as of a log position, through the changes after the number `since`.
-    pub(super) fn complete_to(&mut self, position: u64, since: u64) {
+    pub(super) fn complete_to(&mut self, numbers: &ChangeCounter, position: u64, since: u64) {
         self.complete_to = Some(position);
+        if self.complete_from.is_none() {
+            // A number of its own tells the first list from the reads before it, even if it found no further object.
+            self.record(numbers.next(), position, None, None);
+            self.complete_from = Some(self.last);
+        }
         self.announce_all();
         // A list now has the last number, and reflects exactly this position.
         if let Some(last) = self.retained.back_mut().filter(|last| last.number > since) {
@@ -349,6 +357,28 @@ impl FeedState {
         }
         let start = self.retained.partition_point(|change| change.number <= number);
         Ok(self.retained.range(start..))
+    }
+
+    /// Returns the log position of the change `number` if the feed had only some objects then.
+    pub(super) fn position_if_partial(&self, number: u64) -> Option<u64> {
+        let was_partial = self.complete_from.is_none_or(|complete| number < complete);
+        was_partial.then(|| self.position_of(number).unwrap_or(self.began_at))
+    }
+
+    /// Returns whether the changes after `number` have the earlier state of each document that `written` modifies or
+    /// deletes, which the events of a watch need. `written` lists the replica's changes since then, oldest first.
+    pub(super) fn has_earlier_states(&self, number: u64, written: &[DocumentChange]) -> bool {
+        let mut was_known = BTreeMap::new();
+        for change in self.after(number).into_iter().flatten() {
+            if let Some(object) = change.before.as_ref().or(change.after.as_ref()) {
+                was_known.entry(&object.name).or_insert(change.before.is_some());
+            }
+        }
+        let mut seen = BTreeSet::new();
+        written.iter().filter(|change| seen.insert(&change.document) && !change.created).all(|change| {
+            let name = FeedKey::of(&change.document);
+            was_known.get(&name).copied().unwrap_or_else(|| self.objects.contains_key(&name))
+        })
     }
 
     /// Returns the log position of the document state that a client read at version `number`; `None` if the document

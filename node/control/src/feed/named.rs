@@ -34,6 +34,7 @@ pub async fn after_write(
     view: &View,
     is_dry_run: bool,
     is_deleted: bool,
+    effort: StatusEffort,
 ) -> Result<AfterWrite, StatusError> {
     let feed = control.feed(ResourceType::Documents(view.document.kind()));
     let versions = control.feeds().versions();
@@ -42,6 +43,12 @@ pub async fn after_write(
         feed.one(control, &view.document, ReadConsistency::Documents).await?
     } else {
         feed.publish_written(control, view).await?
+    };
+    let object = match object {
+        Some(object) if effort == StatusEffort::Counted && !is_dry_run && object.state.is_uncounted() => {
+            feed.one(control, &view.document, ReadConsistency::Statuses).await?
+        }
+        object => object,
     };
     if let Some(object) = object.as_ref().filter(|_| !is_dry_run) {
         let status = object.state.status.as_ref().map(|status| Arc::from(status.text()));
@@ -60,8 +67,7 @@ pub async fn after_write(
     let mut resource = render_stored(control, view);
     MetadataMut::of(&mut resource).set_or_remove(MetadataField::ResourceVersion, version);
     let durable = *control.node().positions().borrow();
-    let computed =
-        ComputedStatus::of_each(control, std::slice::from_ref(view), durable, StatusEffort::Bounded);
+    let computed = ComputedStatus::of_each(control, std::slice::from_ref(view), durable, effort);
     if let Some(status) = computed.await?.pop().flatten() {
         let status: Value = serde_json::from_str(&status.text()).map_err(StatusError::internal)?;
         ResourceMut::new(&mut resource).set(ResourceField::Status, status);
@@ -120,6 +126,31 @@ impl Feed {
                 .await?;
         }
         Ok(durable)
+    }
+
+    /// Returns whether a watch of the documents that `is_watched` accepts can resume from the version `number`. They
+    /// must be up to date.
+    ///
+    /// It cannot if one was modified or deleted since, before the feed had read it. `only` is the document of a watch by
+    /// name.
+    pub async fn can_resume(
+        &self,
+        control: &Control,
+        number: u64,
+        only: Option<&Document>,
+        is_watched: impl Fn(&Document) -> bool,
+    ) -> Result<bool, StatusError> {
+        let Some(position) = self.changes().position_if_partial(number) else { return Ok(true) };
+        let is_unchanged = |only| self.changes().read_at(&FeedKey::of(only), number).is_some();
+        if only.is_some_and(is_unchanged) {
+            return Ok(true);
+        }
+        let Ok(mut written) = control.read_briefly(move |held| held.changes(position, usize::MAX)).await?
+        else {
+            return Ok(false);
+        };
+        written.retain(|change| is_watched(&change.document));
+        Ok(self.changes().has_earlier_states(number, &written))
     }
 
     /// Publishes the state that a write has left, without reading the replica, and returns the object.

@@ -112,7 +112,7 @@ impl FeedSource {
                 }
                 FeedDelta::Every(names) => self.compare_all(control, feed, names).await?,
             }
-            feed.changes_mut().complete_to(follower.position(), since);
+            feed.changes_mut().complete_to(&control.feeds().numbers, follower.position(), since);
             if is_last || follower.position() >= durable {
                 return Ok(());
             }

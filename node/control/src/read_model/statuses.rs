@@ -26,6 +26,9 @@ use crate::error::StatusError;
 /// Maximum number of profiles whose sites a hub looks up individually in one update of a whole feed.
 const FEW_PROFILES: usize = 8;
 
+/// Maximum number of overrides whose sites are in the sample for a profile that is not counted.
+const SAMPLED_OVERRIDES_MAX: usize = 16;
+
 /// A status that this node computed, with what it needs to compute the status again.
 #[derive(Clone)]
 pub enum ComputedStatus {
@@ -195,6 +198,7 @@ impl ComputedStatus {
             }
             let mut sample = representative_sites(control, &source.document);
             sample.extend([0, FEW_SITES / 2, FEW_SITES].map(|at| selected.first[at].clone()));
+            sample.extend(sites_with_overrides(control, namespace).await?);
             let sites = sites_named(control, namespace, &sample).await?;
             let reach = ProfileReach::of(control, &source, sites.values());
             if !reach.is_empty() || !may_be_outdated {
@@ -206,6 +210,15 @@ impl ComputedStatus {
         let mut counted = Self::counted(control, namespace, vec![Arc::clone(&source)], position).await?;
         counted.pop().ok_or_else(|| StatusError::internal("a profile was not counted"))
     }
+}
+
+/// Returns the first sites of a namespace that have overrides, where a profile is most likely to cause problems.
+async fn sites_with_overrides(control: &Control, namespace: &str) -> Result<Vec<Document>, StatusError> {
+    let own = namespace.to_owned();
+    let read =
+        control.read_briefly(move |held| held.names_after(Kind::Override, &own, "", SAMPLED_OVERRIDES_MAX));
+    let overrides = read.await?.into_iter().filter(|found| found.namespace() == namespace);
+    Ok(overrides.filter_map(|found| Document::new(Kind::Site, namespace, found.owner()?).ok()).collect())
 }
 
 /// Returns the sites that a profile selects, or `None` if a document is damaged. Only an incomplete list

@@ -215,7 +215,7 @@ pub(crate) async fn delete(change: MutatingRequest) -> WriteResponse {
     let is_dry_run = request.dry_run;
     let outcome = write(&api, request).await?;
     if !outcome.deleted {
-        return respond(&api, outcome, is_dry_run, vec![], None).await;
+        return respond(&api, outcome, is_dry_run, vec![], &query).await;
     }
     // Watches must get the deletion before this client's next write.
     api.feed(ResourceType::Documents(document.kind()))
@@ -290,7 +290,7 @@ async fn finish(
 ) -> WriteResponse {
     let is_dry_run = request.dry_run;
     let outcome = write(api, request).await?;
-    respond(api, outcome, is_dry_run, body_warnings, query.ignore_warning).await
+    respond(api, outcome, is_dry_run, body_warnings, query).await
 }
 
 async fn respond(
@@ -298,10 +298,13 @@ async fn respond(
     outcome: WriteOutcome,
     is_dry_run: bool,
     body_warnings: Vec<String>,
-    ignored: Option<warnings::WarningCode>,
+    query: &WriteQuery,
 ) -> WriteResponse {
     let WriteOutcome { view, created, warnings, deleted } = outcome;
-    let after = after_write(api, &view, is_dry_run, deleted).instrument(trace_span!("answer")).await?;
+    let ignored = query.ignore_warning;
+    let after = after_write(api, &view, is_dry_run, deleted, query.status_effort())
+        .instrument(trace_span!("answer"))
+        .await?;
     let is_profile_preview = is_dry_run && view.document.kind() == Kind::Profile;
     let ignored_in_status =
         if is_profile_preview { Some(warnings::WarningCode::NothingMatched) } else { None };

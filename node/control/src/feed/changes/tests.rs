@@ -241,7 +241,7 @@ fn slow_reader_cannot_restore_an_older_state() {
     assert_eq!(changes.last(), new.number);
     changes.set(&numbers, 5, name(1), None);
     changes.set(&numbers, 4, name(1), at(4));
-    changes.complete_to(7, 0);
+    changes.complete_to(&numbers, 7, 0);
     changes.set(&numbers, 6, name(2), at(6));
     assert_eq!(changes.object_count(), 0);
 }

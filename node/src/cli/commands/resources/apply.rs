@@ -334,7 +334,8 @@ async fn apply_to_live(
     let parameters = |query: RequestPath| {
         let query =
             query.with_some("reason", write_parameters.reason).with_some("dryRun", write_parameters.dry_run);
-        let query = query.with_some("ignoreWarning", keeps_base.then_some("Undelivered"));
+        let query =
+            query.with_some("ignoreWarning", keeps_base.then_some("Undelivered")).with("countSites", "true");
         query.with_parameter(write_parameters.max_sites).with_some("batch", write_parameters.batch)
     };
     let mut live = match live {
