@@ -112,8 +112,13 @@ pub trait Store: Send + 'static {
         Ok(())
     }
 
-    /// Checkpoints a write-ahead log that is nearly full, which [`start_flush`](Store::start_flush) leaves to a time
-    /// when no client waits.
+    /// Returns whether a write-ahead log is nearly full. [`start_flush`](Store::start_flush) leaves its checkpoint to a
+    /// time when no client waits.
+    fn is_checkpoint_due(&self) -> bool {
+        false
+    }
+
+    /// Checkpoints the write-ahead log if that [is due](Store::is_checkpoint_due).
     fn checkpoint_if_due(&mut self) -> Result<(), StoreError> {
         Ok(())
     }
@@ -188,6 +193,10 @@ impl<S: Store + ?Sized> Store for Box<S> {
 
     fn finish_flush(&mut self) -> Result<(), StoreError> {
         (**self).finish_flush()
+    }
+
+    fn is_checkpoint_due(&self) -> bool {
+        (**self).is_checkpoint_due()
     }
 
     fn checkpoint_if_due(&mut self) -> Result<(), StoreError> {

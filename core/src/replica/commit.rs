@@ -66,6 +66,11 @@ impl Replica {
         self.shorten_shared_log()
     }
 
+    /// Returns the number of events that were committed since the last [`Replica::flush_if_due`].
+    pub fn events_since_flush(&self) -> u64 {
+        self.commits.logged.map_or(0, |logged| logged.events)
+    }
+
     /// Returns whether the next commit has anything to write.
     pub fn has_staged(&self) -> bool {
         let storage = self.storage();

@@ -397,8 +397,12 @@ impl Store for DiskStore {
         self.poisoning(|store| store.current.finish_flush())
     }
 
+    fn is_checkpoint_due(&self) -> bool {
+        self.current.is_checkpoint_due()
+    }
+
     fn checkpoint_if_due(&mut self) -> Result<(), StoreError> {
-        self.poisoning(|store| store.current.checkpoint_if_due())
+        if self.is_checkpoint_due() { self.poisoning(|store| store.current.checkpoint()) } else { Ok(()) }
     }
 
     fn power_loss_risk(&self) -> Option<PowerLossRisk> {

@@ -130,7 +130,11 @@ impl ChangeFeed {
         if after < self.dropped_to {
             return Err(WatchExpired { after, oldest: self.dropped_to });
         }
-        let start = self.published.partition_point(|change| change.position <= after);
+        // Most readers are a change or two behind, and a binary search would touch a dozen cold cache lines.
+        let is_seen = |change: &DocumentChange| change.position <= after;
+        let unseen = self.published.iter().rev().take(4).position(is_seen);
+        let start = unseen
+            .map_or_else(|| self.published.partition_point(is_seen), |unseen| self.published.len() - unseen);
         Ok(self.published.range((Bound::Included(start), Bound::Unbounded)))
     }
 

@@ -221,13 +221,12 @@ impl Generation {
         if self.journal.fits(&[]) { Ok(()) } else { self.checkpoint() }
     }
 
-    /// Checkpoints a journal that is nearly full.
-    pub(super) fn checkpoint_if_due(&mut self) -> Result<(), StoreError> {
-        if self.journal.is_nearly_full() { self.checkpoint() } else { Ok(()) }
+    pub(super) fn is_checkpoint_due(&self) -> bool {
+        self.journal.is_nearly_full()
     }
 
     /// Moves the journal's changes into the engine, and makes them durable there.
-    fn checkpoint(&mut self) -> Result<(), StoreError> {
+    pub(super) fn checkpoint(&mut self) -> Result<(), StoreError> {
         self.drain_journal()?;
         self.sync_unflushed()
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use driftless_core::name::Scope;
 use driftless_core::owner::Commit;
 use driftless_core::replica::{DurabilityBarrier, FinishedFsync, PendingFsync, Replica};
-use driftless_core::store::StoreError;
+use driftless_core::store::{Store as _, StoreError};
 use driftless_fleet::node_replica::NodeReplica;
 use driftless_sync::proto::{EngineInput, Output, SessionId};
 use tokio::sync::watch;
@@ -28,6 +28,10 @@ const RECORDS_DEFERRAL_MS: u64 = 250;
 /// Maximum number of events that await a deferred fsync. More are a catch-up, whose sender needs its acknowledgements.
 const DEFERRED_EVENTS_MAX: u64 = 64;
 
+/// Delay of the checkpoint that a single change has made due, in milliseconds. A checkpoint holds the lock, so the
+/// readers of that change go first.
+const CHECKPOINT_DELAY_MS: u64 = 20;
+
 /// What waits for the fsync of a node's commits, and who may see them before it.
 pub(super) struct CommitPipeline {
     outputs: DurabilityBarrier<Output>,
@@ -43,6 +47,8 @@ pub(super) struct CommitPipeline {
     read_durability: ReadDurability,
     /// Engine time at which a deferred fsync is due.
     fsync_at_ms: Option<u64>,
+    /// Engine time at which a delayed checkpoint is due.
+    checkpoint_at_ms: Option<u64>,
 }
 
 /// The two counters whose growth changes what readers see.
@@ -71,6 +77,7 @@ impl CommitPipeline {
             visible_commit: 0,
             read_durability: ReadDurability::Local,
             fsync_at_ms: None,
+            checkpoint_at_ms: None,
         }
     }
 
@@ -184,7 +191,12 @@ impl DaemonNode {
             self.entries.watchers.wake();
         }
         self.pipeline.fsync_at_ms.take_if(|_| self.replica.is_synced());
-        let next_ms = self.engine.next_timeout().into_iter().chain(self.pipeline.fsync_at_ms).min();
+        self.set_timer();
+    }
+
+    fn set_timer(&mut self) {
+        let timers = [self.engine.next_timeout(), self.pipeline.fsync_at_ms, self.pipeline.checkpoint_at_ms];
+        let next_ms = timers.into_iter().flatten().min();
         let next = next_ms.map(|at_ms| self.started + Duration::from_millis(at_ms));
         self.deadline.send_if_modified(|deadline| std::mem::replace(deadline, next) != next);
     }
@@ -199,6 +211,12 @@ impl Commit for DaemonNode {
 
     fn start_commit(&mut self) -> Result<Option<PendingFsync>, StoreError> {
         self.pipeline.fsync_at_ms = None;
+        let now_ms = self.now_ms();
+        if self.pipeline.checkpoint_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some()
+            && self.failure.is_none()
+        {
+            self.replica.flush_if_due()?;
+        }
         self.append()?;
         self.replica.start_fsync()
     }
@@ -213,6 +231,11 @@ impl Commit for DaemonNode {
         // At a busy hub, events are staged during every fsync, and would keep the shared log from being flushed.
         if self.replica.has_staged() {
             self.commit_within(0);
+        }
+        if self.replica.store().is_checkpoint_due() && self.replica.events_since_flush() == 1 {
+            self.pipeline.checkpoint_at_ms = Some(self.now_ms() + CHECKPOINT_DELAY_MS);
+            self.set_timer();
+            return Ok(());
         }
         self.replica.flush_if_due()
     }
