@@ -176,10 +176,9 @@ mod tests {
             0 if random.chance(300) => json!(1),
             0 | 1 => json!(random.pick(&TEXTS)),
             _ => {
-                let fields = ["configHash", "appliedAt", NODE, "nodes", CLAIMS].into_iter();
-                fields
-                    .filter_map(|field| random.chance(500).then(|| (field, random_value(random, depth - 1))))
-                    .collect()
+                let mut fields = vec!["configHash", "appliedAt", NODE, "nodes", CLAIMS];
+                fields.retain(|_| random.chance(500));
+                fields.into_iter().map(|field| (field, random_value(random, depth - 1))).collect()
             }
         }
     }
