@@ -132,7 +132,7 @@ async fn write_of_a_profile_with_many_sites_warns_of_one_that_its_override_break
     put_directly(&rig, Kind::Override, "s45.trial", json!({"spec": spec})).await;
     let patch = json!({"spec": {"values": {"queue": 3}}});
     let answer = rig.send_json(Method::PATCH, BASE, "application/merge-patch+json", &patch).await;
-    assert!(answer.headers[header::WARNING].to_str().unwrap().contains("s45"));
+    assert!(String::from_utf8_lossy(answer.headers[header::WARNING].as_bytes()).contains("s45"));
     let patch = json!({"spec": {"values": {"queue": 4}}});
     let path = format!("{BASE}?countSites=true");
     let answer = rig.send_json(Method::PATCH, &path, "application/merge-patch+json", &patch).await;
